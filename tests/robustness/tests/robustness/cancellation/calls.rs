@@ -1,0 +1,195 @@
+//! Calls, streams and queries.
+
+use std::task::Waker;
+
+use futures_util::{StreamExt, stream};
+use macula::rpc::admission::{Entry, Gate};
+use macula::rpc::{CallControl, DeadlineBudget, run_blocking};
+use nebula::call::StoredCall;
+use nebula::plugin::{Around, Plugin, Refusal};
+use nebula::prelude::*;
+use nebula::testing::ms;
+use nebula::{Service, stream as files};
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Case, Cut, row};
+use crate::world::{MINUTE, SECOND, Shop as _, ShopClient, Store, VisitsClient, World, pages};
+
+/// Drops a call whose handler takes a second, and checks that the handler is dropped too.
+async fn cancels<T>(w: &World, cut: &Cut, call: impl IntoFuture<Output = T>) {
+    cut.run(call).await;
+    sleep(ms(100)).await;
+    assert_eq!((w.running(), w.db.mesh().serving()), (0, 0));
+}
+
+/// Drops the rest of the plugin chain.
+struct Impatient(Cut);
+
+#[nebula::plugin]
+impl Plugin for Impatient {
+    async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
+        let patience = ms(self.0.step.into());
+        timeout(patience, call.next()).await.unwrap_or_else(|_| Err(Refusal::denied("too slow")))
+    }
+}
+
+pub(super) fn rows() -> Vec<Case> {
+    vec![
+        row("Call Unicast Hedged CallWithMetadata", async |w, cut| {
+            cancels(w, &cut, w.shop.work(1000)).await;
+            cancels(w, &cut, ShopClient::new(&w.db).work(1000)).await;
+            cancels(w, &cut, w.shop.work(1000).hedge()).await;
+            cancels(w, &cut, w.shop.work(1000).reply()).await;
+        }),
+        row("All All::stream First Quorum Agreed Rolling Rolling::stream", async |w, cut| {
+            let work = || w.shop.work(1000);
+            cancels(w, &cut, work().all()).await;
+            cancels(w, &cut, work().all().stream().count()).await;
+            cancels(w, &cut, work().first()).await;
+            cancels(w, &cut, work().quorum(at_least(1))).await;
+            cancels(w, &cut, work().agreed(at_least(1))).await;
+            cancels(w, &cut, work().all().rolling(1)).await;
+            let rolling = async { work().all().rolling(1).stream().await.unwrap().count().await };
+            cancels(w, &cut, rolling).await;
+            let mut replies = work().all().stream();
+            assert!(cut.next(async || replies.next().await).await.is_some());
+        }),
+        row(
+            "RawCall RawCall::reply RawCall::stream Multicast::all Multicast::stream \
+             Multicast::first Multicast::quorum",
+            async |w, cut| {
+                let work = || w.web.call_raw("Shop", "work", json!([1000]));
+                cancels(w, &cut, work()).await;
+                cancels(w, &cut, work().reply()).await;
+                cancels(w, &cut, w.web.call_raw("Shop", "count", json!([1000])).stream()).await;
+                cancels(w, &cut, work().multicast().all()).await;
+                cancels(w, &cut, work().multicast().stream().count()).await;
+                cancels(w, &cut, work().multicast().first()).await;
+                cancels(w, &cut, work().multicast().quorum(at_least(1))).await;
+            },
+        ),
+        row("StoredCall::make StoredCall::make_with_headers", async |w, cut| {
+            let call = StoredCall::try_from(w.shop.work(1000)).unwrap();
+            cancels(w, &cut, call.make(&w.web, MINUTE)).await;
+            cancels(w, &cut, call.make_with_headers(&w.web, MINUTE, &[])).await;
+        }),
+        row("Cast", async |w, cut| {
+            w.shop.work(50).cast().max_in_flight(1).await.unwrap();
+            cut.run(w.shop.work(50).cast().max_in_flight(1)).await;
+            // The window has not lost its only slot.
+            w.shop.work(50).cast().max_in_flight(1).await.unwrap();
+        }),
+        row("Call Cluster::end_object", async |w, cut| {
+            w.db.serve(pages()).await.unwrap();
+            w.web.wait_for_services(["Visits"], MINUTE).await.unwrap();
+            let page = VisitsClient::new(&w.web).key("home");
+            cut.run(page.visit()).await;
+            assert!(page.visit().await.unwrap() <= 2);
+            cut.run(w.cluster.end_object("Visits", "home")).await;
+            page.visit().await.unwrap();
+        }),
+        row("Mesh::call_to Mesh::call_now Mesh::open_to ResponseFuture", async |w, cut| {
+            let mut request = w.serve_untyped(Gate::new(1, 0));
+            request.term = DeadlineBudget::fixed(Instant::now() + MINUTE);
+            let (mesh, db) = (w.web.mesh(), w.db.id());
+            cancels(w, &cut, mesh.call_to(db, request.clone())).await;
+            cancels(w, &cut, mesh.call_now(db, request.clone(), Instant::now(), Waker::noop()))
+                .await;
+            cancels(w, &cut, mesh.open_to(db, request, None)).await;
+        }),
+        row("Streaming Streaming::next", async |w, cut| {
+            cancels(w, &cut, async { w.shop.count(1000).await.unwrap().count().await }).await;
+            let mut numbers = w.shop.count(3).await.unwrap();
+            for expected in 0..3 {
+                let number = cut.next(async || numbers.next().await).await;
+                assert_eq!(number.unwrap().unwrap(), expected);
+            }
+        }),
+        row("Incoming Incoming::next Incoming::try_next ItemWriter::finish", async |w, cut| {
+            let numbers = || stream::iter(1..=4).then(async |n| Store::default().work(n).await);
+            cancels(w, &cut, w.shop.sum(numbers())).await;
+            assert_eq!(w.shop.sum(numbers()).await.unwrap(), 10);
+        }),
+        row("Around::next", async |w, cut| {
+            let service = Service::new(Store::default()).name("impatient");
+            let service = w.web.serve(service.plugin(Impatient(cut))).await.unwrap();
+            ShopClient::named(&w.web, "impatient").unwrap().work(1000).await.unwrap_err();
+            service.drain(ms(100)).await.unwrap();
+        }),
+        row("file file_from FileStream", async |_, cut| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, "content").unwrap();
+            cut.run(files::file(&file)).await;
+            let mut chunks = cut.next(async || files::file_from(&file, 3).await).await.unwrap();
+            assert_eq!(cut.next(async || chunks.next().await).await.unwrap().unwrap(), "tent");
+        }),
+        row("Gate::idle CallControl::expired Context::cancelled run_blocking", async |_, cut| {
+            let gate = Gate::new(1, 0);
+            let Entry::Admitted(permit) = gate.enter() else { panic!("the gate is free") };
+            cut.run(gate.idle()).await;
+            drop(permit);
+            gate.idle().await;
+            let control = CallControl::new(DeadlineBudget::fixed(Instant::now() + SECOND));
+            cut.next(async || control.expired().await).await;
+            let context = Context::detached(SECOND);
+            cut.next(async || context.cancelled().await).await;
+            cut.next(async || run_blocking(sleep(SECOND)).await).await;
+        }),
+        row(
+            "Mesh::flush Mesh::answering Mesh::probe Mesh::refresh ClusterHandle::refresh \
+             Node::wait_for_services Node::wait_for_nodes Node::until_signal Cluster::settle",
+            async |w, cut| {
+                let (mesh, db) = (w.web.mesh(), w.db.id());
+                w.shop.work(100).cast().await.unwrap();
+                cut.run(mesh.flush(db)).await;
+                cut.run(mesh.probe(db)).await;
+                cut.run(w.cluster.settle()).await;
+                cut.run(w.web.wait_for_services(["Absent"], SECOND)).await;
+                cut.run(w.web.wait_for_nodes(3, SECOND)).await;
+                cut.run(w.web.until_signal()).await;
+                cut.run(w.web.cluster().refresh(SECOND)).await;
+                assert_eq!(cut.next(async || mesh.answering(&[db], SECOND).await).await, [db]);
+                assert_eq!(cut.next(async || mesh.refresh(SECOND).await).await, []);
+            },
+        ),
+        row(
+            "ClusterHandle::report ClusterHandle::route_view ClusterHandle::history \
+             ClusterHandle::forget ClusterHandle::figures ClusterHandle::objects \
+             ClusterHandle::describe ClusterHandle::describe_event",
+            async |w, cut| {
+                let (cluster, db) = (w.web.cluster(), w.db.id());
+                cancels(w, &cut, cluster.route_view(db, "Shop", "work", None)).await;
+                cancels(w, &cut, cluster.history()).await;
+                cancels(w, &cut, cluster.forget("gone")).await;
+                cancels(w, &cut, cluster.figures(db, MINUTE)).await;
+                cancels(w, &cut, cluster.objects(db, "Visits", None, 1)).await;
+                cancels(w, &cut, cluster.describe_event("Sold")).await;
+                cut.next(async || cluster.describe("Shop").await).await.unwrap();
+                cut.next(async || cluster.report(db).await).await.unwrap();
+            },
+        ),
+        row(
+            "DiscoveryWatch::changed RoutesWatch RoutesWatch::next Events::next Events::into_stream",
+            async |w, cut| {
+                let mut services = w.web.cluster().watch(|cluster| cluster.services());
+                let mut routes = w.web.cluster().watch_routes();
+                let mut events = w.web.events();
+                let mut stream = Box::pin(w.web.events().into_stream());
+                services.changed().await.unwrap();
+                routes.next().await.unwrap();
+                let change = async {
+                    sleep(SECOND).await;
+                    w.web.serve(pages()).await.unwrap();
+                };
+                tokio::join!(
+                    change,
+                    async { cut.next(async || services.changed().await).await.unwrap() },
+                    async { cut.next(async || routes.next().await).await.unwrap() },
+                    async { cut.next(async || events.next().await).await.unwrap() },
+                    async { cut.next(async || stream.next().await).await.unwrap() },
+                );
+            },
+        ),
+    ]
+}

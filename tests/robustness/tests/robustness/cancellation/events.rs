@@ -1,0 +1,124 @@
+//! Events and shared state.
+
+use futures_util::FutureExt as _;
+use nebula::bridging::Delivery;
+use nebula::pubsub::OpaqueEvents;
+use nebula::shared::{Counter, Key, Map, Presence, Register, Set};
+use tokio::time::sleep;
+
+use super::{Case, row};
+use crate::world::{SECOND, Sold, World, until};
+
+const SALES: Key<Counter> = Key::new("sales");
+const ONLINE: Key<Presence<u64, u64>> = Key::new("online");
+
+/// Checks that `db` has no subscriber for [`Sold`].
+async fn assert_unsubscribed(w: &World) {
+    sleep(SECOND).await;
+    assert_eq!(w.db.publish(Sold(0)).await.unwrap().nodes, 0);
+}
+
+pub(super) fn rows() -> Vec<Case> {
+    vec![
+        row("Subscribe", async |w, cut| {
+            w.db.publish(Sold(0)).await.unwrap();
+            cut.run(w.web.subscribe::<Sold>().lossless()).await;
+            assert_unsubscribed(w).await;
+            let mut sold = w.web.subscribe::<Sold>().await.unwrap();
+            w.db.publish(Sold(1)).await.unwrap();
+            assert_eq!(sold.next().await.unwrap().unwrap().0, 1);
+        }),
+        row("OpaqueEvents::subscribe OpaqueEvents::observe", async |w, cut| {
+            w.db.publish(Sold(0)).await.unwrap();
+            let events = OpaqueEvents::new(&w.web, "Sold").unwrap();
+            cut.run(events.observe(|_| {})).await;
+            assert_unsubscribed(w).await;
+            cut.run(events.subscribe(1)).await;
+            assert_unsubscribed(w).await;
+        }),
+        row("StartWorker", async |w, cut| {
+            w.web.publish(Sold(0)).await.unwrap();
+            cut.run(w.web.subscribe::<Sold>().group("billing").each(async |_| {})).await;
+            sleep(SECOND).await;
+            for publisher in [&w.web, &w.db] {
+                assert_eq!(publisher.publish(Sold(1)).acknowledged().await.unwrap().groups, 1);
+            }
+        }),
+        row("Publish Publishing", async |w, cut| {
+            let mut local = w.db.subscribe::<Sold>().await.unwrap();
+            let mut remote = w.web.subscribe::<Sold>().await.unwrap();
+            cut.run(w.db.publish(Sold(1)).acknowledged()).await;
+            w.db.publish(Sold(2)).acknowledged().await.unwrap();
+            let first = local.next().await.unwrap().unwrap().0;
+            assert_eq!(remote.next().await.unwrap().unwrap().0, first);
+        }),
+        row("Subscription Subscription::next EventWatch::next", async |w, cut| {
+            w.db.publish(Sold(0)).await.unwrap();
+            let mut sold = w.web.subscribe::<Sold>().await.unwrap();
+            let mut tap = w.web.cluster().watch_events("Sold", None);
+            let publish = async {
+                sleep(2 * SECOND).await;
+                w.db.publish(Sold(1)).await.unwrap();
+            };
+            let read = cut.next(async || sold.next().await);
+            let ((), read, tapped) =
+                tokio::join!(publish, read, cut.next(async || tap.next().await));
+            assert_eq!((read.unwrap().unwrap().0, tapped.unwrap().value), (1, 1.into()));
+        }),
+        row(
+            "OpaqueEvents::start_publishing OpaqueEvents::publish OpaqueEvents::republish \
+             OpaqueEvents::delivered",
+            async |w, cut| {
+                let events = OpaqueEvents::new(&w.web, "Sold").unwrap();
+                let mut opaque = events.subscribe(8).await.unwrap();
+                w.db.publish(Sold(1)).await.unwrap();
+                let mut event = (*opaque.next().await.unwrap().unwrap()).clone();
+                let mut sold = w.db.subscribe::<Sold>().await.unwrap();
+                cut.run(events.start_publishing()).await;
+                cut.next(async || events.publish(event.clone()).await).await.unwrap();
+                event.run += 1;
+                cut.next(async || events.republish(&event, Delivery::New, SECOND).await)
+                    .await
+                    .unwrap();
+                cut.next(async || events.delivered().await).await;
+                for _ in 0..2 {
+                    assert_eq!(sold.next().await.unwrap().unwrap().0, 1);
+                }
+                assert!(sold.next().now_or_never().is_none());
+            },
+        ),
+        row(
+            "Counter::synced Map::synced Set::synced Register::synced Presence::synced",
+            async |w, cut| {
+                w.db.shared(SALES).add(1).unwrap();
+                let map = w.web.shared(Key::<Map<u64, u64>>::new("map"));
+                let set = w.web.shared(Key::<Set<u64>>::new("set"));
+                let register = w.web.shared(Key::<Register<u64>>::new("register"));
+                cut.run(map.synced()).await;
+                cut.run(set.synced()).await;
+                cut.run(register.synced()).await;
+                cut.next(async || w.web.shared(ONLINE).synced().await).await.unwrap();
+                cut.next(async || w.web.shared(SALES).synced().await).await.unwrap();
+                assert_eq!(w.web.shared(SALES).get(), 1);
+            },
+        ),
+        row("ReplicatedWrite::on Tracked::on Watch Watch::next", async |w, cut| {
+            let (sales, mut changes) = (w.db.shared(SALES), w.web.shared(SALES).watch());
+            cut.run(sales.add(1).unwrap().on(2)).await;
+            while cut.next(async || changes.next().await).await != Some(1) {}
+            let tracked = w.db.shared(ONLINE).track(1, 1).unwrap();
+            cut.run(tracked.on(2)).await;
+            until("the entry is replicated", || w.web.shared(ONLINE).contains(1)).await;
+        }),
+        row("Node::persist_shared", async |w, cut| {
+            let dir = tempfile::tempdir().unwrap();
+            cut.run(w.db.persist_shared(dir.path())).await;
+            sleep(SECOND).await;
+            w.db.shared(SALES).add(1).unwrap();
+            w.db.shutdown().await.unwrap();
+            w.web.persist_shared(dir.path()).await.unwrap();
+            assert_eq!(w.web.shared(SALES).get(), 1);
+            w.web.shutdown().await.unwrap();
+        }),
+    ]
+}
