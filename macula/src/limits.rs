@@ -20,7 +20,8 @@ pub struct Limits {
     /// s.
     pub admission_timeout: Duration,
     /// Maximum number of concurrent admission handshakes: 256. Above the limit, new connections are
-    /// rejected. Above half of it, new peers must first pass address validation.
+    /// rejected. Above half of it, new peers must first pass address validation. With zero, the
+    /// node accepts no incoming connections.
     pub max_admissions: usize,
     /// Timeout for a dial, including the admission proof: 3 s.
     pub dial_timeout: Duration,
@@ -160,6 +161,8 @@ pub const MAX_DENIED_BYTES: usize = 4 << 10;
 pub(crate) const MAX_TIME_LEFT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of hidden nodes connected to one node: 256.
 pub(crate) const HIDDEN_PEERS: usize = 256;
+/// Maximum number of leaves connected to one node, in addition to other hidden nodes: 1024.
+pub(crate) const LEAF_PEERS: usize = 1024;
 /// Maximum number of seeds per node: 1024.
 pub(crate) const SEEDS: usize = 1024;
 /// Maximum size of a seed file: 256 KiB.

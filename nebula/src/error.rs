@@ -50,7 +50,8 @@ impl Error {
         Self::from_display(&error).caused_by(error)
     }
 
-    /// Returns the first error of type `E` in the chain of sources.
+    /// Returns the first error of type `E` among the error that this one was converted from and
+    /// its sources.
     ///
     /// ```
     /// use std::io;
@@ -61,7 +62,7 @@ impl Error {
     /// assert!(is_port_in_use(&io::Error::from(io::ErrorKind::AddrInUse).into()));
     /// ```
     pub fn find<E: std::error::Error + 'static>(&self) -> Option<&E> {
-        let first = std::error::Error::source(self);
+        let first = self.origin().or_else(|| std::error::Error::source(self));
         std::iter::successors(first, |&cause| cause.source()).find_map(|cause| cause.downcast_ref())
     }
 
@@ -142,7 +143,7 @@ impl From<ConfigError> for Error {
 
 impl From<BadServiceName> for Error {
     fn from(error: BadServiceName) -> Self {
-        Self::new(error)
+        Self::from_display(&error).with_origin(error)
     }
 }
 

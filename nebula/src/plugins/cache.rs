@@ -14,7 +14,7 @@ use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::common::{ElapsedClock, PluginSettings, require_methods};
+use super::common::{ElapsedClock, PluginSettings, config_integer, require_methods};
 use super::logic::lru::{ExpiringLruCache, LruSizeLimits};
 use crate::context::trace::KEY_HEADER;
 use crate::error::{Error, Result};
@@ -148,7 +148,7 @@ impl Cache {
     /// method is cached yet.
     pub fn ttl(ttl: Duration) -> Self {
         let config = CacheConfig {
-            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+            ttl_ms: config_integer(ttl.as_millis()),
             methods: Vec::new(),
             all_idempotent: false,
             capacity: DEFAULT_ENTRIES,
@@ -187,7 +187,7 @@ impl Cache {
     /// Sets the maximum size of replies and keys: from 4 KiB to 1 TiB, 64 MiB by default.
     #[must_use]
     pub fn max_bytes(self, bytes: u64) -> Self {
-        self.with(|config| config.max_bytes = bytes)
+        self.with(|config| config.max_bytes = config_integer(bytes.into()))
     }
 
     /// Caches replies separately for each caller. All callers without a node identity count as one

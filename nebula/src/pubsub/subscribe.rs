@@ -218,9 +218,15 @@ pub(super) fn register(
     Box::pin(async move {
         let hub = EventHub::for_node(node);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
-        let has_started =
-            run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
-        hub.follow_publishers(node);
+        // The task owns the guard, so that a cancelled subscription is withdrawn after the receiver
+        // has started. Publishers assume that a new receiver wants every event.
+        let start = run_in_task(node, async move {
+            let SubscriptionGuard { topic, node, .. } = &registration;
+            let has_started = start_receiver(Arc::clone(topic), node.clone()).await?;
+            hub.follow_publishers(node);
+            Ok::<_, SubscribeError>((registration, has_started))
+        });
+        let (registration, has_started) = start.await?;
         // A node that starts publishing later discovers this node and notifies it.
         match has_started {
             true if !cfg!(mutant = "first_event_trusts_the_directory") => {
@@ -326,7 +332,7 @@ impl SubscriptionGuard {
             all.extend(kept);
         }
         if self.topic.is_published() && !skips_own {
-            let kept = self.topic.kept_events(self.subscriber.wanted.interests(), true);
+            let kept = self.topic.kept_events(self.subscriber.wanted.interests(), true, true);
             all.push((NodeRef::clone(&self.topic.this_node), kept));
         }
         all
@@ -357,7 +363,9 @@ impl SubscriptionGuard {
                 let bytes = frame.key.len() + frame.body.len();
                 let (publisher, number) = (Arc::clone(&publisher), frame.number);
                 let trace = frame.trace.map(Box::new);
-                last.push((time, key, BufferedEvent { publisher, number, event, trace, bytes }));
+                let cluster = frame.cluster.map(Arc::from);
+                let event = BufferedEvent { publisher, number, event, trace, cluster, bytes };
+                last.push((time, key, event));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
@@ -389,8 +397,13 @@ impl Drop for SubscriptionGuard {
             spawn(&self.node, async move {
                 announce(&topic, &node).await;
                 if is_last {
+                    // Strong references would keep the port of a stopped node open meanwhile.
+                    let idle = Arc::downgrade(&topic);
+                    drop((topic, node));
                     sleep(IDLE_TIMEOUT).await;
-                    topic.stop_receiver_if_unused(ending).await;
+                    if let Some(topic) = idle.upgrade() {
+                        topic.stop_receiver_if_unused(ending).await;
+                    }
                 }
             });
         }

@@ -167,7 +167,7 @@ impl From<TopologyError> for Error {
 
 impl From<SelectorParseError> for Error {
     fn from(error: SelectorParseError) -> Self {
-        Self::new(error)
+        Self::from_display(&error).with_origin(error)
     }
 }
 

@@ -34,7 +34,6 @@ impl Around<'_> {
     /// call has already been [answered](Inbound::answer), nothing runs. The method runs at most
     /// once: a second call of `next` is rejected.
     ///
-    ///
     /// # Errors
     ///
     /// A remaining plugin rejected the call.

@@ -21,9 +21,14 @@ const SETTING_TYPES: [&str; 7] =
 const SETTING_STRUCTS: [&str; 4] = ["Limits", "Quota", "Config", "Filter"];
 
 /// Items that only generated code uses. The macros check the values.
-const GENERATED: &str = "deferred MethodInfo::idle_ms MethodInfo::version";
+const GENERATED: &str = "deferred timeout_ms max_concurrent queue max_extensions \
+    MethodInfo::idle_ms MethodInfo::version EventInfo::new";
 /// Items whose numbers are ids, versions, seeds or measurements.
-const NOT_SETTINGS: &str = "";
+const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service \
+    EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit \
+    Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
+    ServiceInfo::find Service::started View::providers View::provider_list next_generation \
+    MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run";
 
 /// A public function, future type or field.
 #[derive(Debug)]

@@ -4,8 +4,9 @@ use std::io;
 use std::net::{TcpListener, UdpSocket};
 
 use nebula::config::ConfigError;
+use nebula::nodes::ShareError;
 use nebula::testing::TestRealm;
-use nebula::{Error, Limits, Service, ServiceError, StartError};
+use nebula::{Error, Limits, Service, ServiceError, Share, StartError};
 use nebula_federation::{Bridge, BridgeError};
 use nebula_jobs::JobsError;
 use nebula_jobs::testing::MemoryStore;
@@ -37,6 +38,9 @@ async fn error_of_a_node_has_its_typed_source() {
     let error = node().identity(dir.path()).start().await.unwrap_err();
     assert!(matches!(error.find(), Some(StartError::Key(_))), "{error}");
 
+    let error = node().certs(dir.path()).start().await.unwrap_err();
+    assert!(matches!(error.find(), Some(StartError::Trust(_))), "{error}");
+
     let mut limits = Limits::default();
     limits.max_members = 0;
     let error = node().limits(limits).start().await.unwrap_err();
@@ -67,6 +71,14 @@ async fn errors_of_voters_queues_and_bridges_stay_typed_after_conversion() {
     let error = Error::from(bridge.start().await.unwrap_err());
     assert!(matches!(error.find(), Some(BridgeError::Cluster(_))), "{error}");
     node.shutdown().await.unwrap();
+}
+
+/// A source with the same message would be printed twice in a chain of errors.
+#[test]
+fn other_errors_can_be_found_without_being_a_source() {
+    let error = Error::from(Share::new(nebula::prelude::node("db"), 2.0).unwrap_err());
+    assert!(error.find::<ShareError>().is_some());
+    assert!(std::error::Error::source(&error).is_none());
 }
 
 #[tokio::test]

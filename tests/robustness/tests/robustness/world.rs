@@ -161,7 +161,7 @@ impl World {
         Self { cluster, shop: ShopClient::new(&web), db, web, store, nodes: Vec::new() }
     }
 
-    /// Checks that the nodes are idle and can shut down, and that no task outlives them.
+    /// Checks that the nodes are idle and can shut down, and that no port or task outlives them.
     pub(crate) async fn close(self) {
         let metrics = Handle::current().metrics();
         let parks = metrics.worker_park_count(0);
@@ -172,7 +172,15 @@ impl World {
         for node in self.nodes.iter().chain([&*self.web, &*self.db]) {
             node.shutdown().await.unwrap();
         }
+        let (network, addresses) =
+            (self.cluster.network().clone(), [&self.web, &self.db].map(|node| node.local_addr()));
         drop(self);
+        sleep(2 * SECOND).await;
+        for address in addresses {
+            let mesh = Mesh::builder("successor").cookie(Cookie::new(cookie("other")).unwrap());
+            let mesh = mesh.memory(network.clone(), address).start().await;
+            mesh.expect("a stopped node holds its port").abort();
+        }
         sleep(5 * MINUTE).await;
         assert_eq!(metrics.num_alive_tasks(), 0, "tasks outlive their nodes");
     }
@@ -188,11 +196,6 @@ impl World {
         let node = node.into();
         self.nodes.push(node.clone());
         node
-    }
-
-    pub(crate) async fn add_node(&mut self, name: &str) -> Node {
-        let node = self.cluster.node(name).start().await;
-        self.keep(node)
     }
 
     /// A node with the address [`address(number)`](address), which joins the cluster.

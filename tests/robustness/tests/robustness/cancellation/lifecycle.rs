@@ -1,13 +1,24 @@
 //! Starting, changing and stopping nodes, services, bridges and the gateway.
 
+use nebula::plugin::{Host, Plugin};
 use nebula::plugins::Timeout;
 use nebula::testing::{TestRealm, ms};
-use nebula::{DesiredState, Node, Service, ServiceHandle, ServiceState};
+use nebula::{Children, DesiredState, Node, Service, ServiceHandle, ServiceState};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use super::{Case, Cut, row};
 use crate::world::{MINUTE, SECOND, ShopClient, Slow, Store, Tiny, World, until};
+
+/// A plugin whose start hook never returns.
+struct Stuck;
+
+#[nebula::plugin]
+impl Plugin for Stuck {
+    async fn start(&self, _: &Host) -> nebula::Result<Children> {
+        std::future::pending().await
+    }
+}
 
 fn slow_service() -> Service {
     Service::new(Store::default()).name("slow").plugin(Slow)
@@ -61,6 +72,12 @@ pub(super) fn rows() -> Vec<Case> {
             }
             assert_stopped(w).await;
         }),
+        row("NodeBuilder::start", async |w, cut| {
+            let stuck = Service::new(Store::default()).name("stuck").plugin(Stuck);
+            let builder = w.builder(1).serve(Tiny).serve(stuck.start_limit(10 * MINUTE));
+            assert!(cut.run(builder.start()).await.is_none());
+            assert_stopped(w).await;
+        }),
         row("Node::shutdown", async |w, cut| {
             let node = w.builder(1).serve(slow_service()).start().await.unwrap();
             cut.run(node.shutdown()).await;
@@ -97,7 +114,7 @@ pub(super) fn rows() -> Vec<Case> {
                 let [first, second, third] = ["a", "b", "c"].map(&mut builder);
                 let node = third.start().await;
                 cut.run(w.cluster.shutdown(&node)).await;
-                until("the node has left", || w.db.nodes().len() == 2).await;
+                assert_stopped(w).await;
                 let started = [
                     cut.run(first.start()).await,
                     cut.run(second.try_start()).await.map(Result::unwrap),

@@ -91,13 +91,13 @@ pub(super) fn rows() -> Vec<Case> {
             "All::rolling Multicast::rolling Rolling::max_failures",
             ["batch", WORKS],
             async |w, x| {
-                w.shop.work(1).all().rolling(1).max_failures(x.size()).await?;
+                let _ = w.shop.work(1).all().rolling(1).max_failures(x.size()).await?;
                 let raw = w.web.call_raw("Shop", "work", json!([1])).multicast().rolling(x.size());
                 assert_eq!(raw.await.is_ok(), x == Extreme::Max);
                 Ok(w.shop.work(1).all().rolling(x.size()).await.map(drop)?)
             },
         ),
-        row("at_least", ["at least", "quorum"], async |w, x| {
+        row("at_least", ["use `at_least(1)`", "quorum"], async |w, x| {
             let _ = w.shop.work(1).agreed(at_least(x.size())).await;
             Ok(w.shop.work(1).quorum(at_least(x.size())).await.map(drop)?)
         }),

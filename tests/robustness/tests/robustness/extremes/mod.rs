@@ -59,6 +59,10 @@ impl Extreme {
         self.pick(0.0, f64::MAX)
     }
 
+    fn probability(self) -> f64 {
+        self.pick(0.0, 1.0)
+    }
+
     /// The epoch, or the latest time of the platform, to within a second.
     fn date(self) -> SystemTime {
         let add = |time: SystemTime, bit: u32| time.checked_add(Duration::from_secs(1 << bit));

@@ -8,10 +8,13 @@ use macula::rpc::admission::{Entry, Gate, hold_time};
 use macula::rpc::{CallControl, CallCounts, DeadlineBudget, StartInput};
 use nebula::testing::ms;
 use nebula::{Limits, NodeBuilder, RelayLimits, Service};
+use test_support::ca::TestCa;
 use tokio::time::{Instant, sleep};
 
 use super::{Case, Extreme, Outcome, WORKS, row};
 use crate::world::{MINUTE, SECOND, ShopClient, Store, World};
+
+const STILL_IN_FLIGHT: &str = "still in flight after the grace period";
 
 /// Starts a node, which makes and serves calls, and then shuts down during a stream.
 async fn run_node(w: &mut World, builder: NodeBuilder) -> Outcome {
@@ -56,7 +59,7 @@ async fn survives_faults(w: &World) -> Outcome {
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
-        row("NodeBuilder::grace", [WORKS; 2], async |w, x| {
+        row("NodeBuilder::grace", [STILL_IN_FLIGHT, WORKS], async |w, x| {
             run_node(w, w.builder(1).grace(x.time())).await
         }),
         row("NodeBuilder::join_timeout NodeBuilder::max_extensions", [WORKS; 2], async |w, x| {
@@ -77,7 +80,7 @@ pub(super) fn rows() -> Vec<Case> {
         row("Limits::max_members", ["`max_members` must be", WORKS], async |w, x| {
             with_limits(w, |limits| limits.max_members = x.size()).await
         }),
-        row("Limits::max_admissions", ["refused", WORKS], async |w, x| {
+        row("Limits::max_admissions", ["timed out", WORKS], async |w, x| {
             with_limits(w, |limits| limits.max_admissions = x.size()).await
         }),
         row("Limits::max_calls_per_peer", ["overloaded", WORKS], async |w, x| {
@@ -103,7 +106,7 @@ pub(super) fn rows() -> Vec<Case> {
             limits.bytes_per_second = x.u64();
             run_node(w, w.builder(1).relay(limits)).await
         }),
-        row("[durations in a file]", [WORKS; 2], async |w, x| {
+        row("[durations in a file]", [STILL_IN_FLIGHT, WORKS], async |w, x| {
             let keys =
                 ["grace", "join_timeout", "limits.idle_timeout", "limits.unused_connection_time"];
             with_file(w, &keys, &file_time(x)).await
@@ -114,7 +117,7 @@ pub(super) fn rows() -> Vec<Case> {
         row("[default_timeout in a file]", ["greater than zero", "24 hours"], async |w, x| {
             with_file(w, &["default_timeout"], &file_time(x)).await
         }),
-        row("[overflow in a file]", [WORKS, "invalid duration"], async |w, x| {
+        row("[overflow in a file]", [STILL_IN_FLIGHT, "invalid duration"], async |w, x| {
             with_file(w, &["grace"], &format!("'{}h'", x.u64())).await
         }),
         row("[sizes in a file]", ["greater than zero", WORKS], async |w, x| {
@@ -154,6 +157,14 @@ pub(super) fn rows() -> Vec<Case> {
                 Ok(())
             },
         ),
+        row("Mesh::revoke Certificate::is_due_for_renewal", [WORKS, "expire"], async |w, x| {
+            let certs = tempfile::tempdir()?;
+            TestCa::new().issue(certs.path(), "shop/admin/extra-1");
+            let admin = w.keep(w.lone_builder("shop", 1).certs(certs.path()).start().await?);
+            let certificate = admin.mesh().certificate(&admin.id()).unwrap();
+            assert_eq!(certificate.is_due_for_renewal(x.date()), x == Extreme::Max);
+            Ok(admin.mesh().revoke("till-7", x.date())?)
+        }),
         row("Node::wait_for_nodes", [WORKS, "only 2 of"], async |w, x| {
             w.web.wait_for_nodes(2, x.time()).await?;
             Ok(w.web.wait_for_nodes(x.size(), SECOND).await?)
@@ -219,13 +230,17 @@ pub(super) fn rows() -> Vec<Case> {
              Links::duplicate Faults::bandwidth Links::bandwidth",
             [WORKS; 2],
             async |w, x| {
-                let links = w.cluster.everywhere().jitter(x.time()).reorder(x.f64(), x.time());
-                links.duplicate(x.f64()).bandwidth(x.u64());
+                let links =
+                    w.cluster.everywhere().jitter(x.time()).reorder(x.probability(), x.time());
+                links.duplicate(x.probability()).bandwidth(x.u64());
                 survives_faults(w).await
             },
         ),
         row("Faults::outages Links::outages", [WORKS; 2], async |w, x| {
-            assert_eq!(Faults::none().outages(x.f64(), x.time()).is_total(), x == Extreme::Max);
+            assert_eq!(
+                Faults::none().outages(x.probability(), x.time()).is_total(),
+                x == Extreme::Max
+            );
             w.cluster.everywhere().outages(0.5, x.time());
             survives_faults(w).await
         }),
@@ -234,9 +249,16 @@ pub(super) fn rows() -> Vec<Case> {
              MemoryNetwork::link_loss",
             [WORKS; 2],
             async |w, x| {
-                w.cluster.network().loss(x.f64());
-                w.cluster.network().link_loss(w.web.local_addr(), w.db.local_addr(), x.f64());
-                w.cluster.everywhere().loss(x.f64()).burst_loss(x.f64(), x.f64());
+                w.cluster.network().loss(x.probability());
+                w.cluster.network().link_loss(
+                    w.web.local_addr(),
+                    w.db.local_addr(),
+                    x.probability(),
+                );
+                w.cluster
+                    .everywhere()
+                    .loss(x.probability())
+                    .burst_loss(x.probability(), x.probability());
                 survives_faults(w).await
             },
         ),

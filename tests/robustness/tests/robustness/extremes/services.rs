@@ -151,17 +151,19 @@ pub(super) fn rows() -> Vec<Case> {
         row("Cache::capacity CacheConfig::capacity", ["between 1 and"; 2], async |w, x| {
             run_service(w, store().plugin(Cache::ttl(MINUTE).capacity(x.u32()))).await
         }),
-        row("Cache::max_bytes CacheConfig::max_bytes", ["max_bytes"; 2], async |w, x| {
+        row("Cache::max_bytes CacheConfig::max_bytes", ["between"; 2], async |w, x| {
             run_service(w, store().plugin(Cache::ttl(MINUTE).max_bytes(x.u64()))).await
         }),
-        row("ConcurrencyLimit::new ConcurrencyLimitConfig::limit", ["limit"; 2], async |w, x| {
-            run_service(w, store().plugin(ConcurrencyLimit::new(x.u32()))).await
-        }),
-        row("ConcurrencyLimit::method", ["methods.work"; 2], async |w, x| {
+        row(
+            "ConcurrencyLimit::new ConcurrencyLimitConfig::limit",
+            ["limit", WORKS],
+            async |w, x| run_service(w, store().plugin(ConcurrencyLimit::new(x.u32()))).await,
+        ),
+        row("ConcurrencyLimit::method", ["methods.work", WORKS], async |w, x| {
             run_service(w, store().plugin(ConcurrencyLimit::by_method().method("work", x.u32())))
                 .await
         }),
-        row("ConcurrencyLimitConfig::retry_after_ms", ["retry_after_ms"; 2], async |w, x| {
+        row("ConcurrencyLimitConfig::retry_after_ms", [WORKS; 2], async |w, x| {
             configure(w, ConcurrencyLimit::new(1), "retry_after_ms", x.u32().into()).await
         }),
         row(
@@ -172,7 +174,7 @@ pub(super) fn rows() -> Vec<Case> {
         row("RateLimit::burst RateLimitConfig::burst", ["burst"; 2], async |w, x| {
             run_service(w, store().plugin(RateLimit::per_second(100).burst(x.u32()))).await
         }),
-        row("Timeout::new", ["limit_ms"; 2], async |w, x| {
+        row("Timeout::new", ["between"; 2], async |w, x| {
             run_service(w, store().plugin(Timeout::new(x.time()))).await
         }),
         row("Timeout::method", ["methods.work"; 2], async |w, x| {
