@@ -183,7 +183,9 @@ impl Voter {
         );
         node.runtime().spawn(Arc::clone(&engine).run(queues));
         node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
-        node.runtime().spawn(watch_others(Arc::clone(&engine), node.clone(), among));
+        // The task holds the node, and thereby its port, so it must not outlive the voter.
+        let watch = watch_others(Arc::clone(&engine), node.clone(), among);
+        node.runtime().spawn(engine.stopped.clone().run_until_cancelled_owned(watch));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
         node.serve(Service::new(LockService(Arc::clone(&engine)))).await?;
         announce(&engine, node).await?;

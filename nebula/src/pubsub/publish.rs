@@ -60,7 +60,8 @@ struct Options {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Published {
-    /// The number of nodes with a matching subscription, including this node.
+    /// The number of nodes with a matching subscription, including this node. Another node may
+    /// still count for 30 s after its last subscription was dropped.
     pub nodes: usize,
     /// The number of queue groups. One worker in each gets the event.
     pub groups: usize,

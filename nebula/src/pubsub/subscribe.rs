@@ -218,15 +218,9 @@ pub(super) fn register(
     Box::pin(async move {
         let hub = EventHub::for_node(node);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
-        // The task owns the guard, so that a cancelled subscription is withdrawn after the receiver
-        // has started. Publishers assume that a new receiver wants every event.
-        let start = run_in_task(node, async move {
-            let SubscriptionGuard { topic, node, .. } = &registration;
-            let has_started = start_receiver(Arc::clone(topic), node.clone()).await?;
-            hub.follow_publishers(node);
-            Ok::<_, SubscribeError>((registration, has_started))
-        });
-        let (registration, has_started) = start.await?;
+        let has_started =
+            run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
+        hub.follow_publishers(node);
         // A node that starts publishing later discovers this node and notifies it.
         match has_started {
             true if !cfg!(mutant = "first_event_trusts_the_directory") => {

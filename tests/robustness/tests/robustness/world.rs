@@ -175,7 +175,8 @@ impl World {
         let (network, addresses) =
             (self.cluster.network().clone(), [&self.web, &self.db].map(|node| node.local_addr()));
         drop(self);
-        sleep(2 * SECOND).await;
+        // QUIC drains a connection whose handshake was interrupted for three seconds.
+        sleep(ms(3500)).await;
         for address in addresses {
             let mesh = Mesh::builder("successor").cookie(Cookie::new(cookie("other")).unwrap());
             let mesh = mesh.memory(network.clone(), address).start().await;

@@ -12,9 +12,9 @@ use crate::world::{SECOND, Sold, World, until};
 const SALES: Key<Counter> = Key::new("sales");
 const ONLINE: Key<Presence<u64, u64>> = Key::new("online");
 
-/// Checks that `db` has no subscriber for [`Sold`].
+/// Checks that `db` has no subscriber for [`Sold`] once the receiver's idle timeout has passed.
 async fn assert_unsubscribed(w: &World) {
-    sleep(SECOND).await;
+    sleep(32 * SECOND).await;
     assert_eq!(w.db.publish(Sold(0)).await.unwrap().nodes, 0);
 }
 
@@ -32,9 +32,12 @@ pub(super) fn rows() -> Vec<Case> {
             w.db.publish(Sold(0)).await.unwrap();
             let events = OpaqueEvents::new(&w.web, "Sold").unwrap();
             cut.run(events.observe(|_| {})).await;
-            assert_unsubscribed(w).await;
             cut.run(events.subscribe(1)).await;
             assert_unsubscribed(w).await;
+        }),
+        row("Subscribe", async |w, cut| {
+            // The world checks that the receiver's idle timeout does not hold the port.
+            cut.run(w.web.subscribe::<Sold>()).await;
         }),
         row("StartWorker", async |w, cut| {
             w.web.publish(Sold(0)).await.unwrap();

@@ -8,7 +8,7 @@ use macula::rpc::admission::{Entry, Gate, hold_time};
 use macula::rpc::{CallControl, CallCounts, DeadlineBudget, StartInput};
 use nebula::testing::ms;
 use nebula::{Limits, NodeBuilder, RelayLimits, Service};
-use test_support::ca::TestCa;
+use test_support::TestCa;
 use tokio::time::{Instant, sleep};
 
 use super::{Case, Extreme, Outcome, WORKS, row};
@@ -160,7 +160,8 @@ pub(super) fn rows() -> Vec<Case> {
         row("Mesh::revoke Certificate::is_due_for_renewal", [WORKS, "expire"], async |w, x| {
             let certs = tempfile::tempdir()?;
             TestCa::new().issue(certs.path(), "shop/admin/extra-1");
-            let admin = w.keep(w.lone_builder("shop", 1).certs(certs.path()).start().await?);
+            let admin = w.lone_builder("shop", 1).certs(certs.path()).allow_cookie(false);
+            let admin = w.keep(admin.start().await?);
             let certificate = admin.mesh().certificate(&admin.id()).unwrap();
             assert_eq!(certificate.is_due_for_renewal(x.date()), x == Extreme::Max);
             Ok(admin.mesh().revoke("till-7", x.date())?)
