@@ -73,7 +73,8 @@ impl NodeBuilder {
     /// # Cancel safety
     ///
     /// If the future is dropped, the node shuts down in the background: it stops its services,
-    /// leaves the cluster, and then releases its port and its key.
+    /// leaves the cluster, and then releases its port and its key. A running start hook is not
+    /// interrupted, and keeps the port open for up to the [start limit](Service::start_limit).
     pub async fn start(self) -> Result<Node> {
         self.start_boxed().await
     }

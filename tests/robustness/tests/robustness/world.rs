@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+/// How long a stopped node may hold its port: QUIC drains an interrupted handshake for 3 s.
+pub(crate) const PORT_RELEASE_TIME: Duration = Duration::from_millis(3500);
 /// The wire id of the method of [`World::serve_untyped`].
 const UNTYPED_METHOD: u64 = 7;
 
@@ -175,8 +177,7 @@ impl World {
         let (network, addresses) =
             (self.cluster.network().clone(), [&self.web, &self.db].map(|node| node.local_addr()));
         drop(self);
-        // QUIC drains a connection whose handshake was interrupted for three seconds.
-        sleep(ms(3500)).await;
+        sleep(PORT_RELEASE_TIME).await;
         for address in addresses {
             let mesh = Mesh::builder("successor").cookie(Cookie::new(cookie("other")).unwrap());
             let mesh = mesh.memory(network.clone(), address).start().await;

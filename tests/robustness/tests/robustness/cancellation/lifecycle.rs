@@ -8,7 +8,9 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use super::{Case, Cut, row};
-use crate::world::{MINUTE, SECOND, ShopClient, Slow, Store, Tiny, World, until};
+use crate::world::{
+    MINUTE, PORT_RELEASE_TIME, PingClient, SECOND, ShopClient, Slow, Store, Tiny, World, until,
+};
 
 /// A plugin whose start hook never returns.
 struct Stuck;
@@ -26,7 +28,7 @@ fn slow_service() -> Service {
 
 /// Waits until only `db` and `web` are left, and checks that the addresses 1 and 2 are free.
 async fn assert_stopped(w: &World) {
-    sleep(2 * SECOND).await;
+    sleep(PORT_RELEASE_TIME).await;
     until("the node has left", || w.db.nodes().len() == 2).await;
     for number in [1, 2] {
         w.lone_builder("other", number).start().await.unwrap().shutdown().await.unwrap();
@@ -74,8 +76,12 @@ pub(super) fn rows() -> Vec<Case> {
         }),
         row("NodeBuilder::start", async |w, cut| {
             let stuck = Service::new(Store::default()).name("stuck").plugin(Stuck);
-            let builder = w.builder(1).serve(Tiny).serve(stuck.start_limit(10 * MINUTE));
+            let builder = w.builder(1).serve(Tiny).serve(stuck.start_limit(20 * SECOND));
             assert!(cut.run(builder.start()).await.is_none());
+            sleep(SECOND).await;
+            PingClient::new(&w.web).ping().no_wait().await.unwrap_err();
+            // The hook is not interrupted, so the port is held until the start limit.
+            sleep(20 * SECOND).await;
             assert_stopped(w).await;
         }),
         row("Node::shutdown", async |w, cut| {
@@ -123,7 +129,7 @@ pub(super) fn rows() -> Vec<Case> {
                 for node in started.iter().flatten() {
                     w.cluster.shutdown(node).await.unwrap();
                 }
-                sleep(2 * SECOND).await;
+                sleep(PORT_RELEASE_TIME).await;
                 cut.run(w.cluster.restart_as_new(&node)).await;
                 w.cluster.shutdown(&node).await.unwrap();
                 assert_stopped(w).await;
@@ -175,8 +181,8 @@ pub(super) fn rows() -> Vec<Case> {
             },
         ),
         row("ClusterHandle::drain ClusterHandle::resume", async |w, cut| {
-            // More services than one poll has the budget to change.
-            for number in 0..150 {
+            // At full size, more services than one poll has the budget to change.
+            for number in 0..test_support::by_profile(5, 150, 150) {
                 let service = Service::new(Tiny).name(format!("tiny-{number}"));
                 w.db.serve(service).await.unwrap();
             }
