@@ -173,10 +173,10 @@ async fn largest_settings_of_jobs_fit_into_postgres() {
     let node = TestRealm::new().node("db").serve(Store::default()).start().await.unwrap();
     let shop = ShopClient::new(&node);
     let test = async {
-        let queue = Jobs::connect(&node, &postgres.database("runner"));
+        let queue = Jobs::connect(&node, postgres.database("runner"));
         run_jobs(with_runner_settings(queue, Extreme::Max), &shop).await?;
         for (database, x) in [("zero", Extreme::Zero), ("max", Extreme::Max)] {
-            add_jobs(&Jobs::connect(&node, &postgres.database(database)).await?, &shop, x).await?;
+            add_jobs(&Jobs::connect(&node, postgres.database(database)).await?, &shop, x).await?;
         }
         Outcome::Ok(())
     };
