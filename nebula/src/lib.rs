@@ -139,7 +139,7 @@ pub use macula::rpc::admission::Priority;
 pub use macula::rpc::{HeaderError, Headers};
 #[doc(inline)]
 pub use macula::trust;
-pub use macula::{Io, Limits, Reach, RelayLimits};
+pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 
 pub use bootstrap::roles::Roles;
 pub use call::{

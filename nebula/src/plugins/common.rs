@@ -134,3 +134,9 @@ pub(super) fn reason(refusal: &Refusal) -> &str {
         Refusal::Overloaded { .. } | Refusal::Expired => outcome(Ended::Refused(refusal)),
     }
 }
+
+/// Caps a value at the largest TOML integer, so that the plugin's own check rejects it and names
+/// the valid range.
+pub(super) fn config_integer(value: u128) -> u64 {
+    i64::try_from(value).unwrap_or(i64::MAX).unsigned_abs()
+}

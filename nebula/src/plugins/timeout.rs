@@ -9,7 +9,7 @@ use nebula_config::{Invalid, Schema};
 use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 
-use super::common::{PluginSettings, require_methods};
+use super::common::{PluginSettings, config_integer, require_methods};
 use crate::error::Result;
 use crate::service::plugin::call::MethodTimeLimit;
 use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
@@ -101,7 +101,7 @@ impl Timeout {
 }
 
 fn millis(limit: Duration) -> u64 {
-    u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)
+    config_integer(limit.as_millis())
 }
 
 #[macula_macros::plugin]

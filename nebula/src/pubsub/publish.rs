@@ -37,6 +37,10 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Builder for publishing an event: see [`Node::publish`](nebula::Node::publish). Awaiting it
 /// publishes the event.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the event is either queued for all its receivers or not published.
 #[must_use = "an event is not published until it is awaited: `.await`"]
 pub struct Publish<'n, E> {
     node: &'n Node,
@@ -56,7 +60,8 @@ struct Options {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Published {
-    /// The number of nodes with a matching subscription, including this node.
+    /// The number of nodes with a matching subscription, including this node. Another node may
+    /// still count for 30 s after its last subscription was dropped.
     pub nodes: usize,
     /// The number of queue groups. One worker in each gets the event.
     pub groups: usize,
@@ -116,6 +121,10 @@ impl<'n, E: Event> IntoFuture for Publish<'n, E> {
 }
 
 /// The future of a [`Publish`].
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the event is either queued for all its receivers or not published.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Publishing<'n, E>(PublishState<'n, E>);
 

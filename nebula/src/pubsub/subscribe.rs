@@ -50,6 +50,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Without a key or a pattern, the subscription receives all events of the type. The typestate
 /// `Keys` records whether such a filter is set.
+///
+/// # Cancel safety
+///
+/// Dropping the future removes the subscription.
 #[must_use = "a subscription does not start until it is awaited: `.await`"]
 pub struct Subscribe<'n, E, Keys = AllKeys> {
     node: &'n Node,
@@ -387,8 +391,13 @@ impl Drop for SubscriptionGuard {
             spawn(&self.node, async move {
                 announce(&topic, &node).await;
                 if is_last {
+                    // Strong references would keep the port of a stopped node open meanwhile.
+                    let idle = Arc::downgrade(&topic);
+                    drop((topic, node));
                     sleep(IDLE_TIMEOUT).await;
-                    topic.stop_receiver_if_unused(ending).await;
+                    if let Some(topic) = idle.upgrade() {
+                        topic.stop_receiver_if_unused(ending).await;
+                    }
                 }
             });
         }

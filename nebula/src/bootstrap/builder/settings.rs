@@ -8,7 +8,7 @@ use std::time::Duration;
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::SecretKey;
 use macula::text::Safe;
-use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
+use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits, StartError};
 
 use super::NodeBuilder;
 use super::trust::TrustSettings;
@@ -102,7 +102,7 @@ impl NodeSettings {
         if let Some(realm) = &self.realm {
             mesh = mesh.realm(realm);
         }
-        mesh = self.trust.apply(mesh).map_err(|error| Error::msg(error.to_string()))?;
+        mesh = self.trust.apply(mesh).map_err(|error| Error::new(StartError::from(error)))?;
         if let Some(path) = &self.identity {
             mesh = mesh.identity_file(path);
         }
