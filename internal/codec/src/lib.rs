@@ -22,6 +22,7 @@ pub mod shape;
 pub mod shared_body;
 pub mod text;
 mod type_graph;
+pub mod vectored;
 pub mod wire;
 pub mod write;
 

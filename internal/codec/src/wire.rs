@@ -5,8 +5,8 @@
 //!
 //! An argument, value or error that *is* a byte string (`Vec<u8>`, `Bytes`, `Box<[u8]>`) is copied
 //! in bulk. If a `Vec<u8>` is nested in another value, serde passes it byte by byte. `Bytes` is
-//! always copied in bulk, and is zero-copy if it is itself the argument, value or error, is at
-//! least 33 KiB long, and makes up at least half of the body.
+//! always copied in bulk, and can be zero-copy if it is itself the argument, value or error: see
+//! [`vectored`] for encoding, and [`shared_body`] for decoding.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::cbor::{self, put_head};
 use crate::read::{self, ReadError};
 use crate::write::{WriteError, put_varint, write};
-use crate::{Format, shared_body};
+use crate::{Format, shared_body, vectored};
 
 /// A value that can be an argument, a reply or an error of a service method: owned, sendable, and
 /// serializable with serde. The trait is implemented for every such type.
@@ -177,9 +177,11 @@ pub fn encode<T: Serialize + 'static>(
     out: &mut Vec<u8>,
 ) -> Result<(), Unencodable> {
     if let Some(bytes) = as_byte_string(value) {
-        out.reserve(bytes.len() + MAX_LENGTH_BYTES);
         put_byte_string_head(bytes.len(), format, out);
-        out.extend_from_slice(bytes);
+        let shared = (value as &dyn Any).downcast_ref();
+        if !shared.is_some_and(|shared| vectored::try_share(shared, out)) {
+            out.extend_from_slice(bytes);
+        }
         return Ok(());
     }
     let before = out.len();
@@ -223,9 +225,6 @@ pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
         left => Err(Malformed::of(format!("{left} trailing bytes"))),
     }
 }
-
-/// The maximum size of a length prefix, in bytes.
-const MAX_LENGTH_BYTES: usize = 10;
 
 /// Returns the encoding of the variant of a `Result`, without its content.
 fn variant(is_ok: bool, format: Format) -> &'static [u8] {

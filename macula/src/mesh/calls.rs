@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -16,7 +17,7 @@ use crate::identity::NodeId;
 use crate::reports::PeerState;
 use crate::rpc::channel::Channel;
 use crate::rpc::client::ChannelProvider;
-use crate::rpc::{CallCounts, Request, ResponseFuture, RpcError, StartInput};
+use crate::rpc::{CallCounts, Request, ResponseFuture, RpcError, StartInput, VectoredRequest};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
@@ -47,7 +48,7 @@ impl Mesh {
     /// Calls one node, and waits for its reply until the request's deadline. Dropping the future
     /// cancels the call on that node.
     pub fn call_to(&self, node: NodeId, request: Request) -> ResponseFuture {
-        ResponseFuture::new(self.0.clone(), node, request)
+        self.call_vectored(node, request, Vec::new(), None)
     }
 
     /// Like [`call_to`](Self::call_to), but sends the request before it returns if there is a
@@ -60,7 +61,34 @@ impl Mesh {
         now: Instant,
         waker: &Waker,
     ) -> ResponseFuture {
-        ResponseFuture::sent(&self.0, node, request, now, waker)
+        self.call_vectored(node, request, Vec::new(), Some((now, waker)))
+    }
+
+    /// Like [`call_to`](Self::call_to), or like [`call_now`](Self::call_now) if `now` is given, for
+    /// a body in several chunks: `request.body`, followed by `tail`.
+    ///
+    /// The chunks are not copied. The handler receives them as one body, also on a node of an older
+    /// release, and [`Limits::max_body`](crate::Limits) applies to their total length.
+    ///
+    /// ```
+    /// # use macula::{Mesh, NodeId, rpc::{Request, Response}};
+    /// async fn upload(mesh: &Mesh, to: NodeId, mut request: Request, file: bytes::Bytes) -> Response {
+    ///     request.body = "report.pdf\n".into();
+    ///     mesh.call_vectored(to, request, vec![file], None).await
+    /// }
+    /// ```
+    pub fn call_vectored(
+        &self,
+        node: NodeId,
+        request: Request,
+        tail: Vec<Bytes>,
+        now: Option<(Instant, &Waker)>,
+    ) -> ResponseFuture {
+        let request = VectoredRequest { request, tail };
+        match now {
+            Some((now, waker)) => ResponseFuture::sent(&self.0, node, request, now, waker),
+            None => ResponseFuture::new(self.0.clone(), node, request),
+        }
     }
 
     /// Calls a streaming method, which has an input stream or a stream of reply items, on one node.
@@ -72,7 +100,18 @@ impl Mesh {
         request: Request,
         input: Option<StartInput>,
     ) -> ResponseFuture {
-        ResponseFuture::opening(self.0.clone(), node, request, input)
+        self.open_vectored(node, request, Vec::new(), input)
+    }
+
+    /// Like [`open_to`](Self::open_to), for a body in [several chunks](Self::call_vectored).
+    pub fn open_vectored(
+        &self,
+        node: NodeId,
+        request: Request,
+        tail: Vec<Bytes>,
+        input: Option<StartInput>,
+    ) -> ResponseFuture {
+        ResponseFuture::opening(self.0.clone(), node, VectoredRequest { request, tail }, input)
     }
 
     /// Resolves when the node has received the requests that were [sent](ResponseFuture::is_sent)

@@ -3,6 +3,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -61,6 +62,8 @@ struct CallLifecycle {
     stop_reason: Option<StopReason>,
     /// The headers of the reply.
     reply_headers: ReplyHeaderCollector,
+    /// The chunks that continue the body of the reply.
+    reply_tail: Vec<Bytes>,
     ended: bool,
     cancelled: bool,
     /// The response is streamed, on a dedicated stream.
@@ -87,6 +90,7 @@ impl CallControl {
             term,
             stop_reason: None,
             reply_headers: ReplyHeaderCollector::new(long_headers),
+            reply_tail: Vec::new(),
             ended: false,
             cancelled: false,
             replies_with_items: false,
@@ -237,6 +241,34 @@ impl CallControl {
         Ok(items)
     }
 
+    /// Prepares a reply whose body is `first`, followed by the chunks in `tail`. The handler must
+    /// return the result, unchanged, as the body of its [`Answer`](super::Answer).
+    ///
+    /// The chunks are copied only for an in-process caller. Every caller receives them as one body,
+    /// and [`Limits::max_body`](crate::Limits) applies to their total length. A later call replaces
+    /// the chunks, and they are dropped if the handler fails.
+    ///
+    /// ```
+    /// # use macula::rpc::{Answer, Incoming};
+    /// fn download(call: &Incoming, file: bytes::Bytes) -> Answer {
+    ///     call.lease.reply_vectored("report.pdf\n".into(), vec![file]).into()
+    /// }
+    /// ```
+    #[must_use = "the result is the body of the handler's answer"]
+    pub fn reply_vectored(&self, first: Bytes, mut tail: Vec<Bytes>) -> Bytes {
+        if self.0.caller.is_none() {
+            tail.insert(0, first);
+            return tail.concat().into();
+        }
+        // The former chunks are dropped after the lock is released.
+        std::mem::swap(&mut self.0.state.lock().reply_tail, &mut tail);
+        first
+    }
+
+    pub(super) fn take_reply_tail(&self) -> Vec<Bytes> {
+        std::mem::take(&mut self.0.state.lock().reply_tail)
+    }
+
     /// Whether the call has an input or output stream. Such a call may be long-lived, so its poll
     /// times say little about other calls of the method.
     pub(super) fn has_items(&self) -> bool {
@@ -331,121 +363,5 @@ impl fmt::Debug for CallControl {
     }
 }
 
-/// Tracks a request's deadline extension, for a caller that awaits several requests concurrently.
-/// Clones share the same request.
-#[derive(Clone, Debug, Default)]
-pub struct DeadlineExtension(Arc<SharedExtension>);
-
-#[derive(Debug, Default)]
-struct SharedExtension {
-    micros: AtomicU64,
-    /// The incoming call that the request forwards.
-    outer: Option<CallControl>,
-}
-
-impl DeadlineExtension {
-    /// Creates the tracker for a request that forwards the call `outer`. Extending the request also
-    /// extends `outer`.
-    pub fn passed_to(outer: CallControl) -> Self {
-        Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), outer: Some(outer) }))
-    }
-
-    /// The total extension.
-    pub fn by(&self) -> Duration {
-        Duration::from_micros(self.0.micros.load(Ordering::Acquire))
-    }
-
-    pub(crate) fn add(&self, granted: Duration) {
-        let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
-        self.0.micros.fetch_add(micros, Ordering::AcqRel);
-        if let Some(outer) = &self.0.outer {
-            // If the outer call has finished, that cancels the request anyway.
-            let _ = outer.extend(granted);
-        }
-    }
-}
-
-/// Tracks whether a request has been sent, for a caller that abandons the request. Clones share the
-/// same flag.
-#[derive(Clone, Debug, Default)]
-pub struct SentFlag(Arc<AtomicBool>);
-
-impl SentFlag {
-    /// Whether any part of the request may have been sent.
-    pub fn yet(&self) -> bool {
-        self.0.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn now(&self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    #[tokio::test(start_paused = true)]
-    async fn call_control_clones_share_the_deadline_and_the_end() {
-        let start = Instant::now();
-        let lease = CallControl::new(DeadlineBudget::new(start + 100 * MS, 200 * MS, 2));
-        let clone = lease.clone();
-        let waiting = tokio::spawn(async move { clone.expired().await });
-        tokio::time::sleep(50 * MS).await;
-        assert_eq!(lease.extend(50 * MS), Ok(50 * MS));
-        assert_eq!(lease.clone().deadline(), start + 150 * MS);
-        tokio::time::sleep(70 * MS).await;
-        assert!(!lease.expire());
-        waiting.await.unwrap();
-        assert_eq!(start.elapsed().as_millis(), 150);
-        assert_eq!(lease.extend(MS), Err(NotExtended::Over));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn call_control_rejects_extensions_after_completion_or_cancellation() {
-        let lease = || CallControl::new(DeadlineBudget::new(Instant::now() + MS, MS, 9));
-        let (ended, cancelled) = (lease(), lease());
-        ended.end();
-        cancelled.cancel();
-        assert!(cancelled.is_cancelled() && cancelled.cancelled().is_cancelled());
-        assert_eq!(ended.extend(MS), Err(NotExtended::Over));
-        assert_eq!(cancelled.extend(MS), Err(NotExtended::Over));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn call_control_is_over_when_the_handler_returns_or_the_call_is_cancelled() {
-        let lease = || CallControl::new(DeadlineBudget::new(Instant::now() + MS, MS, 9));
-        for is_asked_before in [true, false] {
-            let (ended, cancelled) = (lease(), lease());
-            if is_asked_before {
-                assert!(!ended.over().is_cancelled() && !cancelled.over().is_cancelled());
-            }
-            ended.end();
-            cancelled.cancel();
-            assert!(ended.over().is_cancelled() && cancelled.over().is_cancelled());
-            assert!(!ended.is_cancelled());
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn call_control_accepts_reply_headers_until_its_end_or_cancellation() {
-        let lease = CallControl::new(DeadlineBudget::fixed(Instant::now() + MS));
-        assert_eq!(lease.clone().reply_header("a", "1"), Ok(true));
-        assert_eq!(lease.reply_header("A", "1"), Err(HeaderError::Key));
-        assert_eq!(lease.reply_header("a", "2"), Ok(true));
-        let mut reply_headers = Headers::new();
-        reply_headers.insert("a", "2").unwrap();
-        assert_eq!(lease.reply_headers(), reply_headers);
-        assert_eq!(lease.reply_header_of_body("a", "3"), Ok(true));
-        lease.give_up_body();
-        assert_eq!(lease.reply_header_of_body("c", "3"), Ok(false));
-        assert_eq!(lease.end(), reply_headers);
-        assert_eq!(lease.reply_header("b", "3"), Ok(false));
-        assert_eq!(lease.reply_headers(), reply_headers);
-        let cancelled = CallControl::new(DeadlineBudget::fixed(Instant::now() + MS));
-        cancelled.cancel();
-        assert_eq!(cancelled.reply_header("b", "3"), Ok(false));
-    }
-}
+mod tests;

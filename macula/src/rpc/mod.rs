@@ -19,6 +19,7 @@ mod call_control;
 pub(crate) mod channel;
 pub(crate) mod client;
 pub(crate) mod logic;
+mod request_progress;
 mod response_future;
 mod rpc_error;
 pub(crate) mod server;
@@ -33,10 +34,12 @@ pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,
     MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
 };
-pub use call_control::{CallControl, DeadlineExtension, SentFlag, StopReason};
+pub use call_control::{CallControl, StopReason};
 pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
+pub use request_progress::{DeadlineExtension, SentFlag};
 pub use response_future::ResponseFuture;
+pub(crate) use response_future::VectoredRequest;
 pub use rpc_error::{Executed, Phase, RpcError};
 pub use server::polls::run_blocking;
 pub use service::{

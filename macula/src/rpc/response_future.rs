@@ -3,6 +3,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use super::client::{ChannelProvider, ready_channel};
 use super::streaming_call::{ReplyItems, StartInput, open};
 use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
 use crate::identity::NodeId;
-use crate::wire::{ItemStreamId, Message};
+use crate::wire::{ItemStreamId, Message, total_len};
 
 // Hand-written to keep the future small: if the channel is open and the body fits on the lane (the
 // connection's shared stream), the future only waits for the reply.
@@ -21,8 +22,24 @@ use crate::wire::{ItemStreamId, Message};
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct ResponseFuture(ResponseStage);
 
+/// A request, and the chunks that continue its body.
+pub(crate) struct VectoredRequest {
+    pub(crate) request: Request,
+    pub(crate) tail: Vec<Bytes>,
+}
+
+impl VectoredRequest {
+    #[inline]
+    pub(super) fn body_len(&self) -> usize {
+        self.request.body.len() + total_len(&self.tail)
+    }
+}
+
+/// A request's message, and the chunks that continue its body.
+pub(super) type VectoredMessage = (Message, Vec<Bytes>);
+
 enum ResponseStage {
-    Start(Arc<dyn ChannelProvider>, NodeId, Request),
+    Start(Arc<dyn ChannelProvider>, NodeId, VectoredRequest),
     Waiting(SentRequest),
     /// A connection must be opened first, or the body is sent on a dedicated stream.
     SlowPath(BoxFuture<'static, Response>),
@@ -37,14 +54,18 @@ enum ResponseStage {
 }
 
 impl ResponseFuture {
-    pub(crate) fn new(connector: Arc<dyn ChannelProvider>, node: NodeId, request: Request) -> Self {
+    pub(crate) fn new(
+        connector: Arc<dyn ChannelProvider>,
+        node: NodeId,
+        request: VectoredRequest,
+    ) -> Self {
         Self(ResponseStage::Start(connector, node, request))
     }
 
     pub(crate) fn opening(
         connector: Arc<dyn ChannelProvider>,
         node: NodeId,
-        request: Request,
+        request: VectoredRequest,
         input: Option<StartInput>,
     ) -> Self {
         Self(ResponseStage::Opening(Box::pin(open(connector, node, request, input))))
@@ -100,11 +121,11 @@ impl ResponseFuture {
     pub(crate) fn sent<C: ChannelProvider + ?Sized>(
         connector: &Arc<C>,
         node: NodeId,
-        request: Request,
+        request: VectoredRequest,
         now: Instant,
         waker: &Waker,
     ) -> Self {
-        let term = request.term;
+        let term = request.request.term;
         let begun = begin(connector, node, request, now, waker);
         Self(begun.unwrap_or_else(|failure| ResponseStage::Unsent(failed(failure, term))))
     }
@@ -167,12 +188,12 @@ pub(super) fn failed(failure: RpcError, term: DeadlineBudget) -> Response {
 fn begin<C: ChannelProvider + ?Sized>(
     connector: &Arc<C>,
     node: NodeId,
-    request: Request,
+    request: VectoredRequest,
     now: Instant,
     waker: &Waker,
 ) -> Result<ResponseStage, RpcError> {
     let limit = connector.max_body();
-    if request.body.len() > limit {
+    if request.body_len() > limit {
         return Err(RpcError::RequestTooLarge { limit });
     }
     if let Some(channel) = connector.channel(&node).filter(|channel| channel.link.lane.has_room()) {
@@ -180,7 +201,7 @@ fn begin<C: ChannelProvider + ?Sized>(
     }
     let connector = connector.clone();
     Ok(ResponseStage::SlowPath(Box::pin(async move {
-        let term = request.term;
+        let term = request.request.term;
         let channel = ready_channel(connector, node, term).await;
         match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
             Ok(sent) => ResponseFuture(sent).await,
@@ -192,15 +213,15 @@ fn begin<C: ChannelProvider + ?Sized>(
 /// Sends the request on this channel.
 fn send(
     channel: Arc<Channel>,
-    request: Request,
+    request: VectoredRequest,
     now: Instant,
     waker: &Waker,
 ) -> Result<ResponseStage, RpcError> {
-    let (mut request, message) = register(channel, request, now, waker)?;
+    let (mut request, (message, tail)) = register(channel, request, now, waker)?;
     if !request.handed_over {
-        return Ok(ResponseStage::SlowPath(Box::pin(request.send_and_wait(message))));
+        return Ok(ResponseStage::SlowPath(Box::pin(request.send_and_wait(message, tail))));
     }
-    if request.channel.link.lane.push(&message).is_err() {
+    if request.channel.link.lane.push_vectored(&message, tail).is_err() {
         request.handed_over = false;
         return Err(gone());
     }
@@ -216,10 +237,12 @@ pub(super) fn gone() -> RpcError {
 #[inline]
 pub(super) fn register(
     channel: Arc<Channel>,
-    request: Request,
+    request: VectoredRequest,
     now: Instant,
     waker: &Waker,
-) -> Result<(SentRequest, Message), RpcError> {
+) -> Result<(SentRequest, VectoredMessage), RpcError> {
+    let length = request.body_len();
+    let VectoredRequest { request, tail } = request;
     let Request { method, key, body, headers, term, moved, sent, leave_if_silent } = request;
     let remaining = term.deadline().saturating_duration_since(now);
     if remaining.is_zero() {
@@ -229,7 +252,7 @@ pub(super) fn register(
         return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
     let call = PendingCall { leaves_if_silent: leave_if_silent, term, moved };
-    let large = !channel.link.reserve_lane(body.len());
+    let large = !channel.link.reserve_lane(length);
     let id = channel.calls().insert(call, large, waker.clone()).ok_or_else(gone)?;
     channel.note_use();
     channel.schedule_expiry(term.deadline());
@@ -240,7 +263,7 @@ pub(super) fn register(
     if let Some(sent) = sent {
         sent.now();
     }
-    Ok((request, message))
+    Ok((request, (message, tail)))
 }
 
 /// A request that was sent. Dropping it cancels the request unless its reply has arrived.
@@ -268,9 +291,9 @@ impl SentRequest {
         Poll::Ready(ended.unwrap_or_else(lost))
     }
 
-    async fn send_and_wait(mut self, message: Message) -> Response {
+    async fn send_and_wait(mut self, message: Message, tail: Vec<Bytes>) -> Response {
         let link = self.channel.link.clone();
-        let upload = link.send_on_stream(message);
+        let upload = link.send_on_stream(message, tail);
         tokio::pin!(upload);
         tokio::select! {
             biased;

@@ -18,8 +18,10 @@ use tokio::time::Instant;
 
 use super::channel::Channel;
 use super::client::{ChannelProvider, ready_channel};
-use super::response_future::{SentRequest, failed, gone, register};
-use super::{Request, Response, RpcError};
+use super::response_future::{
+    SentRequest, VectoredMessage, VectoredRequest, failed, gone, register,
+};
+use super::{Response, RpcError};
 use crate::identity::NodeId;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError};
 use crate::wire::{ItemStreamId, Message};
@@ -35,10 +37,10 @@ pub type StartInput = Box<dyn FnOnce(CallInput) + Send>;
 pub(super) async fn open(
     connector: Arc<dyn ChannelProvider>,
     node: NodeId,
-    request: Request,
+    request: VectoredRequest,
     input: Option<StartInput>,
 ) -> (Response, Option<ReplyItems>) {
-    let term = request.term;
+    let term = request.request.term;
     let (mut call, message) = match begin(connector, node, request).await {
         Ok(begun) => begun,
         Err(failure) => return (failed(failure, term), None),
@@ -55,13 +57,13 @@ pub(super) async fn open(
 async fn begin(
     connector: Arc<dyn ChannelProvider>,
     node: NodeId,
-    request: Request,
-) -> Result<(SentRequest, Message), RpcError> {
+    request: VectoredRequest,
+) -> Result<(SentRequest, VectoredMessage), RpcError> {
     let limit = connector.max_body();
-    if request.body.len() > limit {
+    if request.body_len() > limit {
         return Err(RpcError::RequestTooLarge { limit });
     }
-    let channel = ready_channel(connector, node, request.term).await?;
+    let channel = ready_channel(connector, node, request.request.term).await?;
     if channel.link.items.is_full() {
         return Err(RpcError::Overloaded { retry_after: STREAM_LIMIT_RETRY_AFTER });
     }
@@ -72,10 +74,13 @@ async fn begin(
 }
 
 /// Sends the request, and waits until the handler replies or starts streaming.
-async fn send(call: &mut SentRequest, message: Message) -> (Response, Option<Box<ItemReader>>) {
+async fn send(
+    call: &mut SentRequest,
+    (message, tail): VectoredMessage,
+) -> (Response, Option<Box<ItemReader>>) {
     let link = Arc::clone(&call.channel.link);
     if !call.handed_over {
-        let mut upload = pin!(link.send_on_stream(message));
+        let mut upload = pin!(link.send_on_stream(message, tail));
         tokio::select! {
             biased;
             ended = poll_fn(|cx| call.poll_opened(cx)) => return ended,
@@ -83,7 +88,7 @@ async fn send(call: &mut SentRequest, message: Message) -> (Response, Option<Box
             _ = &mut upload => {}
         }
         call.handed_over = true;
-    } else if link.lane.push(&message).is_err() {
+    } else if link.lane.push_vectored(&message, tail).is_err() {
         call.handed_over = false;
         return (failed(gone(), call.term), None);
     }

@@ -14,7 +14,7 @@ use self::bulk::BulkQueue;
 pub(super) use self::bulk::Taken;
 use crate::limits;
 use crate::sync::{Mutex, MutexGuard};
-use crate::wire::{Message, put_frame};
+use crate::wire::{Message, put_frame, total_len};
 
 /// How long a closed lane waits for the peer to acknowledge the last bytes.
 const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
@@ -113,21 +113,32 @@ impl LaneSender {
 
     /// Appends a message immediately, ignoring backpressure. Closes the lane if it overflows.
     pub(crate) fn push(&self, message: &Message) -> Result<(), LaneClosed> {
+        self.push_vectored(message, Vec::new())
+    }
+
+    /// Like [`push`](Self::push), for a message whose body continues in `tail`.
+    pub(crate) fn push_vectored(
+        &self,
+        message: &Message,
+        tail: Vec<Bytes>,
+    ) -> Result<(), LaneClosed> {
         let mut buffer = self.buffer.lock();
         if buffer.closed {
             return Err(LaneClosed);
         }
         let before = buffer.bytes.len();
-        let mut body = None;
-        if matches!(message, Message::Request { body, .. } | Message::Reply { body, .. } if body.len() >= MIN_SHARED_BODY)
-        {
-            let (head, shared) = message.clone().split_frame();
-            buffer.bytes.extend_from_slice(&head);
-            body = Some(shared);
+        let is_long = matches!(
+            message,
+            Message::Request { body, .. } | Message::Reply { body, .. }
+                if body.len() >= MIN_SHARED_BODY
+        );
+        let shared = if is_long || !tail.is_empty() {
+            message.clone().into_chunks(tail)
         } else {
             put_frame(&mut buffer.bytes, |out| message.encode(out));
-        }
-        if buffer.len() + body.as_ref().map_or(0, Bytes::len) > limits::LANE_CAPACITY {
+            Vec::new()
+        };
+        if buffer.len() + total_len(&shared) > limits::LANE_CAPACITY {
             // A rejected message is not sent.
             buffer.bytes.truncate(before);
             drop(buffer);
@@ -135,10 +146,10 @@ impl LaneSender {
             self.overflowed.cancel();
             return Err(LaneClosed);
         }
-        if let Some(body) = body {
+        if !shared.is_empty() {
             buffer.close_chunk();
-            buffer.chunk_bytes += body.len();
-            buffer.chunks.push_back(body);
+            buffer.chunk_bytes += total_len(&shared);
+            buffer.chunks.extend(shared);
         }
         if buffer.len() >= limits::LANE_HIGH_WATER {
             self.crowded.store(true, Ordering::Relaxed);
@@ -383,98 +394,4 @@ async fn finish(stream: &mut SendStream) {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::AtomicUsize;
-    use std::task::Wake;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn full_lane_makes_callers_wait_until_it_is_closed() {
-        let lane = Arc::new(LaneSender::with_initial_bytes(Vec::new()));
-        assert_eq!(lane.ready().await, Ok(()));
-        let body = vec![0; limits::LANE_HIGH_WATER].into();
-        lane.push(&Message::Record(body)).unwrap();
-        let waiting = tokio::spawn({
-            let lane = lane.clone();
-            async move { lane.ready().await }
-        });
-        tokio::task::yield_now().await;
-        assert!(!waiting.is_finished());
-        lane.close();
-        assert_eq!(waiting.await.unwrap(), Err(LaneClosed));
-        assert_eq!(lane.push(&Message::Goodbye), Err(LaneClosed));
-    }
-
-    #[test]
-    fn push_wakes_the_writer_only_while_it_waits() {
-        #[derive(Default)]
-        struct WakeCounter(AtomicUsize);
-        impl Wake for WakeCounter {
-            fn wake(self: Arc<Self>) {
-                self.0.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        let (lane, woken) =
-            (LaneSender::with_initial_bytes(Vec::new()), Arc::<WakeCounter>::default());
-        let (waker, mut batch) = (woken.clone().into(), Vec::new());
-        let mut poll = || lane.poll_filled(&mut batch, &Context::from_waker(&waker));
-        assert!(poll().is_pending());
-        lane.push(&Message::Goodbye).unwrap();
-        lane.push(&Message::Goodbye).unwrap();
-        assert_eq!((woken.0.load(Ordering::Relaxed), poll()), (1, Poll::Ready(true)));
-        lane.take(&mut Vec::new());
-        assert!(poll().is_pending());
-        lane.writes_next();
-        lane.push(&Message::Goodbye).unwrap();
-        assert_eq!((woken.0.load(Ordering::Relaxed), poll()), (1, Poll::Ready(true)));
-        lane.take(&mut Vec::new());
-        assert!(poll().is_pending());
-        lane.close();
-        assert_eq!((woken.0.load(Ordering::Relaxed), poll()), (2, Poll::Ready(false)));
-    }
-
-    #[test]
-    fn full_lane_has_capacity_again_when_its_batch_is_taken() {
-        let lane = LaneSender::with_initial_bytes(Vec::new());
-        assert!(lane.has_room());
-        lane.push(&Message::Record(vec![0; limits::LANE_HIGH_WATER].into())).unwrap();
-        assert!(!lane.has_room());
-        lane.take(&mut Vec::new());
-        assert!(lane.has_room());
-        lane.close();
-        assert!(!lane.has_room());
-    }
-
-    #[test]
-    fn lane_frees_capacity_that_it_does_not_need() {
-        let lane = LaneSender::with_initial_bytes(Vec::new());
-        let room = || {
-            let buffer = lane.buffer.lock();
-            (buffer.bytes.capacity(), buffer.spare.capacity())
-        };
-        *lane.buffer.lock() = LaneBuffer {
-            bytes: Vec::with_capacity(64 << 10),
-            spare: Vec::with_capacity(MIN_CAPACITY / 2),
-            longest: 20 << 10,
-            ..LaneBuffer::default()
-        };
-        lane.trim();
-        assert!(room().0 >= 64 << 10, "capacity used since the last trim is kept");
-        lane.trim();
-        assert!(room().0 + room().1 <= 2 * MIN_CAPACITY);
-        lane.push(&Message::Record(vec![0; 4 << 10].into())).unwrap();
-        lane.trim();
-        assert!(room().0 >= 4 << 10, "queued bytes are kept");
-    }
-
-    #[test]
-    fn lane_is_closed_at_its_capacity_when_the_peer_does_not_read() {
-        let lane = LaneSender::with_initial_bytes(Vec::new());
-        let message = Message::Record(vec![0; limits::LANE_CAPACITY / 4].into());
-        let pushed = (0..5).take_while(|_| lane.push(&message).is_ok()).count();
-        assert_eq!(pushed, 3);
-        assert_eq!(lane.push(&Message::Goodbye), Err(LaneClosed));
-    }
-}
+mod tests;

@@ -306,7 +306,7 @@ impl PeerLink {
         let link = self.clone();
         tokio::spawn(
             async move {
-                if let Err(error) = link.send_on_stream(message).await {
+                if let Err(error) = link.send_on_stream(message, Vec::new()).await {
                     tracing::debug!(
                         target: "macula::transport::link",
                         peer = ?link.peer.id,

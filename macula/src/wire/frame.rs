@@ -119,6 +119,12 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> 
     whole
 }
 
+/// The number of bytes in these chunks.
+#[inline]
+pub(crate) fn total_len(chunks: &[Bytes]) -> usize {
+    chunks.iter().map(Bytes::len).sum()
+}
+
 /// Bounds-checked reader for the fields of a message.
 #[derive(Debug)]
 pub(super) struct FieldReader(Bytes);

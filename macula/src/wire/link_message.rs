@@ -66,6 +66,14 @@ impl LinkMessage {
         }
     }
 
+    /// The slot of a body fragment, from the start of a frame's content.
+    pub(crate) fn peek_slot(content: &[u8]) -> Option<u8> {
+        match content {
+            [BODY_FRAGMENT, slot, ..] => Some(*slot),
+            _ => None,
+        }
+    }
+
     /// Encodes the message as a frame that is completed by `following` more bytes.
     pub(crate) fn frame(&self, following: usize) -> Bytes {
         let mut out = Vec::with_capacity(24);

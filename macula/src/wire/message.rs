@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
-use super::frame::{FieldReader, put_micros, put_varint};
+use super::frame::{FieldReader, put_micros, put_varint, total_len};
 use super::{Headers, LinkMessage, ReplyStatus, WireError};
 use crate::identity::NodeId;
 
@@ -261,11 +261,13 @@ impl Message {
         (head, body)
     }
 
-    /// Like [`split`](Self::split), with the frame's length prefix before the head.
-    pub(crate) fn split_frame(self) -> (Vec<u8>, Bytes) {
+    /// Encodes a whole frame as non-empty chunks, without copying the body. `tail` continues the
+    /// body.
+    pub(crate) fn into_chunks(self, tail: Vec<Bytes>) -> Vec<Bytes> {
         let (head, body) = self.split();
-        let length = u32::try_from(head.len() + body.len()).unwrap_or(u32::MAX);
-        ([&length.to_le_bytes()[..], &head].concat(), body)
+        let length = u32::try_from(head.len() + body.len() + total_len(&tail)).unwrap_or(u32::MAX);
+        let head = [&length.to_le_bytes()[..], &head].concat().into();
+        [head, body].into_iter().chain(tail).filter(|chunk| !chunk.is_empty()).collect()
     }
 
     /// Decodes the entire content of a frame.

@@ -19,7 +19,7 @@ mod link_message;
 mod message;
 mod reply_status;
 
-pub(crate) use frame::{FrameDecoder, put_frame};
+pub(crate) use frame::{FrameDecoder, put_frame, total_len};
 pub(crate) use handshake::{
     Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS,
     Welcome, common_version,

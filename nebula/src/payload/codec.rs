@@ -25,7 +25,8 @@ use std::cell::Cell;
 use bytes::Bytes;
 use macula::rpc::{HandlerError, Headers};
 use macula::text::Safe;
-use nebula_codec::wire::{Unencodable, encode_to_bytes};
+use nebula_codec::vectored::{VectoredBody, encode_vectored};
+use nebula_codec::wire::Unencodable;
 use nebula_codec::{Format, shared_body};
 use nebula_util::panics::catch_panic;
 
@@ -144,21 +145,37 @@ impl CallCodec {
 
     /// Encodes the arguments with this codec, falling back to CBOR if they need field names.
     pub(crate) fn write_args(self, values: &dyn CallPayload) -> Result<(Self, Bytes), String> {
+        self.write_args_vectored(values).map(|(codec, body)| (codec, body.join()))
+    }
+
+    /// Like `write_args`, without copying large `Bytes`.
+    pub(crate) fn write_args_vectored(
+        self,
+        values: &dyn CallPayload,
+    ) -> Result<(Self, VectoredBody), String> {
         self.write(|codec, out| values.write_args(codec, out))
     }
 
     /// Encodes the reply with this codec, falling back to CBOR if the reply needs field names.
     pub(crate) fn write_reply(self, values: &dyn TypedPayload) -> Result<(Self, Bytes), String> {
+        self.write_reply_vectored(values).map(|(codec, body)| (codec, body.join()))
+    }
+
+    /// Like `write_reply`, without copying large `Bytes`.
+    pub(crate) fn write_reply_vectored(
+        self,
+        values: &dyn TypedPayload,
+    ) -> Result<(Self, VectoredBody), String> {
         self.write(|codec, out| values.write_reply(codec, out))
     }
 
     fn write(
         self,
         write: impl Fn(Self, &mut Vec<u8>) -> Result<(), Unencodable>,
-    ) -> Result<(Self, Bytes), String> {
+    ) -> Result<(Self, VectoredBody), String> {
         let needs_names = Cell::new(false);
         let write = |codec| {
-            encode_to_bytes(|out| {
+            encode_vectored(|out| {
                 catch_panic(|| {
                     write(codec, out).inspect_err(|error| needs_names.set(error.needs_names()))
                 })

@@ -1,35 +1,27 @@
-//! Serves remote calls: decodes the arguments, runs the call through the same admission gates as
-//! local calls, and encodes the reply.
+//! Exports a service to the mesh, with the same admission gates as for local calls, and determines
+//! the encoding and the context of each remote call.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
-use std::task::{self, Poll, Waker, ready};
 
 use bytes::Bytes;
 use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
 use tokio::time::Instant;
 
 use super::describe::describe;
-use super::running::{RunningCall, Unfinished, decode, poll_in_place};
+use super::remote_call::{CallEncoding, named_answer, start_call};
 use super::served::{ServedService, ServiceCore};
 use super::slot::{ServedServiceRef, ServiceSlot};
-use super::span::ServerSpan;
-use super::stream_handler::StreamingCall;
-use super::stream_stop::StopRule;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::logic::contract_conflict::add_module;
 use crate::context::Context;
-use crate::context::trace::wanted;
 use crate::contract::description::DESCRIBE;
-use crate::contract::{MethodInfo, ServiceInfo, is_internal_service};
+use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::args::complete_args;
-use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
+use crate::payload::codec::{CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use crate::payload::load_report::{self, LOAD_HEADER, WITH_LOAD};
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::stored;
-use crate::payload::streams::item_errors::ItemErrors;
-use crate::payload::streams::output::HandlerOutput;
 use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
 use crate::payload::values::TypedPayload;
 
@@ -245,139 +237,6 @@ fn with_load(handled: Handled, served: Arc<ServedService>) -> Handled {
     }
 }
 
-/// Returns a reply with a body in the named encoding and the matching header.
-fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
-    headers.insert(HEADER, CBOR).map_err(|full| HandlerError::Unwritable(full.to_string()))?;
-    Ok(rpc::Answer { body, headers })
-}
-
-/// The encoding of a call.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum CallEncoding {
-    /// Positional. The caller has the same types, and can also decode a reply in the named
-    /// encoding.
-    SameTypes,
-    /// Positional. The caller runs 0.1.0-alpha, which only decodes positional replies.
-    OldRelease,
-    /// The named encoding, or JSON.
-    Other(CallCodec),
-    /// The named encoding, with a reply that omits the value.
-    Stored,
-}
-
-impl CallEncoding {
-    fn codec(self) -> CallCodec {
-        match self {
-            Self::SameTypes | Self::OldRelease => CallCodec::Postcard,
-            Self::Other(codec) => codec,
-            Self::Stored => CallCodec::Cbor,
-        }
-    }
-}
-
-/// Starts a remote call, and completes it inline if its first poll returns `Ready`. The arguments
-/// are decoded first, so a call with invalid arguments is guaranteed not to have run.
-#[inline]
-fn start_call(
-    (served, position): (Arc<ServedService>, u16),
-    mut cx: Context,
-    (encoding, args): (CallEncoding, &Bytes),
-    may_poll: bool,
-) -> Result<Handled, HandlerError> {
-    let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
-        if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
-            span.refused();
-        }
-        failure.into_handler_error()
-    })?;
-    if let Some(method) = served.info().at(position).filter(|method| method.has_streams()) {
-        let mut running = start_streaming(served, method, cx, encoding, values);
-        // A short stream that is ready needs no task.
-        let poll = || running.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
-        return Ok(match may_poll.then(poll) {
-            Some(Poll::Ready(ended)) => Handled::Done(ended),
-            _ => Handled::Running(running),
-        });
-    }
-    if wanted() || !may_poll || served.has_earlier_call(&cx) {
-        let call = RunningCall::new(served, position, cx, false);
-        return Ok(Handled::Running(answer(Box::new(call), encoding, values)));
-    }
-    let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
-    match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
-        Ok(headers) => {
-            if values.is_error() {
-                served.activity().count_error(position);
-            }
-            Ok(Handled::Done(encode(encoding, &mut *values, headers)))
-        }
-        Err(Unfinished::Failed(failure)) => Err(failure.into_handler_error()),
-        Err(Unfinished::Pending(call)) => Ok(Handled::Running(answer(call, encoding, values))),
-    }
-}
-
-/// Runs a call whose method takes or returns a stream.
-fn start_streaming(
-    served: Arc<ServedService>,
-    method: &MethodInfo,
-    mut cx: Context,
-    encoding: CallEncoding,
-    mut values: Box<dyn TypedPayload>,
-) -> rpc::HandlerFuture {
-    let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
-    values.receive_input(&control, codec);
-    let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
-    let stop = StopRule::new(&served, position, values.input());
-    let call = RunningCall::new(served, position, cx, false);
-    let mut call =
-        StreamingCall { control, call, values, items, idle: method.idle_timeout(), stop };
-    Box::pin(async move {
-        match call.run().await? {
-            Some(headers) => {
-                call.call.count_reply(&mut *call.values);
-                encode(encoding, &mut *call.values, headers)
-            }
-            None => Ok(Bytes::new().into()),
-        }
-    })
-}
-
-/// Polls a call until it is complete.
-fn answer(
-    mut call: Box<RunningCall>,
-    encoding: CallEncoding,
-    mut values: Box<dyn TypedPayload>,
-) -> rpc::HandlerFuture {
-    Box::pin(poll_fn(move |task| {
-        let headers = ready!(call.poll(&mut *values, task))
-            .map_err(|failure| failure.into_handler_error())?;
-        call.count_reply(&mut *values);
-        Poll::Ready(encode(encoding, &mut *values, headers))
-    }))
-}
-
-/// Encodes the reply in the request's encoding. Falls back to the named encoding if the reply
-/// requires it and the caller supports it.
-fn encode(
-    encoding: CallEncoding,
-    values: &mut dyn TypedPayload,
-    headers: Headers,
-) -> Result<rpc::Answer, HandlerError> {
-    let reply = match encoding {
-        CallEncoding::Stored => stored::write_outcome(values),
-        _ => encoding.codec().write_reply(values),
-    };
-    let (written, body) = reply.map_err(HandlerError::Unwritable)?;
-    match encoding {
-        _ if written == encoding.codec() => Ok(rpc::Answer { body, headers }),
-        CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),
-        _ => named_answer(body, headers),
-    }
-}
-
-const ONLY_WITH_NAMES: &str = "the reply omits fields through an attribute such as \
- `skip_serializing_if`, but the caller's release decodes fields by position only";
-
 impl rpc::Handler for ExportedService {
     fn is_internal(&self) -> bool {
         self.is_internal
@@ -412,6 +271,3 @@ impl rpc::Handler for ExportedService {
         self.open().is_none().then_some(HandlerError::Draining)
     }
 }
-
-#[cfg(test)]
-mod tests;

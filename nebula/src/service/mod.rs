@@ -13,6 +13,7 @@ pub(crate) mod gates;
 pub(crate) mod input;
 pub(crate) mod instance;
 pub mod plugin;
+mod remote_call;
 pub(crate) mod running;
 pub(crate) mod sequencer;
 pub(crate) mod serve;

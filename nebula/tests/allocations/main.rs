@@ -1,6 +1,7 @@
 //! Counts allocations, as a measure of work that does not depend on the machine.
 
 mod growth;
+mod links;
 mod local_calls;
 
 use std::alloc::System;

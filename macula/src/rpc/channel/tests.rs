@@ -19,7 +19,7 @@ use crate::rpc::client::ChannelProvider;
 use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::{
     Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
-    ResponseFuture, Service,
+    ResponseFuture, Service, VectoredRequest,
 };
 use crate::transport::admission;
 use crate::transport::endpoint::Endpoint;
@@ -115,8 +115,8 @@ impl Peer {
     }
 }
 
-fn request(body: Vec<u8>) -> Request {
-    Request {
+fn request(body: Vec<u8>) -> VectoredRequest {
+    let request = Request {
         method: 1,
         key: KEY,
         body: body.into(),
@@ -125,7 +125,8 @@ fn request(body: Vec<u8>) -> Request {
         moved: None,
         sent: None,
         leave_if_silent: false,
-    }
+    };
+    VectoredRequest { request, tail: Vec::new() }
 }
 
 #[tokio::test(start_paused = true)]

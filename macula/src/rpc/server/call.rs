@@ -23,7 +23,7 @@ use crate::rpc::{
     REASON_HEADER, Service, StopReason,
 };
 use crate::transport::link::ProtocolViolation;
-use crate::wire::{Message, ReplyStatus};
+use crate::wire::{Message, ReplyStatus, total_len};
 
 /// One incoming request, from admission to reply. If it is dropped without a reply, the caller
 /// receives `Aborted`.
@@ -215,10 +215,10 @@ impl IncomingCall {
 
     /// Sends the reply. Returns its status.
     fn finish(self, ran: Result<Answer, HandlerError>) -> ReplyStatus {
-        let headers = self.control.end();
+        let (headers, tail) = (self.control.end(), self.control.take_reply_tail());
         let limit = self.channel.server.limits.max_body;
         let (status, answer) = match ran {
-            Ok(answer) if answer.body.len() > limit => {
+            Ok(answer) if answer.body.len() + total_len(&tail) > limit => {
                 (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
             }
             // The caller has already seen the end of the stream.
@@ -230,7 +230,10 @@ impl IncomingCall {
                 let reason = Bytes::from(HeaderError::OldRelease.to_string());
                 (ReplyStatus::ReplyUnwritable, reason.into())
             }
-            Ok(answer) => (ReplyStatus::Done, answer),
+            Ok(answer) => {
+                self.reply_vectored(ReplyStatus::Done, answer, tail);
+                return ReplyStatus::Done;
+            }
             Err(fault) => {
                 if matches!(fault, HandlerError::Panicked(_)) {
                     self.control.cancel();
@@ -279,15 +282,21 @@ impl IncomingCall {
         self.reply(status, Answer::default());
     }
 
-    fn reply(mut self, status: ReplyStatus, answer: Answer) {
-        if self.channel.link.reserve_lane(answer.body.len()) {
-            return self.answer(status, answer);
+    fn reply(self, status: ReplyStatus, answer: Answer) {
+        self.reply_vectored(status, answer, Vec::new());
+    }
+
+    /// Sends a reply whose body continues in `tail`.
+    fn reply_vectored(mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
+        let length = answer.body.len() + total_len(&tail);
+        if self.channel.link.reserve_lane(length) {
+            return self.answer(status, answer, tail);
         }
         self.answered = true;
         // From here on, a cancellation stops the reply.
         self.registered = true;
         self.channel.running.keep(self.id, self.control.cancelled().clone());
-        self.unsent = answer.body.len();
+        self.unsent = length;
         let unsent = self.channel.running.add_unsent(self.unsent);
         if unsent > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
             return self.channel.close_unread();
@@ -296,14 +305,14 @@ impl IncomingCall {
         // The call stays counted until the peer has its reply, so that a draining node waits for
         // delivery.
         let channel = self.channel.clone();
-        channel.server.executor.spawn_io(self.send_on_stream(message).boxed());
+        channel.server.executor.spawn_io(self.send_on_stream(message, tail).boxed());
     }
 
     /// Sends a large reply, unless the caller stops waiting for it.
-    async fn send_on_stream(self, message: Message) {
+    async fn send_on_stream(self, message: Message, tail: Vec<Bytes>) {
         let (channel, control) = (&self.channel, &self.control);
         let sent = async {
-            let arrived = match channel.link.send_on_stream(message).await {
+            let arrived = match channel.link.send_on_stream(message, tail).await {
                 // If the link has closed, the caller sees the disconnect instead.
                 Ok(delivery) => channel.link.confirm(delivery).await,
                 Err(error) => {
@@ -343,11 +352,11 @@ impl IncomingCall {
         self.answered = true;
     }
 
-    fn answer(&mut self, status: ReplyStatus, answer: Answer) {
+    fn answer(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
         self.answered = true;
         let message = answer.reply(self.id, self.load_without_self(), status);
         // If the link has closed, the caller sees the disconnect instead.
-        let _ = self.channel.link.lane.push(&message);
+        let _ = self.channel.link.lane.push_vectored(&message, tail);
     }
 }
 
@@ -372,7 +381,7 @@ fn count(counters: &CallCounters, took: Duration, status: ReplyStatus) {
 impl Drop for IncomingCall {
     fn drop(&mut self) {
         if !self.answered {
-            self.answer(ReplyStatus::Aborted, Answer::default());
+            self.answer(ReplyStatus::Aborted, Answer::default(), Vec::new());
         }
         if self.registered {
             self.channel.running.end(self.id);

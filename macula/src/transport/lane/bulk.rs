@@ -32,10 +32,27 @@ pub(crate) struct BulkQueue {
 
 #[derive(Debug)]
 struct LargeFrame {
-    /// The length prefix and the fields. Empty once the first fragment is taken.
-    head: Bytes,
-    body: Bytes,
+    /// What is not taken yet.
+    chunks: VecDeque<Bytes>,
+    has_begun: bool,
     taken: oneshot::Sender<()>,
+}
+
+impl LargeFrame {
+    /// Appends the next fragment to `out`, and returns the number of the frame's bytes in it.
+    fn take(&mut self, fragment: &LinkMessage, out: &mut VecDeque<Bytes>) -> usize {
+        let (start, mut left) = (out.len(), FRAGMENT);
+        while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= left) {
+            left -= chunk.len();
+            out.push_back(chunk);
+        }
+        if let Some(chunk) = self.chunks.front_mut().filter(|_| left > 0) {
+            out.push_back(chunk.split_to(std::mem::take(&mut left)));
+        }
+        out.insert(start, fragment.frame(FRAGMENT - left));
+        self.has_begun = true;
+        FRAGMENT - left
+    }
 }
 
 impl BulkQueue {
@@ -44,13 +61,13 @@ impl BulkQueue {
     }
 
     /// Queues a large frame. Dropping the result abandons the frame.
-    pub(crate) fn push_frame(&mut self, head: Bytes, body: Bytes) -> Taken {
+    pub(crate) fn push_frame(&mut self, chunks: Vec<Bytes>) -> Taken {
         if self.waiting.len() == self.waiting.capacity() {
             // While the writer is blocked, abandoned frames must not accumulate.
             self.waiting.retain(|frame| !frame.taken.is_closed());
         }
         let (taken, receiver) = oneshot::channel();
-        self.waiting.push_back(LargeFrame { head, body, taken });
+        self.waiting.push_back(LargeFrame { chunks: chunks.into(), has_begun: false, taken });
         receiver
     }
 
@@ -80,15 +97,11 @@ impl BulkQueue {
         {
             let fragment = LinkMessage::BodyFragment { slot, bytes: Bytes::new() };
             if frame.taken.is_closed() {
-                out.extend(frame.head.is_empty().then(|| fragment.frame(0)));
+                out.extend(frame.has_begun.then(|| fragment.frame(0)));
                 continue;
             }
-            let head = std::mem::take(&mut frame.head);
-            let part = frame.body.split_to(frame.body.len().min(FRAGMENT));
-            bytes += head.len() + part.len();
-            let chunks = [fragment.frame(head.len() + part.len()), head, part];
-            out.extend(chunks.into_iter().filter(|chunk| !chunk.is_empty()));
-            if frame.body.is_empty() {
+            bytes += frame.take(&fragment, out);
+            if frame.chunks.is_empty() {
                 let _ = frame.taken.send(());
             } else {
                 self.active.push_back((slot, frame));
@@ -128,13 +141,13 @@ mod tests {
     #[test]
     fn large_frames_take_turns_and_an_abandoned_frame_frees_its_slot() {
         let mut queue = BulkQueue::default();
-        let mut push = |length| queue.push_frame(Bytes::from_static(b"h"), vec![0; length].into());
+        let mut push = |length| queue.push_frame(vec!["h".into(), vec![0; length].into()]);
         let (long, mut short, unsent) = (push(9 * FRAGMENT), push(FRAGMENT + 5), push(FRAGMENT));
         drop(unsent);
-        assert_eq!(take(&mut queue), [(0, FRAGMENT + 1), (1, FRAGMENT + 1)]);
+        assert_eq!(take(&mut queue), [(0, FRAGMENT), (1, FRAGMENT)]);
         assert!(short.try_recv().is_err());
         drop(long);
-        assert_eq!(take(&mut queue), [(0, 0), (1, 5)]);
+        assert_eq!(take(&mut queue), [(0, 0), (1, 6)]);
         assert!(short.try_recv().is_ok() && queue.is_empty());
     }
 

@@ -1,8 +1,13 @@
 //! Sends large messages as fragments on the lane, and reassembles them.
+//!
+//! The first fragment allocates the message's buffer. Later ones are read from the socket directly
+//! into that buffer.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use rand::RngExt;
@@ -11,6 +16,7 @@ use tokio::time::Instant;
 use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits::BODY_SLOTS;
 use crate::transport::lane::LaneClosed;
+use crate::transport::socket::SocketReader;
 use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, LinkMessage, Message, WireError, put_frame};
 
@@ -19,7 +25,60 @@ const MAX_RESERVE_FACTOR: usize = 64;
 
 /// The large frames of which some fragments have arrived.
 #[derive(Debug, Default)]
-pub(super) struct PartialFrames(Vec<PartialFrame>);
+pub(super) struct PartialFrames {
+    frames: Vec<PartialFrame>,
+    direct: Option<Box<DirectRead>>,
+}
+
+/// A fragment that is being read into the buffer of its frame.
+#[derive(Debug)]
+struct DirectRead {
+    /// The frame as it was before this fragment, without its content.
+    frame: PartialFrame,
+    content: Vec<u8>,
+    /// The position of the fragment in `content`.
+    range: Range<usize>,
+}
+
+impl PartialFrames {
+    /// Takes over the socket's incomplete frame if it is a fragment that fits its buffer.
+    pub(super) fn begin_direct_read(&mut self, socket: &mut SocketReader) {
+        let Some((slot, length)) = socket.incomplete_fragment() else { return };
+        let fits = |frame: &PartialFrame| {
+            let spare = frame.content.as_ref().map_or(0, |it| it.capacity() - it.len());
+            frame.slot == slot && length <= spare.min(frame.missing)
+        };
+        let Some(at) = self.frames.iter().position(fits) else { return };
+        let mut frame = self.frames.swap_remove(at);
+        let mut content = frame.content.take().unwrap_or_default();
+        let range = content.len()..content.len() + length;
+        socket.take_incomplete_fragment(&mut content);
+        self.direct = Some(Box::new(DirectRead { frame, content, range }));
+    }
+
+    /// Resolves when bytes have arrived on the socket.
+    pub(super) fn poll_read(
+        &mut self,
+        socket: &mut SocketReader,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        match &mut self.direct {
+            Some(read) => socket.poll_read_into(&mut read.content, read.range.end, cx),
+            None => socket.poll_read(cx),
+        }
+    }
+
+    /// Discards a partially read fragment, which the peer retransmits whole.
+    pub(super) fn cancel_direct_read(&mut self) {
+        if let Some(read) = self.direct.take() {
+            let DirectRead { frame, mut content, range } = *read;
+            if !cfg!(mutant = "partial_fragment_kept") {
+                content.truncate(range.start);
+            }
+            self.frames.push(PartialFrame { content: Some(content), ..frame });
+        }
+    }
+}
 
 #[derive(Debug)]
 struct PartialFrame {
@@ -67,10 +126,14 @@ impl PartialFrame {
 impl PeerLink {
     /// Sends a message in fragments. Resolves when the lane's writer has taken the last one.
     /// Dropping the future before then cancels the message.
-    pub(super) async fn send_fragments(&self, message: Message) -> Result<(), LaneClosed> {
+    pub(super) async fn send_fragments(
+        &self,
+        message: Message,
+        tail: Vec<Bytes>,
+    ) -> Result<(), LaneClosed> {
         let request = if let Message::Request { id, .. } = message { Some(id) } else { None };
-        let (head, body) = message.split_frame();
-        let taken = self.lane.with_bulk(|bulk| bulk.push_frame(head.into(), body))?;
+        let chunks = message.into_chunks(tail);
+        let taken = self.lane.with_bulk(|bulk| bulk.push_frame(chunks))?;
         // The writer may have taken the last fragment since this future was last polled.
         let cancel = OnDrop::new(|| _ = request.map(|id| self.lane.push(&Message::Cancel { id })));
         let taken = taken.await;
@@ -126,12 +189,12 @@ impl PeerLink {
         &self,
         slot: u8,
         mut bytes: Bytes,
-        PartialFrames(partial): &mut PartialFrames,
+        partial: &mut PartialFrames,
         receiver: &R,
     ) -> Result<(), ProtocolViolation> {
         let is_abandoned = bytes.is_empty();
-        let mut frame = match partial.iter().position(|frame| frame.slot == slot) {
-            Some(at) => partial.swap_remove(at),
+        let mut frame = match partial.frames.iter().position(|frame| frame.slot == slot) {
+            Some(at) => partial.frames.swap_remove(at),
             None => {
                 let frame = PartialFrame::begin(slot, &mut bytes, receiver)?;
                 self.arriving.fetch_add(1, Ordering::SeqCst);
@@ -139,13 +202,43 @@ impl PeerLink {
             }
         };
         frame.append(&bytes)?;
-        if frame.missing > 0 && !is_abandoned {
-            partial.push(frame);
+        if is_abandoned {
+            (frame.missing, frame.content) = (0, None);
+        }
+        self.keep_or_dispatch(frame, partial, receiver)
+    }
+
+    /// Handles the fragment that is read directly, if it is complete.
+    #[inline]
+    pub(super) fn finish_direct_read<R: LinkHandler>(
+        &self,
+        socket: &SocketReader,
+        partial: &mut PartialFrames,
+        receiver: &R,
+    ) -> Result<(), ProtocolViolation> {
+        let is_complete = |read: &mut Box<DirectRead>| read.content.len() == read.range.end;
+        let Some(read) = partial.direct.take_if(is_complete) else { return Ok(()) };
+        let DirectRead { frame, content, range } = *read;
+        socket.count_fragment(range.len());
+        self.socket.note_load(range.len());
+        let missing = frame.missing - range.len();
+        let frame = PartialFrame { missing, content: Some(content), ..frame };
+        self.keep_or_dispatch(frame, partial, receiver)
+    }
+
+    fn keep_or_dispatch<R: LinkHandler>(
+        &self,
+        frame: PartialFrame,
+        partial: &mut PartialFrames,
+        receiver: &R,
+    ) -> Result<(), ProtocolViolation> {
+        if frame.missing > 0 {
+            partial.frames.push(frame);
             return Ok(());
         }
         // A request is counted as running before it stops being counted as arriving.
         let _arriving = OnDrop::new(|| _ = self.arriving.fetch_sub(1, Ordering::SeqCst));
-        match frame.content.filter(|_| !is_abandoned) {
+        match frame.content {
             Some(content) => {
                 self.dispatch(self.decode(content.into())?, receiver, &mut Instant::now())
             }

@@ -204,7 +204,7 @@ impl PeerLink {
             Some(socket) => socket,
             none => none.insert(ready!(self.socket.poll_reader(number, cx))),
         };
-        socket.poll_read(cx)
+        lane.partial.poll_read(socket, cx)
     }
 
     /// Handles the messages of one turn. Returns whether more may be buffered.
@@ -215,6 +215,7 @@ impl PeerLink {
     ) -> Result<bool, ProtocolViolation> {
         let Some(socket) = &mut lane.socket else { return Ok(false) };
         self.begin_read();
+        self.finish_direct_read(socket, &mut lane.partial, receiver)?;
         let mut clock = ReadClock::new();
         while let Some(frame) = socket.next_frame()? {
             let length = frame.len();
@@ -229,6 +230,7 @@ impl PeerLink {
                 return Ok(true);
             }
         }
+        lane.partial.begin_direct_read(socket);
         Ok(false)
     }
 
@@ -251,6 +253,7 @@ impl PeerLink {
                 let received = lane.socket.take().map_or(0, |socket| socket.received());
                 lane.duplicate_bytes = received.checked_sub(offset).ok_or(bad_offset)?;
                 lane.switched = None;
+                lane.partial.cancel_direct_read();
                 self.socket.on_resume(socket);
             }
             (_, Some(_)) => {

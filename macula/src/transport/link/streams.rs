@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::SetOnce;
@@ -44,20 +45,23 @@ impl PeerLink {
                 }))
     }
 
-    /// Sends a message on a dedicated stream, or in fragments if the lane is on a socket.
+    /// Sends a message on a dedicated stream, or in fragments if the lane is on a socket. `tail`
+    /// continues its body.
     ///
     /// Resolves once the message is handed to the transport. Dropping the future before then
     /// cancels the message.
-    pub(crate) async fn send_on_stream(&self, message: Message) -> Result<Delivery, WriteError> {
+    pub(crate) async fn send_on_stream(
+        &self,
+        message: Message,
+        tail: Vec<Bytes>,
+    ) -> Result<Delivery, WriteError> {
         if self.socket.is_open() {
-            self.send_fragments(message).await.map_err(|_| WriteError::ClosedStream)?;
+            self.send_fragments(message, tail).await.map_err(|_| WriteError::ClosedStream)?;
             return Ok(Delivery(None));
         }
         let mut stream = ResetOnDrop(Some(self.connection.open_uni().await?));
-        let (frame, body) = message.split_frame();
         if let Some(stream) = stream.0.as_mut() {
-            stream.write_all(&frame).await?;
-            stream.write_chunk(body).await?;
+            stream.write_all_chunks(&mut message.into_chunks(tail)).await?;
         }
         let mut stream = stream.0.take();
         if let Some(stream) = stream.as_mut() {

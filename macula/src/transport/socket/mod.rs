@@ -9,6 +9,7 @@
 //! fails, stalls or is no longer needed, the sender retransmits the retained bytes over QUIC, and
 //! the receiver skips those that it has already handled. The layers above never see a migration.
 
+mod buffers;
 pub(crate) mod handshake;
 pub(crate) mod policy;
 mod reader;

@@ -9,16 +9,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, ReadHalf};
 
+use super::buffers::BufferPool;
 use super::{SocketEnd, SocketProgress};
 use crate::limits::LANE_FRAME;
 use crate::transport::tunnel::ByteStream;
-use crate::wire::WireError;
+use crate::wire::{LinkMessage, WireError};
 
-/// The capacity of the read buffer, in bytes.
-const BUFFER: usize = 2 * LANE_FRAME;
+/// The bytes that a read may add beyond the current frame.
+const READ_AHEAD: usize = 64 << 10;
+/// The same after a large frame. Another one is likely to follow, and it is read to the right place
+/// only if its length is known first.
+const SHORT_READ_AHEAD: usize = 256;
+/// The bytes of a body fragment's kind and slot.
+const FRAGMENT_HEAD: usize = 2;
 /// A shorter frame is copied, so that it does not keep the read buffer alive.
 const MIN_SHARED_FRAME: usize = 16 << 10;
 
@@ -26,26 +32,50 @@ pub(crate) struct SocketReader {
     /// `None` after an error or the end of the stream.
     half: Option<ReadHalf<Box<dyn ByteStream>>>,
     buffer: BytesMut,
+    pool: BufferPool,
+    follows_large_frame: bool,
     pub(super) progress: Arc<SocketProgress>,
 }
 
 impl SocketReader {
     pub(super) fn new(half: ReadHalf<Box<dyn ByteStream>>, progress: Arc<SocketProgress>) -> Self {
-        Self { half: Some(half), buffer: BytesMut::new(), progress }
+        let (buffer, pool) = Default::default();
+        Self { half: Some(half), buffer, pool, follows_large_frame: false, progress }
     }
 
     /// Reads what has arrived. A failed socket stays pending, and makes the writer return to QUIC.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // Move a partial frame only if it cannot be completed in place.
-        let needed = self.next_length().map_or(0, |length| length.min(LANE_FRAME) + 4);
-        if self.buffer.capacity() < needed.max(self.buffer.len() + MIN_SHARED_FRAME) {
-            self.buffer.reserve(BUFFER.saturating_sub(self.buffer.len()));
+        let frame = self.next_length().map_or(4, |length| length.min(LANE_FRAME) + 4);
+        let is_large = self.follows_large_frame || frame >= MIN_SHARED_FRAME;
+        let ahead = if is_large { SHORT_READ_AHEAD } else { READ_AHEAD };
+        let end = frame.max(self.buffer.len()) + ahead;
+        if self.buffer.capacity() < end {
+            self.pool.refill(&mut self.buffer);
         }
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let most = end - buffer.len();
+        let polled = self.poll_fill((&mut buffer).limit(most), cx);
+        self.buffer = buffer;
+        polled
+    }
+
+    /// Like [`poll_read`](Self::poll_read), but appends to `body`, up to a length of `end`.
+    pub(crate) fn poll_read_into(
+        &mut self,
+        body: &mut Vec<u8>,
+        end: usize,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        let most = end.saturating_sub(body.len());
+        self.poll_fill(body.limit(most), cx)
+    }
+
+    fn poll_fill(&mut self, mut into: impl BufMut, cx: &mut Context<'_>) -> Poll<()> {
         let mut polled = Poll::Pending;
-        while self.buffer.len() < self.buffer.capacity()
+        while into.has_remaining_mut()
             && let Some(half) = &mut self.half
         {
-            let read = pin!(half.read_buf(&mut self.buffer)).poll(cx);
+            let read = pin!(half.read_buf(&mut into)).poll(cx);
             let error = match read {
                 Poll::Pending => break,
                 Poll::Ready(Ok(1..)) => {
@@ -68,13 +98,34 @@ impl SocketReader {
             return Err(WireError::FrameTooLong { length, limit: LANE_FRAME });
         }
         let Some(content) = self.buffer.get(4..4 + length) else { return Ok(None) };
-        if length < MIN_SHARED_FRAME {
+        self.follows_large_frame = length >= MIN_SHARED_FRAME;
+        if !self.follows_large_frame {
             let frame = Bytes::copy_from_slice(content);
             self.buffer.advance(4 + length);
             return Ok(Some(frame));
         }
         self.buffer.advance(4);
         Ok(Some(self.buffer.split_to(length).freeze()))
+    }
+
+    /// The slot and the length of the next frame if it is a body fragment. Call it only after
+    /// [`next_frame`](Self::next_frame) has returned `None`.
+    pub(crate) fn incomplete_fragment(&self) -> Option<(u8, usize)> {
+        let slot = LinkMessage::peek_slot(self.buffer.get(4..)?)?;
+        Some((slot, self.next_length()?.checked_sub(FRAGMENT_HEAD)?))
+    }
+
+    /// Appends the received bytes of the incomplete fragment to `body`. The rest must be read with
+    /// [`poll_read_into`](Self::poll_read_into).
+    pub(crate) fn take_incomplete_fragment(&mut self, body: &mut Vec<u8>) {
+        body.extend_from_slice(self.buffer.get(4 + FRAGMENT_HEAD..).unwrap_or_default());
+        self.buffer.clear();
+        self.follows_large_frame = true;
+    }
+
+    /// Counts a body fragment with this many bytes as handled.
+    pub(crate) fn count_fragment(&self, length: usize) {
+        self.count(FRAGMENT_HEAD + length);
     }
 
     fn next_length(&self) -> Option<usize> {

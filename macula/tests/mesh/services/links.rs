@@ -1,8 +1,9 @@
 //! TCP and Unix links: when they open and close, and that calls never notice a migration.
 
+use std::future::poll_fn;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use futures_util::future::join_all;
 use macula::{Faults, IncidentKind, Limits, Transport};
@@ -37,7 +38,7 @@ fn recording() -> (Service, Arc<Recorder>) {
 }
 
 /// A body that starts with `number`, and in which misplaced bytes are noticed.
-fn numbered(number: u64, length: usize) -> Bytes {
+pub(super) fn numbered(number: u64, length: usize) -> Bytes {
     let pattern: Vec<_> = (0..251).map(|at: u8| at ^ number as u8).collect();
     [&number.to_le_bytes()[..], &pattern.repeat(length / 251)].concat().into()
 }
@@ -54,7 +55,7 @@ async fn call_until(client: &Mesh, server: &Mesh, holds: impl Fn() -> bool) {
 }
 
 /// Makes calls until both nodes use this transport.
-async fn call_until_on(transport: Transport, client: &Mesh, server: &Mesh) {
+pub(super) async fn call_until_on(transport: Transport, client: &Mesh, server: &Mesh) {
     let transports = || [client.transport(&server.id()), server.transport(&client.id())];
     call_until(client, server, || transports() == [Some(transport); 2]).await;
 }
@@ -181,6 +182,33 @@ async fn calls_run_once_and_in_order_while_links_are_reset_and_black_holed() {
     let ran: (Vec<u64>, Vec<u64>) = recorder.0.lock().unwrap().iter().partition(|it| **it < LARGE);
     assert_eq!(ran, ((0..small).collect(), (LARGE..large).collect()));
     assert!(client.traffic().link_failures + server.traffic().link_failures >= 3);
+}
+
+/// The in-memory link's buffer is no multiple of the fragment size, so most writes end within a
+/// fragment.
+#[tokio::test(start_paused = true)]
+async fn body_arrives_intact_when_the_link_is_reset_within_a_fragment() {
+    let (network, (service, recorder)) = (MemoryNetwork::new(1), recording());
+    let (server, client) = two(&network, Some(service)).await;
+    let resets = [300_000, 600_000, 1_300_000, 1_600_000];
+    for bytes in resets {
+        call_until_on(Transport::Tcp, &client, &server).await;
+        let (body, reset_at) = (numbered(bytes, 1 << 20), network.sent().bytes + bytes);
+        let network = network.clone();
+        // `yield_now` would let the nodes' tasks run until the call has finished.
+        tokio::spawn(poll_fn(move |cx| {
+            if network.sent().bytes < reset_at {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            network.reset_tcp();
+            Poll::Ready(())
+        }));
+        let response = client.call_to(server.id(), request(1, body.clone())).await;
+        assert!(response.result.unwrap() == body, "reset after {bytes} bytes");
+        call_until_on(Transport::Quic, &client, &server).await;
+    }
+    assert_eq!(*recorder.0.lock().unwrap(), resets);
 }
 
 #[tokio::test(start_paused = true)]

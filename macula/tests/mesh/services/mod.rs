@@ -6,6 +6,7 @@ mod lane;
 mod links;
 mod refusals;
 mod streams;
+mod vectored;
 
 use std::net::SocketAddr;
 use std::pin::Pin;

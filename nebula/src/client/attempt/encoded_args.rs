@@ -3,6 +3,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use bytes::Bytes;
+use nebula_codec::vectored::VectoredBody;
 
 use crate::payload::codec::CallCodec;
 use crate::payload::values::CallPayload;
@@ -11,7 +12,7 @@ use crate::payload::values::CallPayload;
 pub(crate) struct EncodedArgs {
     /// A copy for later attempts, including a local attempt after an earlier handler has consumed
     /// the payload's arguments.
-    pub(crate) kept: Option<(CallCodec, Bytes)>,
+    pub(crate) kept: Option<(CallCodec, VectoredBody)>,
     /// The error message, if the arguments cannot be encoded.
     fault: Option<String>,
 }
@@ -29,7 +30,7 @@ impl EncodedArgs {
         payload: &mut dyn CallPayload,
         codec: CallCodec,
         keep: bool,
-    ) -> Result<(CallCodec, Bytes), String> {
+    ) -> Result<(CallCodec, VectoredBody), String> {
         if let Some((kept, body)) = &self.kept
             && *kept == codec
         {
@@ -47,20 +48,26 @@ impl EncodedArgs {
         Err(format!("cannot encode the arguments: {fault}; fix their `Serialize` impl"))
     }
 
+    /// Returns the kept arguments in one piece, if a handler has consumed those of the payload.
+    pub(crate) fn replacing(&self, payload: &mut dyn CallPayload) -> Option<(CallCodec, Bytes)> {
+        let (codec, body) = self.kept.as_ref().filter(|_| !has_args(payload))?;
+        Some((*codec, body.clone().join()))
+    }
+
     fn write(
         &self,
         payload: &mut dyn CallPayload,
         codec: CallCodec,
-    ) -> Result<(CallCodec, Bytes), String> {
+    ) -> Result<(CallCodec, VectoredBody), String> {
         if let Some((kept, body)) = &self.kept
             && let Some(values) = payload.values()
         {
             // The payload's arguments may have been consumed.
             let mut values = values.empty();
-            kept.read_args(body, &mut *values)?;
-            return codec.write_args(&*values);
+            kept.read_args(&body.clone().join(), &mut *values)?;
+            return codec.write_args_vectored(&*values);
         }
-        codec.write_args(payload)
+        codec.write_args_vectored(payload)
     }
 }
 

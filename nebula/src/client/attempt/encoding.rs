@@ -14,6 +14,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
+use nebula_codec::vectored::VectoredBody;
 use nebula_util::panics::catch_panic;
 
 use super::encoded_args::EncodedArgs;
@@ -65,9 +66,9 @@ impl NegotiatedEncoding {
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
         keep: bool,
-    ) -> Result<(Self, Bytes), String> {
+    ) -> Result<(Self, VectoredBody), String> {
         match self {
-            Self::Samples(_) => Ok((self, Bytes::new())),
+            Self::Samples(_) => Ok((self, VectoredBody::default())),
             Self::Names(_) | Self::OldRelease(_) if missing > 0 => {
                 self.encode_without((args, payload), missing, keep)
             }
@@ -86,17 +87,19 @@ impl NegotiatedEncoding {
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
         keep: bool,
-    ) -> Result<(Self, Bytes), String> {
+    ) -> Result<(Self, VectoredBody), String> {
         let (_, named) = args.clone().encode(payload, CallCodec::Cbor, false)?;
+        let named = named.join();
         let Some(shorter) = leave_out(missing, &named) else {
-            return Ok((Self::Names(None), named));
+            return Ok((Self::Names(None), named.into()));
         };
         match args.encode(payload, self.codec(), keep)? {
             // Postcard encodes each `None` as one byte.
             (CallCodec::Postcard, body) => {
-                Ok((self, body.slice(..body.len().saturating_sub(missing))))
+                let body = body.join();
+                Ok((self, body.slice(..body.len().saturating_sub(missing)).into()))
             }
-            (codec, _) => Ok((self.for_body(codec), shorter)),
+            (codec, _) => Ok((self.for_body(codec), shorter.into())),
         }
     }
 

@@ -65,7 +65,7 @@ impl RemoteRequest {
         let mut request = Request {
             method: plan.wire_id(),
             key: encoding.key(self.key),
-            body,
+            body: body.first,
             headers: encoding.describe(&plan.headers)?,
             leave_if_silent: self.leaves_if_silent,
             term: self.term,
@@ -80,16 +80,15 @@ impl RemoteRequest {
         self.asks_for_run_time =
             self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
         let (mesh, node) = (&self.own_node.mesh, self.target.id);
-        Ok(match (plan.streams, now) {
-            (None, Some((now, task))) => mesh.call_now(node, request, now, task),
-            (None, None) => mesh.call_to(node, request),
-            (Some(options), _) => {
+        Ok(match plan.streams {
+            None => mesh.call_vectored(node, request, body.tail, now),
+            Some(options) => {
                 // Samples are requested without the input.
                 let input =
                     payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
                 let start =
                     |input| upload::start(input, encoding.codec(), options, &self.own_node.handle);
-                mesh.open_to(node, request, input.map(start))
+                mesh.open_vectored(node, request, body.tail, input.map(start))
             }
         })
     }

@@ -6,7 +6,10 @@
 
 use std::time::Duration;
 
-use e2e::{Figures, Load, Outcome, Process, Relay, Site, Traffic, Work, executions, home, row};
+use e2e::{
+    Figures, Load, Outcome, Process, Relay, Site, Traffic, Work, executions, home, row, until,
+};
+use macula::Transport;
 use nebula::call::Executed;
 use nebula::prelude::*;
 use tempfile::TempDir;
@@ -27,13 +30,22 @@ fn site() -> (TempDir, Site) {
 /// Makes calls at this tier's rate while one of three servers is killed every two seconds and
 /// immediately restarted at its old address. All servers have stopped on return. Returns the
 /// outcomes and the number of kills.
-async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome>, u32) {
+async fn under_kills(
+    site: &Site,
+    transport: Transport,
+    work: Work,
+    timeout: Duration,
+) -> (Vec<Outcome>, u32) {
     let (seconds, rate) = (by_profile(6, 6, 60), 1000);
     let names = ["s1", "s2", "s3"];
     let mut servers = Vec::from(site.serve_all(names).await);
-    let node = site.node("client").start().await.unwrap();
+    let node = site.node("client").unix_links(transport == Transport::Unix);
+    let node = node.tcp_links(transport == Transport::Tcp).start().await.unwrap();
     site.sees(&node, &names).await;
     let load = Load::start(site, &node, rate, work, timeout);
+    let is_used = |peer: &nebula::NodeInfo| node.mesh().transport(&peer.id()) == Some(transport);
+    until(&format!("calls use {transport}"), async || node.nodes().iter().any(|it| is_used(&it)))
+        .await;
     let mut kills = 0;
     let start = Instant::now();
     while KILL_INTERVAL * (kills + 1) <= Duration::from_secs(seconds) {
@@ -57,8 +69,32 @@ async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idempotent_calls_succeed_while_servers_are_killed_and_restarted() {
+    idempotent_calls_succeed(Transport::Unix).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_calls_report_execution_correctly_when_servers_are_killed() {
+    failed_calls_report_execution(Transport::Unix).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn failed_calls_report_execution_correctly_when_servers_are_killed_on_tcp_links() {
+    failed_calls_report_execution(Transport::Tcp).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "nightly: takes three minutes"]
+async fn nightly_calls_survive_kills_on_the_other_transports() {
+    idempotent_calls_succeed(Transport::Tcp).await;
+    idempotent_calls_succeed(Transport::Quic).await;
+    failed_calls_report_execution(Transport::Quic).await;
+}
+
+async fn idempotent_calls_succeed(transport: Transport) {
     let (_dir, site) = site();
-    let (outcomes, kills) = under_kills(&site, Work::FindSlowly(5 * MS), 15 * SECOND).await;
+    let (outcomes, kills) =
+        under_kills(&site, transport, Work::FindSlowly(5 * MS), 15 * SECOND).await;
     site.judge(&outcomes);
     let ran = executions(&site.books());
     let twice = outcomes.iter().filter(|outcome| ran.get(&outcome.call) > Some(&1)).count();
@@ -69,15 +105,15 @@ async fn idempotent_calls_succeed_while_servers_are_killed_and_restarted() {
         "idempotent calls survive kills",
         "0 lost, 0 wrong, p99.9 ≤ 7.5 s",
         format!("{} failed, 0 wrong ({twice} ran twice); {figures}", failed.len()),
-        format!("{} calls, {kills} kills -9", outcomes.len()),
+        format!("{} calls, {kills} kills -9, {transport}", outcomes.len()),
     );
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_calls_report_execution_correctly_when_servers_are_killed() {
+async fn failed_calls_report_execution(transport: Transport) {
     let (_dir, site) = site();
-    let (outcomes, kills) = under_kills(&site, Work::AddSlowly(5 * MS), 3 * SECOND).await;
+    let (outcomes, kills) =
+        under_kills(&site, transport, Work::AddSlowly(5 * MS), 3 * SECOND).await;
     site.judge(&outcomes);
     let ran = executions(&site.books());
     assert!(ran.values().all(|times| *times == 1), "a call ran twice: {ran:?}");
@@ -104,7 +140,7 @@ async fn failed_calls_report_execution_correctly_when_servers_are_killed() {
         format!(
             "0 ran twice, 0 misreported; {unknown} may have run, of which {ran} did; {figures}"
         ),
-        format!("{} calls, {kills} kills -9", outcomes.len()),
+        format!("{} calls, {kills} kills -9, {transport}", outcomes.len()),
     );
 }
 

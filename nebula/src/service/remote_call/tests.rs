@@ -4,6 +4,7 @@ use std::time::Duration;
 use nebula_codec::Format;
 
 use super::*;
+use crate::contract::ServiceInfo;
 use crate::payload::args::Args;
 use crate::payload::method::{Method, Service};
 use crate::payload::shape::{Shape, ShapeOf};

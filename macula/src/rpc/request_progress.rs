@@ -1,0 +1,57 @@
+//! Handles through which a caller observes a request in flight.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::CallControl;
+
+/// Tracks a request's deadline extension, for a caller that awaits several requests concurrently.
+/// Clones share the same request.
+#[derive(Clone, Debug, Default)]
+pub struct DeadlineExtension(Arc<SharedExtension>);
+
+#[derive(Debug, Default)]
+struct SharedExtension {
+    micros: AtomicU64,
+    /// The incoming call that the request forwards.
+    outer: Option<CallControl>,
+}
+
+impl DeadlineExtension {
+    /// Creates the tracker for a request that forwards the call `outer`. Extending the request also
+    /// extends `outer`.
+    pub fn passed_to(outer: CallControl) -> Self {
+        Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), outer: Some(outer) }))
+    }
+
+    /// The total extension.
+    pub fn by(&self) -> Duration {
+        Duration::from_micros(self.0.micros.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn add(&self, granted: Duration) {
+        let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
+        self.0.micros.fetch_add(micros, Ordering::AcqRel);
+        if let Some(outer) = &self.0.outer {
+            // If the outer call has finished, that cancels the request anyway.
+            let _ = outer.extend(granted);
+        }
+    }
+}
+
+/// Tracks whether a request has been sent, for a caller that abandons the request. Clones share the
+/// same flag.
+#[derive(Clone, Debug, Default)]
+pub struct SentFlag(Arc<AtomicBool>);
+
+impl SentFlag {
+    /// Whether any part of the request may have been sent.
+    pub fn yet(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn now(&self) {
+        self.0.store(true, Ordering::Release);
+    }
+}

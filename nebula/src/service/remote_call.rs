@@ -1,0 +1,167 @@
+//! Runs one remote call: decodes the arguments, polls the handler, and encodes the reply.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{self, Poll, Waker, ready};
+
+use bytes::Bytes;
+use macula::rpc::{self, CallControl, Handled, HandlerError, Headers};
+use nebula_codec::vectored::VectoredBody;
+
+use super::running::{RunningCall, Unfinished, decode, poll_in_place};
+use super::served::ServedService;
+use super::span::ServerSpan;
+use super::stream_handler::StreamingCall;
+use super::stream_stop::StopRule;
+use crate::context::Context;
+use crate::context::trace::wanted;
+use crate::contract::MethodInfo;
+use crate::payload::codec::{CBOR, CallCodec, HEADER};
+use crate::payload::stored;
+use crate::payload::streams::item_errors::ItemErrors;
+use crate::payload::streams::output::HandlerOutput;
+use crate::payload::values::TypedPayload;
+
+/// Returns a reply with a body in the named encoding and the matching header.
+pub(super) fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
+    headers.insert(HEADER, CBOR).map_err(|full| HandlerError::Unwritable(full.to_string()))?;
+    Ok(rpc::Answer { body, headers })
+}
+
+/// The encoding of a call.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum CallEncoding {
+    /// Positional. The caller has the same types, and can also decode a reply in the named
+    /// encoding.
+    SameTypes,
+    /// Positional. The caller runs 0.1.0-alpha, which only decodes positional replies.
+    OldRelease,
+    /// The named encoding, or JSON.
+    Other(CallCodec),
+    /// The named encoding, with a reply that omits the value.
+    Stored,
+}
+
+impl CallEncoding {
+    pub(super) fn codec(self) -> CallCodec {
+        match self {
+            Self::SameTypes | Self::OldRelease => CallCodec::Postcard,
+            Self::Other(codec) => codec,
+            Self::Stored => CallCodec::Cbor,
+        }
+    }
+}
+
+/// Starts a remote call, and completes it inline if its first poll returns `Ready`. The arguments
+/// are decoded first, so a call with invalid arguments is guaranteed not to have run.
+#[inline]
+pub(super) fn start_call(
+    (served, position): (Arc<ServedService>, u16),
+    mut cx: Context,
+    (encoding, args): (CallEncoding, &Bytes),
+    may_poll: bool,
+) -> Result<Handled, HandlerError> {
+    let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
+        if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
+            span.refused();
+        }
+        failure.into_handler_error()
+    })?;
+    if let Some(method) = served.info().at(position).filter(|method| method.has_streams()) {
+        let mut running = start_streaming(served, method, cx, encoding, values);
+        // A short stream that is ready needs no task.
+        let poll = || running.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
+        return Ok(match may_poll.then(poll) {
+            Some(Poll::Ready(ended)) => Handled::Done(ended),
+            _ => Handled::Running(running),
+        });
+    }
+    let control = cx.control();
+    if wanted() || !may_poll || served.has_earlier_call(&cx) {
+        let call = RunningCall::new(served, position, cx, false);
+        return Ok(Handled::Running(answer(Box::new(call), control, encoding, values)));
+    }
+    let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
+    match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
+        Ok(headers) => {
+            if values.is_error() {
+                served.activity().count_error(position);
+            }
+            Ok(Handled::Done(encode(&control, encoding, &mut *values, headers)))
+        }
+        Err(Unfinished::Failed(failure)) => Err(failure.into_handler_error()),
+        Err(Unfinished::Pending(call)) => {
+            Ok(Handled::Running(answer(call, control, encoding, values)))
+        }
+    }
+}
+
+/// Runs a call whose method takes or returns a stream.
+fn start_streaming(
+    served: Arc<ServedService>,
+    method: &MethodInfo,
+    mut cx: Context,
+    encoding: CallEncoding,
+    mut values: Box<dyn TypedPayload>,
+) -> rpc::HandlerFuture {
+    let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
+    values.receive_input(&control, codec);
+    let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
+    let stop = StopRule::new(&served, position, values.input());
+    let call = RunningCall::new(served, position, cx, false);
+    let mut call =
+        StreamingCall { control, call, values, items, idle: method.idle_timeout(), stop };
+    Box::pin(async move {
+        match call.run().await? {
+            Some(headers) => {
+                call.call.count_reply(&mut *call.values);
+                encode(&call.control, encoding, &mut *call.values, headers)
+            }
+            None => Ok(Bytes::new().into()),
+        }
+    })
+}
+
+/// Polls a call until it is complete.
+fn answer(
+    mut call: Box<RunningCall>,
+    control: CallControl,
+    encoding: CallEncoding,
+    mut values: Box<dyn TypedPayload>,
+) -> rpc::HandlerFuture {
+    Box::pin(poll_fn(move |task| {
+        let headers = ready!(call.poll(&mut *values, task))
+            .map_err(|failure| failure.into_handler_error())?;
+        call.count_reply(&mut *values);
+        Poll::Ready(encode(&control, encoding, &mut *values, headers))
+    }))
+}
+
+/// Encodes the reply in the request's encoding. Falls back to the named encoding if the reply
+/// requires it and the caller supports it.
+fn encode(
+    control: &CallControl,
+    encoding: CallEncoding,
+    values: &mut dyn TypedPayload,
+    headers: Headers,
+) -> Result<rpc::Answer, HandlerError> {
+    let reply = match encoding {
+        CallEncoding::Stored => {
+            stored::write_outcome(values).map(|(codec, body)| (codec, body.into()))
+        }
+        _ => encoding.codec().write_reply_vectored(values),
+    };
+    let (written, VectoredBody { first, tail }) = reply.map_err(HandlerError::Unwritable)?;
+    let body = if tail.is_empty() { first } else { control.reply_vectored(first, tail) };
+    match encoding {
+        _ if written == encoding.codec() => Ok(rpc::Answer { body, headers }),
+        CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),
+        _ => named_answer(body, headers),
+    }
+}
+
+const ONLY_WITH_NAMES: &str = "the reply omits fields through an attribute such as \
+ `skip_serializing_if`, but the caller's release decodes fields by position only";
+
+#[cfg(test)]
+mod tests;
