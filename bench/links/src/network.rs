@@ -2,13 +2,27 @@
 //! their processes.
 
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Child, Command};
 
 use harness::process::Process;
 use harness::{Failure, orders};
 
 /// The address of servers in the second namespace.
 pub const SERVER_IP: &str = "10.77.0.2";
+/// Their address on the [`DelayLine`].
+pub const DELAYED_SERVER_IP: &str = "10.78.0.2";
+
+/// A second path between the namespaces: two tap devices, joined by VDE's `wirefilter`.
+pub struct DelayLine(Vec<Child>);
+
+impl Drop for DelayLine {
+    fn drop(&mut self) {
+        for child in &mut self.0 {
+            // The process may have exited with its neighbour.
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+}
 
 /// The second namespace. This process is in the first.
 pub struct Network {
@@ -40,13 +54,33 @@ impl Network {
         self.on_both(|_| format!("nft 'add table ip loss; {chain}; {rule}'"))
     }
 
+    /// Adds a path that delays each direction by this many milliseconds.
+    pub fn delay(&self, millis: u32) -> Result<DelayLine, Failure> {
+        let tap = "ip tuntap add tap mode tap && ip link set tap up";
+        self.on_both(|host| format!("{tap} && ip addr add 10.78.0.{host}/24 dev tap"))?;
+        let (pid, millis) = (self.pid(), millis.to_string());
+        let filter = ["wirefilter", "-d", &millis];
+        let far = ["nsenter", "-n", "-t", &pid, "vde_plug", "tap://tap"];
+        let (mut line, (mut input, first_input)) = (DelayLine(Vec::new()), std::io::pipe()?);
+        // The four processes form a ring of pipes.
+        for words in [&far[4..], &filter, &far] {
+            let (next, output) = std::io::pipe()?;
+            let mut command = Command::new(words[0]);
+            line.0.push(command.args(&words[1..]).stdin(input).stdout(output).spawn()?);
+            input = next;
+        }
+        let mut command = Command::new(filter[0]);
+        line.0.push(command.args(&filter[1..]).stdin(input).stdout(first_input).spawn()?);
+        Ok(line)
+    }
+
     fn on_both(&self, script: impl Fn(u8) -> String) -> Result<(), Failure> {
         run(Command::new("sh").args(["-c", &script(1)]))?;
         run(Command::new("nsenter").args(["-n", "-t", &self.pid(), "sh", "-c", &script(2)]))
     }
 }
 
-fn run(command: &mut Command) -> Result<(), Failure> {
+pub fn run(command: &mut Command) -> Result<(), Failure> {
     let status = command.status()?;
     if status.success() { Ok(()) } else { Err(format!("{command:?}: {status}").into()) }
 }
