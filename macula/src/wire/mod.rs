@@ -20,7 +20,7 @@ mod message;
 mod reply_status;
 mod trust_message;
 
-pub(crate) use frame::{FrameDecoder, put_frame};
+pub(crate) use frame::{FrameDecoder, put_frame, total_len};
 pub(crate) use handshake::{
     Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, TRUST_VERSION,
     UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
