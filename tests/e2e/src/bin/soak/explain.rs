@@ -1,0 +1,57 @@
+//! Decides which injected fault, if any, explains a failed operation.
+//!
+//! A fault explains a failure only if it affected a node that the operation failed on, at that
+//! time, and the guarantees allow the operation to fail. A secret rotation explains nothing.
+
+use crate::records::{Failure, Fault, FaultKind, Operation};
+
+/// The seconds that the other nodes may take to learn that a node is back.
+const RECOVERY_TIME: f64 = 3.0;
+
+pub fn cause<'f>(failure: &Failure, faults: &'f [Fault]) -> Option<&'f Fault> {
+    faults.iter().find(|fault| {
+        may_fail(failure.operation, fault.kind)
+            && failure.nodes.contains(&fault.node)
+            && fault.start <= failure.end
+            && failure.start <= fault.end + RECOVERY_TIME
+    })
+}
+
+fn may_fail(operation: Operation, fault: FaultKind) -> bool {
+    use Operation::*;
+    let is_abrupt = matches!(fault, FaultKind::Kill | FaultKind::Freeze);
+    match operation {
+        // These fail over, or need only a majority.
+        Idempotent | Quorum | SharedWrite | Lock | Job => false,
+        // These are not retried once they may have run.
+        NonIdempotent | Stream | Keyed | Receive => is_abrupt,
+        // These need one particular node, or all nodes.
+        Bulk | Multicast | Publish | Bridged | BridgedEvent => {
+            is_abrupt || fault == FaultKind::Restart
+        }
+        Narrow => fault == FaultKind::Overload,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fault_explains_only_what_may_fail_on_its_node_at_its_time() {
+        let is_explained = |kind, operation, node: &str, start| {
+            let fault = Fault { kind, node: "a".into(), start: 10.0, end: 12.0 };
+            let (nodes, error) = (vec![node.into()], String::new());
+            cause(&Failure { operation, start, end: start + 1.0, nodes, error }, &[fault]).is_some()
+        };
+        assert!(is_explained(FaultKind::Kill, Operation::Stream, "a", 9.5));
+        assert!(!is_explained(FaultKind::Kill, Operation::Stream, "b", 9.5));
+        assert!(!is_explained(FaultKind::Kill, Operation::Stream, "a", 8.0));
+        assert!(!is_explained(FaultKind::Kill, Operation::Stream, "a", 16.0));
+        assert!(!is_explained(FaultKind::Kill, Operation::Idempotent, "a", 11.0));
+        assert!(!is_explained(FaultKind::Restart, Operation::Stream, "a", 11.0));
+        for operation in Operation::ALL {
+            assert!(!is_explained(FaultKind::Rotation, *operation, "a", 11.0));
+        }
+    }
+}

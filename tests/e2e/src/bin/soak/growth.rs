@@ -1,0 +1,70 @@
+//! Fits the growth of a resource.
+
+use crate::layout::CYCLE;
+use crate::records::{Resource, Sample};
+
+/// The highest acceptable growth, in percent per hour.
+const TARGET: f64 = 1.0;
+
+/// The lowest value of a resource in each cycle. A leak raises this floor, while buffers, links and
+/// calls in flight come and go above it.
+pub fn floors(samples: &[Sample], node: &str, resource: Resource, start: f64, cycles: usize) -> Vec<f64> {
+    let mut floors = vec![f64::NAN; cycles];
+    for sample in samples.iter().filter(|sample| sample.node == node && sample.time >= start) {
+        if let Some(floor) = floors.get_mut(((sample.time - start) / CYCLE.as_secs_f64()) as usize) {
+            *floor = floor.min(sample.values[resource as usize]);
+        }
+    }
+    floors
+}
+
+/// The least-squares line through one value per cycle.
+#[derive(Clone, Copy, Debug)]
+pub struct Growth {
+    pub mean: f64,
+    /// In percent of the mean per hour.
+    pub slope: f64,
+    /// The standard error of the slope. It assumes independent residuals, so it is too small for a
+    /// value that moves in rare steps.
+    pub error: f64,
+}
+
+impl Growth {
+    pub fn fit(values: &[f64]) -> Self {
+        let count = values.len() as f64;
+        let mean = values.iter().sum::<f64>() / count;
+        let hours = |cycle: usize| (cycle as f64 - (count - 1.0) / 2.0) * CYCLE.as_secs_f64() / 3600.0;
+        let points = || values.iter().enumerate().map(|(cycle, value)| (hours(cycle), value - mean));
+        let spread: f64 = points().map(|(x, _)| x * x).sum();
+        let slope = points().map(|(x, y)| x * y).sum::<f64>() / spread;
+        let residue: f64 = points().map(|(x, y)| (y - slope * x).powi(2)).sum();
+        let error = (residue / (count - 2.0) / spread).sqrt();
+        Self { mean, slope: 100.0 * slope / mean, error: 100.0 * error / mean }
+    }
+
+    /// Whether the growth exceeds the target by more than two standard errors.
+    pub fn misses_target(self) -> bool {
+        self.slope - 2.0 * self.error > TARGET
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_has_an_exact_slope_and_noise_has_an_error() {
+        let line = Growth::fit(&[5999.0, 6000.0, 6001.0]);
+        assert!((line.slope - 1.0).abs() < 1e-9 && line.error < 1e-9, "{line:?}");
+        assert!(Growth::fit(&[5998.0, 6000.0, 6002.0]).misses_target());
+        let noisy = Growth::fit(&[5998.0, 6030.0, 6002.0]);
+        assert!(noisy.slope > TARGET && !noisy.misses_target(), "{noisy:?}");
+    }
+
+    #[test]
+    fn floor_is_the_lowest_sample_of_a_cycle() {
+        let sample = |(time, heap)| Sample { node: "a".into(), time, values: vec![heap] };
+        let samples = [(5.0, 1.0), (10.0, 7.0), (69.0, 5.0), (70.0, 6.0), (130.0, 1.0)].map(sample);
+        assert_eq!(floors(&samples, "a", Resource::Heap, 10.0, 2), [5.0, 6.0]);
+    }
+}

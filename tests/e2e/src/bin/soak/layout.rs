@@ -1,0 +1,51 @@
+//! The processes of the soak test, their directories, and the timing that they share.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Makes all calls. Never restarts.
+pub const CLIENT: &str = "client";
+/// A server and Raft voter that persists shared state. Never restarts.
+pub const ANCHOR: &str = "anchor";
+/// Servers that restart. They use a TCP link, only QUIC, and a Unix link.
+pub const WEBS: [&str; 3] = ["web-1", "web-2", "web-3"];
+pub const SERVERS: [&str; 4] = [ANCHOR, WEBS[0], WEBS[1], WEBS[2]];
+pub const VOTERS: [&str; 3] = [ANCHOR, WEBS[0], WEBS[1]];
+/// The bridge of the client's cluster. Never restarts.
+pub const BRIDGE: &str = "bridge";
+/// The only bridge of the remote cluster, so its restarts are outages.
+pub const FAR_BRIDGE: &str = "far-bridge";
+/// The server of the remote cluster.
+pub const FAR_SERVER: &str = "far-server";
+/// The processes whose resources are measured.
+pub const MEASURED: [&str; 3] = [ANCHOR, CLIENT, BRIDGE];
+
+pub const LOCAL_REALM: &str = "shop";
+pub const FAR_REALM: &str = "hq";
+pub const OUTER_REALM: &str = "world";
+
+/// The schedule of faults repeats with this period.
+pub const CYCLE: Duration = Duration::from_secs(60);
+/// The part of a cycle in which the client overloads a method.
+pub const OVERLOAD: std::ops::Range<Duration> = Duration::from_secs(17)..Duration::from_secs(20);
+/// The part of a cycle with bulk calls, which open links. The links close in the remainder.
+pub const BULK_TIME: Duration = Duration::from_secs(40);
+
+/// The variable with the URL of the jobs' database.
+pub const DATABASE_VARIABLE: &str = "SOAK_DATABASE";
+/// The variable with the start of the first cycle, as [`e2e::monotonic_us`].
+pub const START_VARIABLE: &str = "SOAK_START";
+
+/// The directory with everything that a node stores.
+pub fn data_dir(dir: &Path, name: &str) -> PathBuf {
+    dir.join("data").join(name)
+}
+
+/// The directory for local discovery, which all nodes share.
+pub fn runtime_dir(dir: &Path) -> PathBuf {
+    dir.join("run")
+}
+
+pub fn log_file(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}.log"))
+}

@@ -1,0 +1,61 @@
+//! Measurements that a process takes of itself.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use crate::HEAP;
+use crate::layout::{data_dir, runtime_dir};
+use crate::records::{Record as _, Sample, now};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Records the resources of this process until it exits.
+pub async fn record_samples(dir: PathBuf, node: String) {
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let values = measure(&dir, &node).expect("cannot read /proc");
+        Sample { node: node.clone(), time: now(), values }.append(&dir);
+    }
+}
+
+/// Logs when this process did not run, so that the log next to a failed call shows it.
+pub async fn log_stalls() {
+    loop {
+        let start = Instant::now();
+        sleep(STALL_CHECK_INTERVAL).await;
+        let late = start.elapsed().saturating_sub(STALL_CHECK_INTERVAL);
+        if late > STALL_CHECK_INTERVAL {
+            eprintln!("{:.3} the process stalled for {late:.2?}", now());
+        }
+    }
+}
+
+/// Returns a value per [`Resource`](crate::records::Resource).
+fn measure(dir: &Path, node: &str) -> io::Result<Vec<f64>> {
+    let heap = e2e::heap_kib(&HEAP.stats());
+    let status = fs::read_to_string("/proc/self/status")?;
+    let kib = |field: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(field));
+        let value = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<f64>().ok());
+        value.ok_or(io::ErrorKind::InvalidData)
+    };
+    let tasks = Handle::current().metrics().num_alive_tasks();
+    let descriptors = fs::read_dir("/proc/self/fd")?.count();
+    let disk = size(&data_dir(dir, node)) + size(&runtime_dir(dir));
+    let (resident, anonymous) = (kib("VmRSS:")?, kib("RssAnon:")?);
+    Ok(vec![heap, resident, anonymous, tasks as f64, descriptors as f64, disk as f64 / 1024.0])
+}
+
+/// The total length of the files under `path`. A file may be removed while it is listed.
+fn size(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
