@@ -130,6 +130,8 @@ incident_kinds! {
     UnpublishedExport = "unpublished_export",
     /// This HTTP proxy cannot be used, or a relay was reachable only without it.
     ProxyFailed = "proxy_failed",
+    /// Crashed nodes have left many writer ids in shared state. The detail is their number.
+    AbandonedWriterIds = "abandoned_writer_ids",
 }
 
 impl IncidentKind {

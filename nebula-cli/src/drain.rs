@@ -1,4 +1,4 @@
-//! Commands that change the expected state of a node: `drain`, `resume` and `forget`.
+//! Commands that change the expected state of a node: `drain`, `resume`, `forget` and `reclaim`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -153,6 +153,15 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
         }
     }
     Ok(())
+}
+
+pub(crate) async fn reclaim(node: &Node, output: Output) -> CommandResult {
+    let reclaimed = node.reclaim_writer_ids().await;
+    let count = reclaimed.map_err(|error| CommandError::NotRun(error.to_string()))?;
+    match output {
+        Output::Json => output::json(&json!({ "reclaimed": count }), output),
+        Output::Table => output::line(&format!("writer ids reclaimed: {count}")),
+    }
 }
 
 /// Waits until no member has this name, and fails if such a member responds. Failure detection and

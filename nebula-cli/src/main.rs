@@ -144,6 +144,7 @@ async fn dispatch(
         CliCommand::Drain(options) => drain::drain(node, options, output).await,
         CliCommand::Resume(nodes) => drain::resume(node, nodes, output).await,
         CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
+        CliCommand::Reclaim => drain::reclaim(node, output).await,
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
         CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
@@ -174,6 +175,7 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         CliCommand::Voters { command: Some(_) }
         | CliCommand::Drain(_)
         | CliCommand::Resume(_)
+        | CliCommand::Reclaim
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "interrupted; the change may still take effect".to_owned(),
         )),

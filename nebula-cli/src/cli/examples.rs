@@ -128,6 +128,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         ],
         "nebula resume" => &[("Return a node to service after maintenance", "nebula resume db-2")],
         "nebula forget" => &[("Forget two decommissioned nodes", "nebula forget db-3 db-4")],
+        "nebula reclaim" => &[("Stop shared state from growing after crashes", "nebula reclaim")],
         "nebula context" => &[
             ("List contexts", "nebula context"),
             ("Switch to another cluster", "nebula context use production"),

@@ -13,7 +13,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Inspect the cluster", &["nodes", "services", "routes", "describe", "keys", "locks"]),
     ("Use services", &["call", "events", "lock"]),
     ("Monitor and troubleshoot", &["doctor", "why", "calls", "history", "top", "dashboard"]),
-    ("Operate the cluster", &["drain", "resume", "forget", "voters", "jobs"]),
+    ("Operate the cluster", &["drain", "resume", "forget", "reclaim", "voters", "jobs"]),
     ("Run infrastructure", &["gateway", "relay", "bridge"]),
     ("Configure the CLI", &["context", "cookie", "completions"]),
 ];

@@ -203,6 +203,11 @@ pub(crate) enum CliCommand {
         #[arg(required = true, add = Names::new(complete::lost_nodes))]
         nodes: Vec<String>,
     },
+    /// Reuse the writer ids that crashed nodes left in shared state
+    ///
+    /// Run it when `doctor` suggests it, and never during a network partition. Fails while a node
+    /// is unresponsive, starting or stopping, or lost and not forgotten.
+    Reclaim,
     /// Manage saved connection settings
     ///
     /// A context stores the realm, seeds and cluster secret of a cluster under a name. Without a

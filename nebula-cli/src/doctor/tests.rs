@@ -64,6 +64,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("loopback_address", (60, 0), Some("! addresses: a listens on all…`advertise`")),
         ("no_tcp_link", (60, 0), Some("! links: a has no TCP link to X…`tcp_links = false`")),
         ("unpublished_export", (60, 0), Some("! bridges: a exports the event `X`…`nebula events`")),
+        ("abandoned_writer_ids", (60, 10), Some("! storage: crashed nodes…`nebula reclaim`")),
+        ("abandoned_writer_ids", (60, 20), None),
         ("storage", (1, 1), Some("✗ storage")),
         ("service_failed", (1, 1), Some("✗ failures")),
         ("of_a_later_release", (1, 1), Some("! nodes")),

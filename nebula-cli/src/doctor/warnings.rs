@@ -97,6 +97,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             RETENTION_SECONDS,
             "free disk space or repair the disk",
         ),
+        // Recorded every 10 s.
+        IncidentKind::AbandonedWriterIds => (
+            "storage",
+            None,
+            15,
+            "they take memory on every node: run `nebula reclaim` while no node is partitioned",
+        ),
         IncidentKind::ServiceFailed => (
             "failures",
             Some(ONGOING_SECONDS),

@@ -114,12 +114,13 @@ fn is_part_of_start(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        LoopbackAddress, MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed,
+        AbandonedWriterIds, LoopbackAddress, MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed,
         Storage, UnpublishedExport, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
         NoRelay
+            | AbandonedWriterIds
             | LoopbackAddress
             | MissingImport
             | NoSeed
@@ -222,6 +223,9 @@ impl IncidentRow {
                 format!("{nodes} has no TCP link to {subject}{times}: {detail}")
             }
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
+            IncidentKind::AbandonedWriterIds => {
+                format!("crashed nodes have left {detail} writer ids in {subject}")
+            }
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),

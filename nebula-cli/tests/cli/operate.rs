@@ -54,6 +54,18 @@ async fn forget_rejects_a_running_node_and_waits_for_a_killed_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reclaim_needs_a_node_with_shared_state() {
+    use nebula::shared::{Counter, Key};
+
+    let cluster = TestCluster::start(&format!("cli-reclaim-{}", std::process::id())).await;
+    assert_output(&run(&cluster, &["reclaim"]).await, 4, "uses shared state");
+    let hits = cluster.node.shared(Key::<Counter>::new("hits"));
+    hits.add(1).unwrap();
+    expect_soon(&cluster, &["reclaim", "--table"], 0, "writer ids reclaimed: 0").await;
+    assert_eq!(hits.get(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_lists_activated_actors() {
     let cluster = TestCluster::start(&format!("cli-keys-{}", std::process::id())).await;
     cluster.node.serve(visits()).await.unwrap();

@@ -82,6 +82,9 @@ pub enum SharedError {
     /// The node has stopped.
     #[error("the node has stopped")]
     NodeStopped,
+    /// [Reclaiming writer ids](crate::Node::reclaim_writer_ids) failed. It is safe to retry.
+    #[error("cannot reclaim writer ids: {0}")]
+    NotReclaimed(Box<str>),
 }
 
 fn names(nodes: &[NodeRef]) -> String {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::SharedError;
@@ -123,13 +123,15 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         nodes: usize,
     ) -> Result<(), SharedError> {
         let wait = async move {
+            let deadline = Instant::now() + CONFIRM_TIMEOUT;
+            self.wait_until(|| !self.with(|state| state.is_held())).await?;
             let last = self.with(|state| {
                 state.write_gathered();
                 state.last_change()
             });
             self.notify_changed();
             let reached = || self.with(|state| state.peers().count_confirmed(last));
-            match timeout(CONFIRM_TIMEOUT, self.wait_until(|| reached() >= nodes)).await {
+            match timeout_at(deadline, self.wait_until(|| reached() >= nodes)).await {
                 Ok(result) => result,
                 Err(_) => Err(SharedError::NotConfirmed { reached: reached(), wanted: nodes }),
             }
@@ -300,6 +302,11 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
 
 /// The node and run id of a service instance in the directory.
 fn listed_peer(instance: ServiceInstance) -> Option<(NodeId, (NodeRef, u64))> {
-    let run = u64::from_str_radix(instance.metadata.get(RUN_METADATA)?, 16).ok()?;
+    let run = run_id(&instance)?;
     Some((instance.node, (node_of(instance), run)))
+}
+
+/// The run id that a service instance announces.
+pub(super) fn run_id(instance: &ServiceInstance) -> Option<u64> {
+    u64::from_str_radix(instance.metadata.get(RUN_METADATA)?, 16).ok()
 }

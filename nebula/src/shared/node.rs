@@ -1,7 +1,8 @@
 //! The shared state methods of `Node`.
 
 use super::handle::{Key, SharedObject};
-use super::{presence, replicated};
+use super::{SharedError, presence, replicated};
+use crate::builtin::run_in_task;
 use crate::node::Node;
 
 impl Node {
@@ -28,6 +29,30 @@ impl Node {
         T::open(self, key)
     }
 
+    /// Lets starting nodes reuse the writer ids that crashed nodes left in shared state, so that
+    /// the state stops growing. Returns the number of ids. Takes about two seconds, and is what
+    /// `nebula reclaim` runs.
+    ///
+    /// No value changes, provided that no node is partitioned from the cluster, and that no stopped
+    /// node has changes on disk which the cluster lacks. See
+    /// [Restarts](crate::guide::shared_state#restarts).
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// println!("reclaimed {} ids", node.reclaim_writer_ids().await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::NotReclaimed`] if a node is unresponsive, starting or stopping, or was lost in
+    /// the last day and is not [forgotten](crate::ClusterHandle::forget).
+    pub async fn reclaim_writer_ids(&self) -> Result<usize, SharedError> {
+        let node = self.clone();
+        run_in_task(self, async move { replicated::request_reclaim(&node).await }).await
+    }
+
     /// Persists all shared counters, registers, sets and maps in a local directory, after loading
     /// its contents.
     ///
@@ -43,13 +68,12 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`SharedError::Storage`](crate::shared::SharedError::Storage): the directory cannot be used, or another
-    /// node uses it.
+    /// [`SharedError::Storage`]: the directory cannot be used, or another node uses it.
     #[cfg(feature = "persist")]
     pub async fn persist_shared(
         &self,
         dir: impl Into<std::path::PathBuf>,
-    ) -> Result<(), super::error::SharedError> {
+    ) -> Result<(), SharedError> {
         replicated::persist(self, dir.into()).await
     }
 }

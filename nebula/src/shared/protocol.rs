@@ -46,6 +46,11 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     /// Flushes buffered writes into changes.
     fn write_gathered(&mut self) {}
 
+    /// Whether this node's changes are held back, and may still be renumbered.
+    fn is_held(&self) -> bool {
+        false
+    }
+
     /// The sequence number of this node's last change.
     fn last_change(&self) -> u64;
 

@@ -7,6 +7,7 @@ mod persist;
 mod presence;
 mod replicated;
 mod restarts;
+mod writer_ids;
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::database::{KeyVersions, StoredFile, UnsavedChanges, storage_error};
 use super::handover::finish;
@@ -24,6 +24,8 @@ use crate::shared::protocol::ExchangeProtocol as _;
 /// of the last transaction are lost. The interval is short because a transaction may take long on a
 /// slow disk.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the first changes may stay unsaved while the node inherits a writer id.
+const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// How often a persistent failure is logged.
@@ -139,6 +141,7 @@ impl DiskCopy {
     async fn take_unsaved(&self, all: bool) -> Result<(KeyVersions, Seen), SharedError> {
         let merging = Arc::clone(&self.hub.merging).lock_owned().await;
         let mut left = self.hub.with(|state| {
+            state.end_hold_if_written();
             state.write_gathered();
             if all {
                 state.replica.store.begin_saving();
@@ -150,6 +153,7 @@ impl DiskCopy {
             let (mut values, mut seen) = (Vec::new(), Seen::default());
             // A key that changes again is reread, so the last step yields a point-in-time snapshot.
             let mut step = |state: &mut ReplicatedState| {
+                state.end_hold_if_written();
                 left = left.saturating_sub(STEP);
                 values.extend(state.replica.store.take_unsaved(left));
                 if left == 0 {
@@ -172,6 +176,7 @@ impl DiskCopy {
     }
 
     async fn keep_saving(self: Arc<Self>) {
+        let _ = timeout(HOLD_TIMEOUT, self.hub.hold_ended()).await;
         let (mut pause, mut logged) = (SAVE_INTERVAL, None::<Instant>);
         loop {
             let began = Instant::now();

@@ -14,6 +14,7 @@ use rand::seq::SliceRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::custody::borrow_id;
 use super::logic::exchange::Answer;
 use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, Seen};
@@ -44,7 +45,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a fetch failed.
 #[derive(Debug, thiserror::Error)]
-enum FetchError {
+pub(super) enum FetchError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error("transfer interrupted: {0}")]
@@ -111,15 +112,20 @@ fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
 async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContractClient) {
     // A node may leave meanwhile.
     let mut leaving = nodes_leaving(node);
-    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     leaving.extend(nodes_leaving(node));
     hub.with(|state| leaving.into_iter().for_each(|one| state.sources.add(one, true)));
+    let lender = borrow_id(hub, node, &unresponsive).await;
     while hub.check_open().is_ok() {
         let mut others = others_serving(node, SERVICE);
         others.shuffle(&mut rand::rng());
+        // Another peer may hold its changes until it has fetched from this node.
+        others.sort_by_key(|other| Some(other.id) != lender);
         let mut has_failed = false;
         for other in others {
-            match fetch(hub, client, other.id).await {
+            let fetched = fetch(hub, client, other.id).await;
+            hub.settle_writer_id().await;
+            match fetched {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => {
@@ -177,7 +183,7 @@ async fn compare_with(
 
 /// Fetches and merges the changes that a peer has seen and this node has not. Returns whether the
 /// peer is fully synced.
-async fn fetch(
+pub(super) async fn fetch(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,
     from: NodeId,

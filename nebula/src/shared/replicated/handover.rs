@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
 use tokio::time::{Instant, sleep};
 
+use super::custody::retire_ids;
 use super::service::{ReplicatedHub, SERVICE};
 use crate::builtin::{DIRECTORY_TIMEOUT, other_services_stopped, since_epoch};
 use crate::client::reply::NodeRef;
@@ -49,25 +50,30 @@ pub(super) async fn finish(
     hub: Arc<ReplicatedHub>,
     node: Option<Node>,
 ) -> crate::error::Result<()> {
-    if let Some(node) = node {
-        other_services_stopped(&node).await;
-        wait_for_others(&hub, &node, true).await;
-    }
+    let Some(node) = node else {
+        hub.close(SharedError::NodeStopped);
+        return Ok(());
+    };
+    other_services_stopped(&node).await;
+    let unresponsive = wait_for_others(&hub, &node, true).await;
     hub.close(SharedError::NodeStopped);
+    retire_ids(&hub, &node, &unresponsive).await;
     Ok(())
 }
 
 /// Waits until all peers have the state that must outlive this node, as long as there is progress.
-async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
+/// Returns the peers that were unresponsive.
+async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> Vec<NodeRef> {
+    hub.hold_ended().await;
     if hub.check_open().is_err() {
-        return;
+        return Vec::new();
     }
     let has_values = hub.with(|state| {
         state.write_gathered();
         state.begin_hand_over(only_sends)
     });
     if !has_values && !only_sends {
-        return;
+        return Vec::new();
     }
     let silent = match cfg!(mutant = "shutdown_trusts_the_directory") {
         true => Vec::new(),
@@ -80,7 +86,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
         let mut lagging_peers = lagging_peers(hub, node, has_values);
         lagging_peers.retain(|peer| !silent.contains(peer));
         if lagging_peers.is_empty() || hub.check_open().is_err() {
-            return;
+            return silent;
         }
         let now = Some((lagging_peers.len(), hub.with(|state| state.fetches)));
         if now != before {
@@ -93,7 +99,8 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
                 ?nodes,
                 "shared state handover to these nodes is incomplete"
             );
-            return;
+            lagging_peers.extend(silent);
+            return lagging_peers;
         }
         sleep(POLL_INTERVAL).await;
     }

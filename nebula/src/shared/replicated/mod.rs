@@ -7,11 +7,13 @@
 //! | `service.rs` | the replication service |
 //! | `handover.rs` | the handover before a node stops |
 //! | `fetch.rs` | anti-entropy: fetching missing state |
+//! | `custody.rs`, `reclaim.rs` | reuse of the writer ids of stopped and of crashed nodes |
 //! | `steps.rs` | incremental copies and merges that keep readers responsive |
 //! | `disk.rs` | persistence |
 
 mod collections;
 mod counter;
+mod custody;
 #[cfg(feature = "persist")]
 mod database;
 #[cfg(feature = "persist")]
@@ -21,6 +23,7 @@ mod handover;
 mod logic;
 mod object;
 mod open_counters;
+mod reclaim;
 mod service;
 mod steps;
 #[cfg(test)]
@@ -33,6 +36,7 @@ pub use counter::Counter;
 pub(super) use disk::persist;
 pub(crate) use handover::hand_over;
 pub use object::ReplicatedWrite;
+pub(super) use reclaim::request_reclaim;
 
 /// The error that prevents a node's on-disk copy from being updated.
 pub(crate) fn storage_error(node: &Node) -> Option<String> {

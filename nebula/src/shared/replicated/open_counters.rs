@@ -40,27 +40,46 @@ pub(super) struct OpenCounters {
 #[derive(Debug)]
 struct OpenCounter {
     cell: Arc<AtomicCounter>,
-    /// The total that this incarnation of the node has flushed to the replica.
+    /// The total in the replica under this node's writer id.
     own: i64,
     /// The other writers' total that is included in `cell`.
     others: i64,
 }
 
-/// The key of this node incarnation's total. No other writer uses it.
+/// The key of the total under this node's writer id.
 fn own_key(replica: &Replica) -> Encoded {
     replica.writer().to_le_bytes()[..].into()
+}
+
+fn own_total(id: &ObjectId, replica: &Replica) -> i64 {
+    replica.store.get(id, &own_key(replica)).map_or(0, |value| read_number(value))
 }
 
 impl OpenCounters {
     /// Opens a counter.
     pub(super) fn open(&mut self, id: &Arc<ObjectId>, replica: &Replica) -> Arc<AtomicCounter> {
         let counter = self.all.entry(Arc::clone(id)).or_insert_with(|| {
-            let (store, sum) = (&replica.store, replica.store.sum(id));
-            let own = store.get(id, &own_key(replica)).map_or(0, |value| read_number(value));
+            let sum = replica.store.sum(id);
+            let own = own_total(id, replica);
             let cell = AtomicCounter { sum: sum.into(), ..AtomicCounter::default() };
             OpenCounter { cell: Arc::new(cell), own, others: sum.wrapping_sub(own) }
         });
         Arc::clone(&counter.cell)
+    }
+
+    /// Continues from the totals of the replica's new writer id.
+    pub(super) fn change_writer(&mut self, replica: &Replica) {
+        for (id, counter) in &mut self.all {
+            let sum = counter.own.wrapping_add(counter.others);
+            counter.own = own_total(id, replica);
+            counter.others = sum.wrapping_sub(counter.own);
+        }
+    }
+
+    /// Whether any addition is not yet flushed.
+    #[cfg(feature = "persist")]
+    pub(super) fn has_unwritten(&self) -> bool {
+        self.all.values().any(|counter| counter.cell.unwritten.load(Ordering::Acquire) != 0)
     }
 
     /// Flushes additions to the replica, and drops counters without handles.

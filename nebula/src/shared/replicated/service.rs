@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
 
+use super::custody::run_upkeep;
 use super::fetch::{OutgoingTransfers, first_chunk, run_anti_entropy};
 use super::handover::{HandOver, finish, hand_over_replica};
 use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
-use super::logic::versions::Seen;
+use super::logic::versions::{ChangeId, Seen};
+use super::reclaim::reclaim;
 use crate::builtin::{StopHook, spawn};
 use crate::client::error::CallError;
 use crate::context::Context;
@@ -38,6 +40,8 @@ pub(super) struct ReplicatedHub {
     pub(super) copying: Arc<Mutex<()>>,
     /// Locked during a merge, and by tasks that must not see a partial merge.
     pub(super) merging: Arc<Mutex<()>>,
+    /// Locked while writer ids are reclaimed.
+    pub(super) reclaiming: Mutex<()>,
     /// Whether persistence is enabled. Locked while it starts.
     #[cfg(feature = "persist")]
     pub(super) is_persisted: Mutex<bool>,
@@ -50,24 +54,27 @@ impl ReplicatedHub {
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
-            let state = ReplicatedState::new(Replica::new(rand::random()));
+            let mut state = ReplicatedState::new(Replica::new(rand::random()));
+            state.begin_hold();
             Self {
                 hub: Arc::new(ObjectHub::new(state, node, "replicated")),
                 added: Notify::new(),
                 transfers: OutgoingTransfers::default(),
                 copying: Arc::default(),
                 merging: Arc::default(),
+                reclaiming: Mutex::default(),
                 #[cfg(feature = "persist")]
                 is_persisted: Mutex::default(),
             }
         });
         if is_new {
             let stop = StopHook::new("CloseOnStop", &hub, finish);
-            let service = Service::new(ReplicaService(Arc::clone(&hub))).plugin(stop);
+            let service = Service::new(ReplicaService(Arc::clone(&hub), node.weak())).plugin(stop);
             let (client, run) =
                 (ReplicaContractClient::new(node), hub.with(|state| state.replica.writer()));
             spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
             spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
+            spawn(node, run_upkeep(Arc::clone(&hub), node.clone()));
             spawn(node, Arc::clone(&hub).write_counters());
         }
         hub
@@ -101,8 +108,8 @@ impl PeerClient<ReplicatedState> for ReplicaContractClient {
     }
 }
 
-/// The service that other nodes call.
-struct ReplicaService(Arc<ReplicatedHub>);
+/// The service that other nodes call, with a weak handle to its node.
+struct ReplicaService(Arc<ReplicatedHub>, Box<dyn Fn() -> Option<Node> + Send + Sync>);
 
 impl ReplicaContract for ReplicaService {
     async fn exchange(&self, cx: &Context, message: Message) -> Answer {
@@ -117,6 +124,7 @@ impl ReplicaContract for ReplicaService {
     async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece {
         let Some(caller) = cx.caller() else { return FirstPiece::default() };
         self.0.with(|state| state.fetched(caller.id, Some(&since)));
+        self.0.hold_ended().await;
         first_chunk(&self.0, caller.id, &since).await
     }
 
@@ -124,6 +132,24 @@ impl ReplicaContract for ReplicaService {
         let caller = cx.caller()?.id;
         self.0.with(|state| state.fetched(caller, None));
         self.0.transfers.next(caller, transfer, position)
+    }
+
+    async fn borrow_id(&self) -> Option<ChangeId> {
+        self.0.with(ReplicatedState::take_spare_id)
+    }
+
+    async fn accept_ids(&self, ids: Vec<ChangeId>) -> bool {
+        // The caller's last changes may be waiting for this lock.
+        let _merging = self.0.merging.lock().await;
+        self.0.with(|state| state.accept_ids(&ids))
+    }
+
+    async fn owned_ids(&self) -> Option<Vec<u64>> {
+        self.0.with(|state| state.owned_ids())
+    }
+
+    async fn reclaim_ids(&self) -> Result<u64, String> {
+        reclaim(&self.0, &self.1().ok_or("the node has stopped")?).await
     }
 }
 
@@ -145,6 +171,23 @@ pub(super) trait ReplicaContract {
     /// transfer, or this transfer has expired.
     #[api(idempotent, timeout = "10s")]
     async fn fetch_more(&self, cx: &Context, transfer: u64, position: u64) -> Option<Bytes>;
+
+    /// Transfers a spare writer id to the caller, as the last change under that id.
+    #[api(timeout = "1s")]
+    async fn borrow_id(&self) -> Option<ChangeId>;
+
+    /// Transfers writer ids from the caller, unless the reply is `false`. Must not be retried,
+    /// because the ids may have moved on.
+    #[api(timeout = "1s")]
+    async fn accept_ids(&self, ids: Vec<ChangeId>) -> bool;
+
+    /// Lists the writer ids that this node owns. `None` while it is starting or stopping.
+    #[api(idempotent, timeout = "10s")]
+    async fn owned_ids(&self) -> Option<Vec<u64>>;
+
+    /// Takes ownership of the writer ids that no node owns, and returns their number.
+    #[api(timeout = "60s")]
+    async fn reclaim_ids(&self) -> Result<u64, String>;
 }
 
 /// The first chunk of a [`Delta`](super::logic::versions::Delta), encoded with field names.

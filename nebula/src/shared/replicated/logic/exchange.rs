@@ -14,6 +14,7 @@ use super::leaving::{HandOverProgress, HandOverState, SyncSources};
 use super::merge::{MAX_COUNT, Merge, MergeError};
 use super::replica::Replica;
 use super::versions::{Delta, ObjectId, Seen, Version};
+use super::writer_ids::WriterIds;
 use crate::client::reply::NodeRef;
 use crate::shared::MAX_RECEIVED_BYTES;
 use crate::shared::encoded::Encoded;
@@ -30,7 +31,8 @@ use crate::shared::replicated::open_counters::{AtomicCounter, OpenCounters};
 pub(crate) struct ReplicatedState {
     pub(crate) replica: Replica,
     pub(crate) counters: OpenCounters,
-    peers: ExchangePeers<HandOverProgress>,
+    pub(super) writer_ids: WriterIds,
+    pub(super) peers: ExchangePeers<HandOverProgress>,
     /// Whether this node has completed its initial sync.
     pub(crate) is_synced: bool,
     pub(crate) sources: SyncSources,
@@ -49,7 +51,7 @@ pub(crate) struct ReplicatedState {
 /// A replication message between two nodes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Message {
-    /// The sender's random run id.
+    /// The sender's writer id.
     run: u64,
     pub(crate) content: Content,
 }
@@ -83,6 +85,7 @@ impl ReplicatedState {
         Self {
             replica,
             counters: OpenCounters::default(),
+            writer_ids: WriterIds::default(),
             peers: ExchangePeers::default(),
             is_synced: false,
             sources: SyncSources::default(),
@@ -101,6 +104,8 @@ impl ReplicatedState {
             return Answer::Behind;
         }
         let Message { run, content } = message;
+        // The id was reclaimed from a node that was only partitioned.
+        self.writer_ids.spare.remove(&run);
         match content {
             Content::Ask => Answer::Seen(self.replica.seen().last(run)),
             Content::Changes(delta) => match self.merge(delta) {
@@ -191,6 +196,11 @@ impl ReplicatedState {
         seen.len() > 0
     }
 
+    /// Whether the handover has begun.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.hand_over.is_some()
+    }
+
     /// Whether a peer has all the state being handed over.
     pub(crate) fn has_handed_over(&self, to: NodeId) -> bool {
         let has = |all: &HandOverState| {
@@ -239,7 +249,14 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn write_gathered(&mut self) {
-        self.counters.write(&mut self.replica);
+        // The key of a counter's entry is the writer id, so additions wait until that is final.
+        if !self.is_held() {
+            self.counters.write(&mut self.replica);
+        }
+    }
+
+    fn is_held(&self) -> bool {
+        self.writer_ids.is_held
     }
 
     fn last_change(&self) -> u64 {
@@ -247,10 +264,13 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
-        let Self { replica, hand_over, peers, .. } = self;
+        let Self { replica, hand_over, peers, writer_ids, .. } = self;
         let Some(ExchangePeer { confirmed, state, .. }) = peers.get_mut(peer) else {
             return SendDecision::Left;
         };
+        if writer_ids.is_held {
+            return SendDecision::Idle;
+        }
         let last = replica.last();
         let Some(confirmed) = confirmed.filter(|confirmed| *confirmed <= last) else {
             return SendDecision::Send(self.message(Content::Ask));

@@ -12,3 +12,4 @@ pub(super) mod removals;
 pub(super) mod replica;
 pub(super) mod store;
 pub(super) mod versions;
+mod writer_ids;

@@ -16,6 +16,9 @@ fn max_removals(values: usize) -> usize {
     if cfg!(test) { 4 } else { values.max(16 << 10) }
 }
 
+/// The most removals that one [trim](RemovalLog::trim) discards, because readers wait meanwhile.
+const MAX_TRIMMED: usize = 16 << 10;
+
 /// The two changes of a removal, in either order.
 type Pair = (ChangeId, ChangeId);
 
@@ -29,6 +32,8 @@ pub(crate) struct RemovalLog {
     /// The changes for which removals may have been discarded: both the removals that they made,
     /// and those that removed their values.
     forgotten: Seen,
+    /// The number of removals added since the last trim, and in the period before it.
+    recent: [usize; 2],
 }
 
 impl RemovalLog {
@@ -40,9 +45,47 @@ impl RemovalLog {
         }
         self.of.insert((of, by));
         self.order.push_back(removal);
-        if self.order.len() > max_removals(values)
-            && let Some(Removal { by, of }) = self.order.pop_front()
-        {
+        self.recent[0] = self.recent[0].saturating_add(1);
+        if self.order.len() > max_removals(values) {
+            self.discard_oldest();
+        }
+    }
+
+    /// Discards the removals from before the last two trims, beyond one per value. Called
+    /// periodically, so that the capacity for bursts does not fill up over time.
+    pub(crate) fn trim(&mut self, values: usize) {
+        let [current, previous] = self.recent;
+        self.recent = [0, current];
+        let surplus = self.order.len().saturating_sub(values.max(current.saturating_add(previous)));
+        (0..surplus.min(MAX_TRIMMED)).for_each(|_| self.discard_oldest());
+        self.order.shrink_to(4 * self.order.len());
+    }
+
+    /// The number of removals.
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    /// Gives the changes of `writer` the ids that `rename` returns.
+    pub(crate) fn rename(&mut self, writer: u64, rename: impl Fn(ChangeId) -> ChangeId) {
+        for removal in self.order.iter_mut().filter(|removal| removal.by.writer == writer) {
+            let Removal { by, of } = *removal;
+            self.by.remove(&(by, of));
+            self.of.remove(&(of, by));
+            let (by, of) = (rename(by), rename(of));
+            self.by.insert((by, of));
+            self.of.insert((of, by));
+            *removal = Removal { by, of };
+        }
+        if let Some(number) = self.forgotten.remove(writer) {
+            let last = rename(ChangeId { writer, number });
+            self.forgotten.add(last.writer, last.number);
+        }
+    }
+
+    fn discard_oldest(&mut self) {
+        if let Some(Removal { by, of }) = self.order.pop_front() {
             self.by.remove(&(by, of));
             self.of.remove(&(of, by));
             self.forgotten.add(by.writer, by.number);

@@ -23,7 +23,7 @@ const MAX_PUSH_BYTES: usize = if cfg!(test) { 1024 } else { 1 << 20 };
 /// A node's replica of all counters, registers, sets and maps.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    /// The random id of this node incarnation.
+    /// The id under which this node writes.
     writer: u64,
     pub(super) seen: Seen,
     pub(super) removals: RemovalLog,
@@ -39,7 +39,7 @@ impl Replica {
         Self { writer, seen, removals, is_merging: false, store }
     }
 
-    /// The random id of this node incarnation.
+    /// The id under which this node writes.
     pub(crate) fn writer(&self) -> u64 {
         self.writer
     }
@@ -48,9 +48,49 @@ impl Replica {
         &self.seen
     }
 
-    /// The sequence number of this incarnation's last change.
+    /// The sequence number of the last change under this node's id.
     pub(crate) fn last(&self) -> u64 {
         self.seen.last(self.writer)
+    }
+
+    /// Takes over the id of the writer whose `last` change this node has seen, and renumbers the
+    /// local changes to follow that change. No local change may have left this node.
+    pub(crate) fn continue_after(&mut self, last: ChangeId) {
+        let provisional = std::mem::replace(&mut self.writer, last.writer);
+        let Some(count) = self.seen.remove(provisional) else { return };
+        let rename = |change: ChangeId| {
+            if change.writer != provisional {
+                return change;
+            }
+            ChangeId { writer: last.writer, number: last.number + change.number }
+        };
+        let written = self.store.written_after(provisional, 0);
+        let written: Vec<_> = written.map(|(place, old)| (place.clone(), old.clone())).collect();
+        for (place, old) in written {
+            let change = old.change;
+            self.store.add(place, Version { change: rename(change), ..old });
+            self.store.remove(change);
+        }
+        self.removals.rename(provisional, rename);
+        self.seen.add(last.writer, last.number + count);
+    }
+
+    /// Switches to the unused id `fresh`. Returns the last change under the former id.
+    pub(crate) fn retire(&mut self, fresh: u64) -> Option<ChangeId> {
+        let last = ChangeId { writer: self.writer, number: self.last() };
+        self.writer = fresh;
+        (last.number > 0).then_some(last)
+    }
+
+    /// See [`RemovalLog::trim`].
+    pub(crate) fn trim_removals(&mut self) {
+        self.removals.trim(self.store.len());
+    }
+
+    /// The number of writers, values and removals that the replica holds.
+    #[cfg(test)]
+    pub(crate) fn footprint(&self) -> usize {
+        self.seen.len() + self.store.len() + self.removals.len()
     }
 
     /// Sets the value of a key at the time `now`, in milliseconds since the Unix epoch.

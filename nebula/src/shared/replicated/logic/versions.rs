@@ -10,7 +10,7 @@ use crate::shared::encoded::Encoded;
 /// A dot: identifies a change by its writer and its number among that writer's changes.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct ChangeId {
-    /// The writer id: random for each node incarnation, so that no change id is ever reused.
+    /// The [writer id](super::writer_ids), which only one node at a time writes under.
     pub(crate) writer: u64,
     /// The sequence number, starting at 1.
     pub(crate) number: u64,
@@ -46,6 +46,11 @@ impl Seen {
     pub(crate) fn add(&mut self, writer: u64, number: u64) {
         let last = self.0.entry(writer).or_default();
         *last = number.max(*last);
+    }
+
+    /// Removes the entry of `writer`, and returns its sequence number.
+    pub(crate) fn remove(&mut self, writer: u64) -> Option<u64> {
+        self.0.remove(&writer)
     }
 
     /// Merges `other` into this version vector.

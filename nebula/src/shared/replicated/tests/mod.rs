@@ -3,3 +3,4 @@
 mod exchange_simulation;
 mod macula_cases;
 mod simulation;
+mod writer_ids;

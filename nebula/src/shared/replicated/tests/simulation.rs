@@ -143,6 +143,31 @@ impl World {
         self.stored[at] = Stored::default();
     }
 
+    /// A node stops, and its successor writes before it continues the sequence of that node.
+    fn restart_with_same_id(&mut self, at: usize, other: usize) {
+        let Some(last) = self.nodes[at].1.retire(0) else { return self.restart(at, false) };
+        let all = |node: &Replica| node.delta(&Seen::default());
+        let deltas = [all(&self.nodes[other].1), all(&self.nodes[at].1)];
+        self.restart(at, false);
+        for delta in deltas.into_iter().flatten() {
+            (0..self.rng.random_range(0..5)).for_each(|_| self.write(at));
+            self.nodes[at].1.merge(delta).unwrap();
+        }
+        let provisional = std::mem::replace(&mut self.nodes[at].0, last.writer);
+        self.nodes[at].1.continue_after(last);
+        let rename = |change: ChangeId| match change.writer {
+            writer if writer == provisional => {
+                ChangeId { number: last.number + change.number, ..last }
+            }
+            _ => change,
+        };
+        let written = std::mem::take(&mut self.written).into_iter();
+        self.written = written.map(|(change, value)| (rename(change), value)).collect();
+        let removed_by = std::mem::take(&mut self.removed_by).into_iter();
+        let renamed = |by: Vec<_>| by.into_iter().map(rename).collect();
+        self.removed_by = removed_by.map(|(of, by)| (rename(of), renamed(by))).collect();
+    }
+
     /// Checks that a node's values are exactly those implied by the changes that it has seen.
     fn check(&self, at: usize) {
         let (_, node) = &self.nodes[at];
@@ -209,7 +234,7 @@ fn replicas_have_the_same_values_after_losses_partitions_and_restarts() {
         let mut world = World::new(seed, 7);
         for _ in 0..300 {
             let (at, to) = (world.pick(), world.pick());
-            match world.rng.random_range(0..40) {
+            match world.rng.random_range(0..43) {
                 0 => {
                     let has_disk = world.rng.random();
                     world.restart(at, has_disk);
@@ -223,6 +248,8 @@ fn replicas_have_the_same_values_after_losses_partitions_and_restarts() {
                 // Message loss.
                 28..30 => drop(world.delayed.pop()),
                 38..40 if at != to => world.fetch_in_steps(at, to),
+                40 | 41 => world.restart_with_same_id(at, to),
+                42 => world.nodes[at].1.trim_removals(),
                 other if at != to => world.send(at, to, other < 35),
                 _ => {}
             }

@@ -1,0 +1,136 @@
+//! Reuse of writer ids, which keeps version vectors and counters from growing with restarts.
+//!
+//! A writer id is a token that at most one node owns. A stopping node retires its id, and a
+//! starting node continues that id's sequence of changes. Other replicas cannot tell this from one
+//! long-lived writer, so nothing is ever deleted, and a copy of any age or release merges as usual.
+//!
+//! A token is the id with the number of its last change. A node may continue a sequence only if it
+//! has seen exactly that change. A token in doubt is dropped, which costs memory but no safety.
+//!
+//! A starting node writes under a provisional id, and *holds* these changes until it has inherited
+//! an id and renumbered them. Once a change may have left the node, its id is final.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::exchange::ReplicatedState;
+use super::versions::{ChangeId, Seen};
+
+/// A node's part in the reuse of writer ids.
+#[derive(Debug, Default)]
+pub(crate) struct WriterIds {
+    /// Whether local changes must not be sent or saved yet.
+    pub(super) is_held: bool,
+    /// Whether the node has stopped, and accepts no more ids.
+    is_retired: bool,
+    /// The unused ids that this node owns, each with the number of its last change.
+    pub(super) spare: BTreeMap<u64, u64>,
+}
+
+impl ReplicatedState {
+    /// Holds local changes until [`end_hold`](Self::end_hold).
+    pub(crate) fn begin_hold(&mut self) {
+        self.writer_ids.is_held = true;
+    }
+
+    /// Makes the id of the local changes final, so that they can be sent and saved.
+    pub(crate) fn end_hold(&mut self) {
+        self.writer_ids.is_held = false;
+        self.counters.write(&mut self.replica);
+    }
+
+    /// Ends the hold if there are local changes.
+    #[cfg(feature = "persist")]
+    pub(crate) fn end_hold_if_written(&mut self) {
+        if self.writer_ids.is_held && (self.replica.last() > 0 || self.counters.has_unwritten()) {
+            self.end_hold();
+        }
+    }
+
+    /// Continues the sequence of a spare id, unless this node's id is final. No merge may be in
+    /// progress.
+    pub(crate) fn inherit_writer_id(&mut self) {
+        let is_final = !self.writer_ids.is_held && self.replica.last() > 0;
+        if is_final || self.is_stopping() {
+            return;
+        }
+        if let Some(last) = self.take_spare_id() {
+            self.replica.continue_after(last);
+            self.counters.change_writer(&self.replica);
+        }
+    }
+
+    /// Gives up a spare id whose changes this node has all seen.
+    pub(crate) fn take_spare_id(&mut self) -> Option<ChangeId> {
+        let seen = self.replica.seen();
+        let mut usable = self.writer_ids.spare.iter().map(token).filter(|it| is_last(seen, *it));
+        let last = usable.next()?;
+        if !cfg!(mutant = "writer_id_is_lent_twice") {
+            self.writer_ids.spare.remove(&last.writer);
+        }
+        Some(last)
+    }
+
+    /// Takes ownership of an id whose changes this node has yet to fetch.
+    pub(crate) fn add_borrowed_id(&mut self, last: ChangeId) {
+        self.writer_ids.spare.insert(last.writer, last.number);
+    }
+
+    /// Takes ownership of ids, and drops those whose last change this node lacks. Returns `false`
+    /// if this node has stopped, in which case the sender still owns them.
+    pub(crate) fn accept_ids(&mut self, ids: &[ChangeId]) -> bool {
+        if self.writer_ids.is_retired {
+            return false;
+        }
+        let (seen, own) = (self.replica.seen(), self.replica.writer());
+        let usable = ids.iter().filter(|last| last.writer != own && is_last(seen, **last));
+        self.writer_ids.spare.extend(usable.map(|last| (last.writer, last.number)));
+        true
+    }
+
+    /// Gives up all spare ids.
+    pub(crate) fn take_spare_ids(&mut self) -> Vec<ChangeId> {
+        std::mem::take(&mut self.writer_ids.spare).iter().map(token).collect()
+    }
+
+    /// Gives up all ids, including the one in use. Any later change is made under `fresh`.
+    pub(crate) fn retire_ids(&mut self, fresh: u64) -> Vec<ChangeId> {
+        if std::mem::replace(&mut self.writer_ids.is_retired, true) {
+            return Vec::new();
+        }
+        let own = self.replica.retire(fresh);
+        self.counters.change_writer(&self.replica);
+        self.take_spare_ids().into_iter().chain(own).collect()
+    }
+
+    /// The ids that this node owns. `None` while it is starting or stopping, because an id may be
+    /// in flight then.
+    pub(crate) fn owned_ids(&self) -> Option<Vec<u64>> {
+        let ids = self.writer_ids.spare.keys().copied().chain([self.replica.writer()]);
+        (self.is_synced && !self.is_stopping()).then(|| ids.collect())
+    }
+
+    /// Estimates how many ids no node owns, given that this node has all the spare ones.
+    pub(crate) fn count_abandoned_ids(&self) -> usize {
+        let owned = self.writer_ids.spare.len() + self.peers.len() + 1;
+        self.replica.seen().len().saturating_sub(owned)
+    }
+
+    /// Takes ownership of the ids in `earlier` that are not `owned`, and have made no change since.
+    /// Returns their number.
+    pub(crate) fn reclaim_ids(&mut self, earlier: &Seen, owned: &BTreeSet<u64>) -> usize {
+        let abandoned = earlier.iter().filter(|(writer, _)| !owned.contains(writer));
+        let ids: Vec<_> = abandoned.map(|(writer, number)| ChangeId { writer, number }).collect();
+        let before = self.writer_ids.spare.len();
+        self.accept_ids(&ids);
+        self.writer_ids.spare.len() - before
+    }
+}
+
+fn token((&writer, &number): (&u64, &u64)) -> ChangeId {
+    ChangeId { writer, number }
+}
+
+/// Whether `last` is the last change seen from its writer, and its sequence cannot overflow.
+fn is_last(seen: &Seen, last: ChangeId) -> bool {
+    seen.last(last.writer) == last.number && (1..u64::MAX / 2).contains(&last.number)
+}
