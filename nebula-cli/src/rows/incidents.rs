@@ -114,12 +114,15 @@ fn is_part_of_start(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        AbandonedWriterIds, LoopbackAddress, MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed,
-        Storage, UnpublishedExport, VoterStopped, VoterWaits,
+        AbandonedWriterIds, CertificateExpiring, LoopbackAddress, MissingImport, NoRelay, NoSeed,
+        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport, VoterStopped,
+        VoterWaits,
     };
     matches!(
         kind,
         NoRelay
+            | CertificateExpiring
+            | ReloadFailed
             | AbandonedWriterIds
             | LoopbackAddress
             | MissingImport
@@ -186,7 +189,7 @@ impl IncidentRow {
             IncidentKind::Moved => format!("`{subject}` moved to {nodes}{times}"),
             IncidentKind::Drained => format!("{subject} was drained"),
             IncidentKind::Resumed => format!("{subject} was resumed"),
-            IncidentKind::Refused => {
+            IncidentKind::Refused | IncidentKind::CertificateRejected => {
                 format!("{nodes} rejected a node at {subject}{times}: {detail}")
             }
             IncidentKind::NotAdmitted => {
@@ -222,6 +225,11 @@ impl IncidentRow {
             IncidentKind::NoTcpLink => {
                 format!("{nodes} has no TCP link to {subject}{times}: {detail}")
             }
+            IncidentKind::CertificateExpiring => {
+                format!("certificate `{subject}` of {nodes} expires at {detail}")
+            }
+            IncidentKind::Distrusted => format!("{subject} disconnected {nodes}{times}: {detail}"),
+            IncidentKind::ReloadFailed => format!("{nodes} cannot reload its {subject}: {detail}"),
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
             IncidentKind::AbandonedWriterIds => {
                 format!("crashed nodes have left {detail} writer ids in {subject}")

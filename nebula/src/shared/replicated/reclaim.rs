@@ -78,7 +78,9 @@ async fn survey(hub: &ReplicatedHub, node: &Node) -> Result<BTreeMap<NodeId, Vec
 /// Fails if a node is unresponsive, stopping or lost.
 async fn check_members(node: &Node) -> Result<(), String> {
     if let Some(unresponsive) = node.cluster().refresh(DIRECTORY_TIMEOUT).await.first() {
-        return Err(format!("{unresponsive} is unresponsive; try again when it responds or is lost"));
+        return Err(format!(
+            "{unresponsive} is unresponsive; try again when it responds or is lost"
+        ));
     }
     let view = node.mesh().view();
     let mut records = view.nodes().iter().filter_map(|other| other.record.as_deref());

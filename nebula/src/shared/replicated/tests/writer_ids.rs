@@ -83,7 +83,10 @@ fn state_is_bounded_and_exact_after_10_000_restarts() {
             for returning in [&mut restored, &mut isolated] {
                 fetch(&mut custodian, returning);
                 fetch(returning, &custodian);
-                assert_eq!(returning.replica.store.sum(&hits()), custodian.replica.store.sum(&hits()));
+                assert_eq!(
+                    returning.replica.store.sum(&hits()),
+                    custodian.replica.store.sum(&hits())
+                );
             }
             assert_eq!(custodian.replica.store.sum(&hits()), total);
         }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use e2e::{PATIENCE, Process, home, monotonic_us};
 use nebula::{Error, Result};
-use test_support::env_number;
 use test_support::postgres::Postgres;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -29,7 +28,8 @@ const FREEZE_TIME: Duration = Duration::from_secs(6);
 const ROTATION_PHASE: Duration = Duration::from_secs(6);
 const REALMS: [&str; 3] = [LOCAL_REALM, FAR_REALM, OUTER_REALM];
 /// All processes, in the order in which they start.
-const NAMES: [&str; 8] = [ANCHOR, WEBS[0], WEBS[1], WEBS[2], FAR_SERVER, FAR_BRIDGE, BRIDGE, CLIENT];
+const NAMES: [&str; 8] =
+    [ANCHOR, WEBS[0], WEBS[1], WEBS[2], FAR_SERVER, FAR_BRIDGE, BRIDGE, CLIENT];
 
 struct Driver {
     dir: PathBuf,
@@ -45,7 +45,6 @@ pub async fn run(cycles: u64, dir: &Path) -> Result<()> {
     let cannot_create = |error| Error::msg(format!("cannot create {}: {error}", dir.display()));
     fs::create_dir(dir).map_err(cannot_create)?;
     println!("{cycles} cycles of {CYCLE:?}, with records in {}", dir.display());
-    let rotates = env_number("SOAK_ROTATE").unwrap_or(0) != 0;
     let postgres = Postgres::for_test();
     let database = postgres.database("soak");
     let processes = BTreeMap::new();
@@ -71,11 +70,12 @@ pub async fn run(cycles: u64, dir: &Path) -> Result<()> {
         let offset = CYCLE * cycle;
         let time = |phase: Duration| start_time + (offset + phase).as_secs_f64();
         let (from, until) = (time(OVERLOAD.start), time(OVERLOAD.end));
-        Fault { kind: FaultKind::Overload, node: ANCHOR.into(), start: from, end: until }.append(dir);
+        Fault { kind: FaultKind::Overload, node: ANCHOR.into(), start: from, end: until }
+            .append(dir);
         // The rotation overlaps the restarts, so that nodes connect in each of its phases.
         let rotation = async {
             sleep_until(start + offset + 18 * SECOND).await;
-            if rotates { rotate(dir, &mut secret).await } else { Ok(()) }
+            rotate(dir, &mut secret).await
         };
         tokio::try_join!(driver.inject_faults(cycle as usize, start + offset), rotation)?;
         sleep_until(start + offset + CYCLE).await;

@@ -8,10 +8,17 @@ const TARGET: f64 = 1.0;
 
 /// The lowest value of a resource in each cycle. A leak raises this floor, while buffers, links and
 /// calls in flight come and go above it.
-pub fn floors(samples: &[Sample], node: &str, resource: Resource, start: f64, cycles: usize) -> Vec<f64> {
+pub fn floors(
+    samples: &[Sample],
+    node: &str,
+    resource: Resource,
+    start: f64,
+    cycles: usize,
+) -> Vec<f64> {
     let mut floors = vec![f64::NAN; cycles];
     for sample in samples.iter().filter(|sample| sample.node == node && sample.time >= start) {
-        if let Some(floor) = floors.get_mut(((sample.time - start) / CYCLE.as_secs_f64()) as usize) {
+        if let Some(floor) = floors.get_mut(((sample.time - start) / CYCLE.as_secs_f64()) as usize)
+        {
             *floor = floor.min(sample.values[resource as usize]);
         }
     }
@@ -33,8 +40,10 @@ impl Growth {
     pub fn fit(values: &[f64]) -> Self {
         let count = values.len() as f64;
         let mean = values.iter().sum::<f64>() / count;
-        let hours = |cycle: usize| (cycle as f64 - (count - 1.0) / 2.0) * CYCLE.as_secs_f64() / 3600.0;
-        let points = || values.iter().enumerate().map(|(cycle, value)| (hours(cycle), value - mean));
+        let hours =
+            |cycle: usize| (cycle as f64 - (count - 1.0) / 2.0) * CYCLE.as_secs_f64() / 3600.0;
+        let points =
+            || values.iter().enumerate().map(|(cycle, value)| (hours(cycle), value - mean));
         let spread: f64 = points().map(|(x, _)| x * x).sum();
         let slope = points().map(|(x, y)| x * y).sum::<f64>() / spread;
         let residue: f64 = points().map(|(x, y)| (y - slope * x).powi(2)).sum();

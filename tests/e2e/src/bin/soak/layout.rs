@@ -7,7 +7,8 @@ use std::time::Duration;
 pub const CLIENT: &str = "client";
 /// A server and Raft voter that persists shared state. Never restarts.
 pub const ANCHOR: &str = "anchor";
-/// Servers that restart. They use a TCP link, only QUIC, and a Unix link.
+/// Servers that restart. They use a TCP link, only QUIC, and a Unix link. The last one has a new
+/// identity at each start.
 pub const WEBS: [&str; 3] = ["web-1", "web-2", "web-3"];
 pub const SERVERS: [&str; 4] = [ANCHOR, WEBS[0], WEBS[1], WEBS[2]];
 pub const VOTERS: [&str; 3] = [ANCHOR, WEBS[0], WEBS[1]];

@@ -10,7 +10,7 @@
 //! resource grows by more than 1 % per hour in a run of at least an hour.
 //!
 //! `SOAK_RATE` sets the operations per second (20), `SOAK_TIMEOUT` their timeout in seconds (5),
-//! `SOAK_ROTATE=1` rotates the cluster secrets, and `RUST_LOG` filters the logs of the nodes.
+//! and `RUST_LOG` filters the logs of the nodes.
 
 // The records can be read on any platform, but only Linux writes them.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]

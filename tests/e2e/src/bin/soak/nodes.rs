@@ -34,7 +34,7 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
     let data = data_dir(dir, name);
     let builder = |realm: &str| {
         let builder = Node::builder(name).realm(realm).runtime_dir(runtime_dir(dir));
-        builder.identity(data.join(format!("{realm}.key")))
+        if name == WEBS[2] { builder } else { builder.identity(data.join(format!("{realm}.key"))) }
     };
     let node = match name {
         BRIDGE | FAR_BRIDGE => {

@@ -20,7 +20,10 @@ pub fn draw(cycles: usize, series: impl Fn(&str, Resource) -> Vec<f64>) -> Strin
         format!(r#"<rect width="{width}" height="{height}" fill="white"/>"#),
     ];
     for (index, (name, colour)) in MEASURED.iter().zip(COLOURS).enumerate() {
-        lines.push(format!(r#"<text x="{}" y="20" fill="{colour}">— {name}</text>"#, 55 + 90 * index));
+        lines.push(format!(
+            r#"<text x="{}" y="20" fill="{colour}">— {name}</text>"#,
+            55 + 90 * index
+        ));
     }
     for (index, &resource) in Resource::ALL.iter().enumerate() {
         let (x, y) = (index % COLUMNS * PANEL.0 + 55, index / COLUMNS * PANEL.1 + 60);

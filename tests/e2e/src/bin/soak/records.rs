@@ -33,7 +33,8 @@ pub trait Record: Sized {
             text => text?,
         };
         let parse = |line: &str| {
-            let record = Self::from_fields(&line.replace('\r', "\n").split('\t').collect::<Vec<_>>());
+            let record =
+                Self::from_fields(&line.replace('\r', "\n").split('\t').collect::<Vec<_>>());
             record.ok_or_else(|| Error::msg(format!("invalid line in {}: {line}", Self::FILE)))
         };
         text.split_terminator('\n').map(parse).collect()

@@ -116,11 +116,19 @@ impl Run {
     ) -> Result<String> {
         let Failure { operation, start, end, nodes, error } = failure;
         let cause = cause(failure, &self.faults).map_or("UNEXPLAINED".into(), |fault| {
-            format!("{} of {} from {:.3} to {:.3}", fault.kind.name(), fault.node, fault.start, fault.end)
+            format!(
+                "{} of {} from {:.3} to {:.3}",
+                fault.kind.name(),
+                fault.node,
+                fault.start,
+                fault.end
+            )
         });
-        let mut text = format!("{} from {start:.3} to {end:.3}: {cause}\n{error}\n", operation.name());
+        let mut text =
+            format!("{} from {start:.3} to {end:.3}: {cause}\n{error}\n", operation.name());
         let bridge = nodes.iter().any(|node| node == FAR_BRIDGE).then_some(BRIDGE);
-        let mut names: Vec<_> = nodes.iter().map(String::as_str).chain(bridge).chain([CLIENT]).collect();
+        let mut names: Vec<_> =
+            nodes.iter().map(String::as_str).chain(bridge).chain([CLIENT]).collect();
         names.sort_unstable();
         names.dedup();
         for name in names {
@@ -155,16 +163,17 @@ impl Run {
     }
 
     fn operations(&self) -> String {
-        let mut table = header(&["operation", "count", "failures, by injected fault", "unexplained"]);
+        let mut table =
+            header(&["operation", "count", "failures, by injected fault", "unexplained"]);
         for &operation in Operation::ALL {
             let mut causes = BTreeMap::<_, u64>::new();
             for failure in self.failures.iter().filter(|it| it.operation == operation) {
                 *causes.entry(cause(failure, &self.faults).map(|it| it.kind)).or_default() += 1;
             }
             let unexplained = causes.remove(&None).map_or("0".into(), |it| format!("**{it}**"));
-            let explained = causes.iter().filter_map(|(kind, count)| {
-                Some(format!("{}: {count}", kind.as_ref()?.name()))
-            });
+            let explained = causes
+                .iter()
+                .filter_map(|(kind, count)| Some(format!("{}: {count}", kind.as_ref()?.name())));
             let explained = explained.reduce(|a, b| format!("{a}, {b}")).unwrap_or("0".into());
             let count = self.number(operation.name()).to_string();
             table += &row([operation.name().into(), count, explained, unexplained]);
@@ -192,6 +201,10 @@ impl Run {
         if counted != starts {
             violations.push(format!("the shared counter has {counted} of {starts} starts"));
         }
+        let (rotations, cycles) = (self.number(FaultKind::Rotation.name()), self.number("cycles"));
+        if rotations != cycles {
+            violations.push(format!("the client has applied {rotations} of {cycles} new secrets"));
+        }
         let names = Operation::ALL.iter().map(|operation| operation.name()).chain(TRANSPORTS);
         let unused = names.filter(|name| self.number(name) == 0.0);
         violations.extend(unused.map(|name| format!("not exercised: {name}")));
@@ -200,14 +213,16 @@ impl Run {
 
     fn problems(&self) -> Vec<String> {
         let mut problems = self.violations();
-        let unexplained = self.failures.iter().filter(|it| cause(it, &self.faults).is_none()).count();
+        let unexplained =
+            self.failures.iter().filter(|it| cause(it, &self.faults).is_none()).count();
         if unexplained > 0 {
             problems.push(format!("no injected fault explains {unexplained} failures"));
         }
         if self.cycles() as u64 * CYCLE.as_secs() >= FULL_RUN_SECONDS {
             // Anonymous memory only helps to explain resident memory.
             for &resource in Resource::ALL.iter().filter(|it| **it != Resource::Anonymous) {
-                let growing = MEASURED.iter().filter(|it| self.growth(it, resource).misses_target());
+                let growing =
+                    MEASURED.iter().filter(|it| self.growth(it, resource).misses_target());
                 problems.extend(growing.map(|node| format!("{} of {node} grows", resource.name())));
             }
         }

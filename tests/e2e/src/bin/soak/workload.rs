@@ -26,14 +26,29 @@ use crate::contract::{
 use crate::layout::{
     ANCHOR, BULK_TIME, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE, OVERLOAD, SERVERS, START_VARIABLE,
 };
-use crate::records::{Fact, Failure, Operation, Record as _, VIOLATION, now};
+use crate::records::{Fact, Failure, FaultKind, Operation, Record as _, VIOLATION, now};
 
 /// The steady operations, in the order in which they take turns.
 const MIX: [Operation; 17] = {
     use Operation::*;
     [
-        Idempotent, NonIdempotent, Keyed, Multicast, Idempotent, Stream, Publish, Idempotent,
-        SharedWrite, NonIdempotent, Lock, Idempotent, Bridged, Keyed, Job, Idempotent, Quorum,
+        Idempotent,
+        NonIdempotent,
+        Keyed,
+        Multicast,
+        Idempotent,
+        Stream,
+        Publish,
+        Idempotent,
+        SharedWrite,
+        NonIdempotent,
+        Lock,
+        Idempotent,
+        Bridged,
+        Keyed,
+        Job,
+        Idempotent,
+        Quorum,
     ]
 };
 /// Enough to open a link.
@@ -89,6 +104,7 @@ pub async fn run(node: &Node, dir: &Path, lifeline: Lifeline) -> nebula::Result<
     node.shared(WRITES).synced().await?;
     tokio::spawn(Arc::clone(&client).receive::<Heartbeat>(Operation::Receive));
     tokio::spawn(Arc::clone(&client).receive::<Price>(Operation::BridgedEvent));
+    tokio::spawn(Arc::clone(&client).count_rotations());
     sleep(Duration::from_micros(start.saturating_sub(monotonic_us()))).await;
 
     let phase = || Duration::from_micros((monotonic_us() - start) % CYCLE.as_micros() as u64);
@@ -156,7 +172,12 @@ impl Client {
         }
     }
 
-    async fn try_perform(&self, operation: Operation, number: u64, start: f64) -> Result<(), Failed> {
+    async fn try_perform(
+        &self,
+        operation: Operation,
+        number: u64,
+        start: f64,
+    ) -> Result<(), Failed> {
         let (work, what) = (self.work(), operation.name());
         match operation {
             Operation::Idempotent => self.check(what, work.find(number).await?, 2 * number),
@@ -203,7 +224,8 @@ impl Client {
                 work.flag(number).await?;
             }
             Operation::Lock => {
-                let lock = self.node.lock("soak").timeout(LOCK_TIMEOUT).await.map_err(Failed::new)?;
+                let lock =
+                    self.node.lock("soak").timeout(LOCK_TIMEOUT).await.map_err(Failed::new)?;
                 let previous = self.last_token.lock().replace(lock.token());
                 self.check("the fencing token increases", previous < Some(lock.token()), true);
             }
@@ -234,6 +256,18 @@ impl Client {
                     self.record(operation, last, Failed::new(missed).on(FAR_BRIDGE));
                 }
                 Err(missed) => self.record(operation, last, Failed::new(missed)),
+            }
+        }
+    }
+
+    /// Counts how often this node's cluster secret changes.
+    async fn count_rotations(self: Arc<Self>) {
+        let mut secret = self.node.mesh().trust_status().cookie;
+        loop {
+            sleep(SECOND).await;
+            let previous = std::mem::replace(&mut secret, self.node.mesh().trust_status().cookie);
+            if previous != secret {
+                self.count(FaultKind::Rotation.name());
             }
         }
     }
