@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use e2e::{PATIENCE, Process, home, monotonic_us};
-use nebula::{Error, Result};
 use test_support::postgres::Postgres;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -18,6 +17,7 @@ use crate::layout::{
     LOCAL_REALM, OUTER_REALM, OVERLOAD, SERVERS, START_VARIABLE, WEBS, data_dir, log_file,
 };
 use crate::records::{Fact, Fault, FaultKind, Record as _, VIOLATION, now};
+use crate::{Error, Result};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The time for the client to start and for the voters to elect a leader.
@@ -42,7 +42,7 @@ struct Driver {
 
 /// Runs the cycles, and leaves the records in `dir`.
 pub async fn run(cycles: u64, dir: &Path) -> Result<()> {
-    let cannot_create = |error| Error::msg(format!("cannot create {}: {error}", dir.display()));
+    let cannot_create = |error| Error::from(format!("cannot create {}: {error}", dir.display()));
     fs::create_dir(dir).map_err(cannot_create)?;
     println!("{cycles} cycles of {CYCLE:?}, with records in {}", dir.display());
     let postgres = Postgres::for_test();

@@ -30,15 +30,28 @@ mod workload;
 
 use std::alloc::System;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
-use nebula::{Error, Result};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<()> {
+async fn main() -> ExitCode {
+    match run().await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run() -> Result<()> {
     let args: Vec<_> = std::env::args().skip(1).collect();
     let default_dir = || std::env::temp_dir().join(format!("soak-{}", std::process::id()));
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -48,7 +61,7 @@ async fn main() -> Result<()> {
         [] => soak(3600, default_dir()).await,
         [seconds] => soak(seconds.parse()?, default_dir()).await,
         [seconds, dir] => soak(seconds.parse()?, dir.into()).await,
-        _ => Err(Error::msg("usage: soak [SECONDS [DIRECTORY]], or soak report DIRECTORY [PAGE]")),
+        _ => Err(Error::from("usage: soak [SECONDS [DIRECTORY]], or soak report DIRECTORY [PAGE]")),
     }
 }
 
@@ -61,5 +74,5 @@ async fn soak(seconds: u64, dir: PathBuf) -> Result<()> {
 
 #[cfg(not(target_os = "linux"))]
 async fn soak(_: u64, _: PathBuf) -> Result<()> {
-    Err(Error::msg("the soak test requires Linux"))
+    Err(Error::from("the soak test requires Linux"))
 }

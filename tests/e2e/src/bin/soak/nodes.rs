@@ -7,7 +7,7 @@ use std::{env, fmt};
 
 use e2e::{Lifeline, until};
 use nebula::pubsub::Event;
-use nebula::{Node, NodeBuilder, Result, Service};
+use nebula::{Node, NodeBuilder, Service};
 use nebula_federation::Bridge;
 use nebula_jobs::Jobs;
 use nebula_voter::Voter;
@@ -21,7 +21,7 @@ use crate::layout::{
     MEASURED, OUTER_REALM, VOTERS, WEBS, data_dir, runtime_dir,
 };
 use crate::records::now;
-use crate::{sampler, workload};
+use crate::{Result, sampler, workload};
 
 /// Runs the process with this name.
 pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
@@ -53,7 +53,7 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
             let node = builder(LOCAL_REALM).listen(addr).start().await?;
             report_ready(&node);
             workload::run(&node, dir, lifeline).await?;
-            return node.shutdown().await;
+            return Ok(node.shutdown().await?);
         }
         FAR_SERVER => {
             let node = builder(FAR_REALM).listen(addr).serve(Shelf).start().await?;
@@ -64,7 +64,7 @@ pub async fn run(name: &str, addr: SocketAddr, dir: &Path) -> Result<()> {
     };
     report_ready(&node);
     lifeline.closed().await;
-    node.shutdown().await
+    Ok(node.shutdown().await?)
 }
 
 async fn start_server(builder: NodeBuilder, name: &str, data: &Path) -> Result<Node> {

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use nebula::{Error, Result};
+use crate::{Error, Result};
 
 /// The current time.
 pub fn now() -> f64 {
@@ -35,7 +35,7 @@ pub trait Record: Sized {
         let parse = |line: &str| {
             let record =
                 Self::from_fields(&line.replace('\r', "\n").split('\t').collect::<Vec<_>>());
-            record.ok_or_else(|| Error::msg(format!("invalid line in {}: {line}", Self::FILE)))
+            record.ok_or_else(|| Error::from(format!("invalid line in {}: {line}", Self::FILE)))
         };
         text.split_terminator('\n').map(parse).collect()
     }

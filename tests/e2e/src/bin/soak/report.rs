@@ -5,8 +5,6 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
-use nebula::{Error, Result};
-
 use crate::explain::cause;
 use crate::growth::{Growth, floors};
 use crate::layout::{BRIDGE, CLIENT, CYCLE, FAR_BRIDGE, MEASURED, log_file};
@@ -14,6 +12,7 @@ use crate::plot;
 use crate::records::{
     Fact, Failure, Fault, FaultKind, Operation, Record as _, Resource, Sample, VIOLATION,
 };
+use crate::{Error, Result};
 
 /// The lines of a page between which the results stand.
 const MARKERS: [&str; 2] = ["<!-- soak results -->\n", "<!-- end of soak results -->\n"];
@@ -43,7 +42,7 @@ pub fn write(dir: &Path, page: Option<&Path>) -> Result<()> {
         samples: Sample::read(dir)?,
     };
     if run.facts("starts").next().is_none() {
-        return Err(Error::msg(format!("{} has no finished run", dir.display())));
+        return Err(Error::from(format!("{} has no finished run", dir.display())));
     }
     let (mut details, mut logs) = (String::new(), BTreeMap::new());
     for failure in &run.failures {
@@ -64,13 +63,13 @@ pub fn write(dir: &Path, page: Option<&Path>) -> Result<()> {
         fs::write(page.with_file_name(PLOT), plot)?;
     }
     let problems = run.problems();
-    if problems.is_empty() { Ok(()) } else { Err(Error::msg(problems.join("\n"))) }
+    if problems.is_empty() { Ok(()) } else { Err(Error::from(problems.join("\n"))) }
 }
 
 fn update_page(page: &Path, results: &str) -> Result<()> {
     let (text, [open, close]) = (fs::read_to_string(page)?, MARKERS);
     let parts = text.split_once(open).zip(text.split_once(close));
-    let missing = || Error::msg(format!("{} must contain the lines {MARKERS:?}", page.display()));
+    let missing = || Error::from(format!("{} must contain the lines {MARKERS:?}", page.display()));
     let ((before, _), (_, after)) = parts.ok_or_else(missing)?;
     let plot = format!("![The resources of three processes during the soak test]({PLOT})");
     Ok(fs::write(page, format!("{before}{open}\n{results}\n{plot}\n\n{close}{after}"))?)

@@ -19,6 +19,7 @@ use test_support::env_number;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use crate::Result;
 use crate::contract::{
     CartClient, Heartbeat, NARROW_CAPACITY, ONLINE, Order, Price, STARTS, StockClient, WRITES,
     WorkClient,
@@ -93,7 +94,7 @@ struct Client {
 }
 
 /// Runs the workload until the lifeline closes, and then checks the shared counters.
-pub async fn run(node: &Node, dir: &Path, lifeline: Lifeline) -> nebula::Result<()> {
+pub async fn run(node: &Node, dir: &Path, lifeline: Lifeline) -> Result<()> {
     let rate = env_number("SOAK_RATE").unwrap_or(20).clamp(1, 10_000) as u32;
     let timeout = Duration::from_secs(env_number("SOAK_TIMEOUT").unwrap_or(5));
     let start: u64 = env::var(START_VARIABLE)?.parse()?;
@@ -219,7 +220,7 @@ impl Client {
             Operation::SharedWrite => {
                 let writes = self.node.shared(WRITES);
                 let write = writes.add(1).map_err(Failed::new)?;
-                let _online = self.node.shared(ONLINE).track("user".into(), number);
+                let _online = self.node.shared(ONLINE).track("user".to_owned(), number);
                 write.on(2).await.map_err(Failed::new)?;
                 work.flag(number).await?;
             }
