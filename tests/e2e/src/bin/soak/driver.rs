@@ -13,8 +13,9 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::layout::{
-    ANCHOR, BRIDGE, CLIENT, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE, FAR_REALM, FAR_SERVER,
-    LOCAL_REALM, OUTER_REALM, OVERLOAD, SERVERS, START_VARIABLE, WEBS, data_dir, log_file,
+    ALLOCATOR_SETTINGS, ANCHOR, BRIDGE, CLIENT, CONTROL, CYCLE, DATABASE_VARIABLE, FAR_BRIDGE,
+    FAR_REALM, FAR_SERVER, LOCAL_REALM, OUTER_REALM, OVERLOAD, SERVERS, START_VARIABLE, WEBS,
+    data_dir, log_file,
 };
 use crate::records::{Fact, Fault, FaultKind, Record as _, VIOLATION, now};
 use crate::{Error, Result};
@@ -28,8 +29,8 @@ const FREEZE_TIME: Duration = Duration::from_secs(6);
 const ROTATION_PHASE: Duration = Duration::from_secs(6);
 const REALMS: [&str; 3] = [LOCAL_REALM, FAR_REALM, OUTER_REALM];
 /// All processes, in the order in which they start.
-const NAMES: [&str; 8] =
-    [ANCHOR, WEBS[0], WEBS[1], WEBS[2], FAR_SERVER, FAR_BRIDGE, BRIDGE, CLIENT];
+const NAMES: [&str; 9] =
+    [ANCHOR, CONTROL, WEBS[0], WEBS[1], WEBS[2], FAR_SERVER, FAR_BRIDGE, BRIDGE, CLIENT];
 
 struct Driver {
     dir: PathBuf,
@@ -126,6 +127,9 @@ impl Driver {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["node", name, &addr.to_string()]).arg(&self.dir).stderr(log);
         command.env_remove("MACULA_COOKIE").env("MACULA_CONFIG_DIR", data_dir(&self.dir, name));
+        if name != CONTROL {
+            command.envs(ALLOCATOR_SETTINGS);
+        }
         command.env(DATABASE_VARIABLE, &self.database);
         command.env(START_VARIABLE, self.start_us.to_string());
         self.processes.insert(name, Process::start(name, command).await);

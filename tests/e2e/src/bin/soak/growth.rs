@@ -31,8 +31,8 @@ pub struct Growth {
     pub mean: f64,
     /// In percent of the mean per hour.
     pub slope: f64,
-    /// The standard error of the slope. It assumes independent residuals, so it is too small for a
-    /// value that moves in rare steps.
+    /// The standard error of the slope, corrected for first-order autocorrelation, because values
+    /// move in steps and sawtooths.
     pub error: f64,
 }
 
@@ -46,9 +46,15 @@ impl Growth {
             || values.iter().enumerate().map(|(cycle, value)| (hours(cycle), value - mean));
         let spread: f64 = points().map(|(x, _)| x * x).sum();
         let slope = points().map(|(x, y)| x * y).sum::<f64>() / spread;
-        let residue: f64 = points().map(|(x, y)| (y - slope * x).powi(2)).sum();
-        let error = (residue / (count - 2.0) / spread).sqrt();
-        Self { mean, slope: 100.0 * slope / mean, error: 100.0 * error / mean }
+        let residuals: Vec<_> = points().map(|(x, y)| y - slope * x).collect();
+        let squares: f64 = residuals.iter().map(|residual| residual * residual).sum();
+        let products: f64 = residuals.windows(2).map(|pair| pair[0] * pair[1]).sum();
+        // Without residuals the quotient is NaN, which `max` replaces.
+        let correlation = (products / squares).max(0.0);
+        let inflation = (1.0 + correlation) / (1.0 - correlation);
+        let error = (inflation * squares / (count - 2.0) / spread).sqrt();
+        let percent = |value: f64| if mean == 0.0 { 0.0 } else { 100.0 * value / mean };
+        Self { mean, slope: percent(slope), error: percent(error) }
     }
 
     /// Whether the growth exceeds the target by more than two standard errors.

@@ -7,10 +7,12 @@ use std::time::Duration;
 pub const CLIENT: &str = "client";
 /// A server and Raft voter that persists shared state. Never restarts.
 pub const ANCHOR: &str = "anchor";
+/// A server that never restarts, and the only process with the default settings of the allocator.
+pub const CONTROL: &str = "control";
 /// Servers that restart. They use a TCP link, only QUIC, and a Unix link. The last one has a new
 /// identity at each start.
 pub const WEBS: [&str; 3] = ["web-1", "web-2", "web-3"];
-pub const SERVERS: [&str; 4] = [ANCHOR, WEBS[0], WEBS[1], WEBS[2]];
+pub const SERVERS: [&str; 5] = [ANCHOR, CONTROL, WEBS[0], WEBS[1], WEBS[2]];
 pub const VOTERS: [&str; 3] = [ANCHOR, WEBS[0], WEBS[1]];
 /// The bridge of the client's cluster. Never restarts.
 pub const BRIDGE: &str = "bridge";
@@ -19,7 +21,7 @@ pub const FAR_BRIDGE: &str = "far-bridge";
 /// The server of the remote cluster.
 pub const FAR_SERVER: &str = "far-server";
 /// The processes whose resources are measured.
-pub const MEASURED: [&str; 3] = [ANCHOR, CLIENT, BRIDGE];
+pub const MEASURED: [&str; 4] = [ANCHOR, CLIENT, BRIDGE, CONTROL];
 
 pub const LOCAL_REALM: &str = "shop";
 pub const FAR_REALM: &str = "hq";
@@ -32,6 +34,10 @@ pub const OVERLOAD: std::ops::Range<Duration> = Duration::from_secs(17)..Duratio
 /// The part of a cycle with bulk calls, which open links. The links close in the remainder.
 pub const BULK_TIME: Duration = Duration::from_secs(40);
 
+/// The settings of glibc's allocator that the deployment guide recommends.
+pub const ALLOCATOR_SETTINGS: [(&str, &str); 2] =
+    [("MALLOC_ARENA_MAX", "1"), ("MALLOC_MMAP_THRESHOLD_", "131072")];
+
 /// The variable with the URL of the jobs' database.
 pub const DATABASE_VARIABLE: &str = "SOAK_DATABASE";
 /// The variable with the start of the first cycle, as [`e2e::monotonic_us`].
@@ -41,6 +47,9 @@ pub const START_VARIABLE: &str = "SOAK_START";
 pub fn data_dir(dir: &Path, name: &str) -> PathBuf {
     dir.join("data").join(name)
 }
+
+/// The directory of a voter, within its [`data_dir`].
+pub const VOTES_DIR: &str = "votes";
 
 /// The directory for local discovery, which all nodes share.
 pub fn runtime_dir(dir: &Path) -> PathBuf {

@@ -18,7 +18,7 @@ use tracing_subscriber::fmt::format::Writer;
 use crate::contract::{Heartbeat, ONLINE, Order, Price, STARTS, Shelf, Worker, load_cart};
 use crate::layout::{
     ANCHOR, BRIDGE, CLIENT, DATABASE_VARIABLE, FAR_BRIDGE, FAR_REALM, FAR_SERVER, LOCAL_REALM,
-    MEASURED, OUTER_REALM, VOTERS, WEBS, data_dir, runtime_dir,
+    MEASURED, OUTER_REALM, VOTERS, VOTES_DIR, WEBS, data_dir, runtime_dir,
 };
 use crate::records::now;
 use crate::{Result, sampler, workload};
@@ -81,7 +81,7 @@ async fn start_server(builder: NodeBuilder, name: &str, data: &Path) -> Result<N
     node.shared(STARTS).add(1)?.on(usize::from(name != ANCHOR)).await?;
     let presence = node.shared(ONLINE).track(name.to_owned(), std::process::id().into())?;
     if VOTERS.contains(&name) {
-        Voter::new(data.join("votes")).among(VOTERS).start_on(&node).await?;
+        Voter::new(data.join(VOTES_DIR)).among(VOTERS).start_on(&node).await?;
     }
     node.serve(Service::new(Worker(node.clone()))).await?;
     node.subscribe::<Order>().group("billing").each(async |_| ()).await?;

@@ -3,8 +3,8 @@
 use crate::layout::{CYCLE, MEASURED};
 use crate::records::Resource;
 
-const COLOURS: [&str; 3] = ["#0072b2", "#d55e00", "#009e73"];
-const COLUMNS: usize = 3;
+const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#777777"];
+const COLUMNS: usize = 4;
 /// The size of a panel, and of the chart inside it.
 const PANEL: (usize, usize) = (300, 200);
 const CHART: (f64, f64) = (230.0, 130.0);

@@ -58,6 +58,7 @@ macro_rules! named {
                 }
             }
 
+            #[allow(dead_code, reason = "only some of the enums are read back")]
             fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|it| it.name() == name)
             }
@@ -161,7 +162,10 @@ named! {
         Anonymous = "anonymous memory (KiB)",
         Tasks = "tasks",
         Descriptors = "file descriptors",
+        /// Without the Raft log.
         Disk = "disk use (KiB)",
+        /// A sawtooth whose period can exceed the run, so only its size is checked.
+        RaftLog = "Raft log (KiB)",
     }
 }
 

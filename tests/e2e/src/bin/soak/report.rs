@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::explain::cause;
 use crate::growth::{Growth, floors};
-use crate::layout::{BRIDGE, CLIENT, CYCLE, FAR_BRIDGE, MEASURED, log_file};
+use crate::layout::{BRIDGE, CLIENT, CONTROL, CYCLE, FAR_BRIDGE, MEASURED, log_file};
 use crate::plot;
 use crate::records::{
     Fact, Failure, Fault, FaultKind, Operation, Record as _, Resource, Sample, VIOLATION,
@@ -21,6 +21,8 @@ const PLOT: &str = "soak.svg";
 const LOG_MARGIN: f64 = 2.0;
 /// In a shorter run, bounded tables are still filling, so growth does not fail the test.
 const FULL_RUN_SECONDS: u64 = 3600;
+/// The log is compacted at 1 MiB, into a second file.
+const MAX_RAFT_LOG_KIB: f64 = 1536.0;
 const TRANSPORTS: [&str; 3] = ["quic", "tcp", "unix"];
 
 struct Run {
@@ -71,7 +73,7 @@ fn update_page(page: &Path, results: &str) -> Result<()> {
     let parts = text.split_once(open).zip(text.split_once(close));
     let missing = || Error::from(format!("{} must contain the lines {MARKERS:?}", page.display()));
     let ((before, _), (_, after)) = parts.ok_or_else(missing)?;
-    let plot = format!("![The resources of three processes during the soak test]({PLOT})");
+    let plot = format!("![The resources of four processes during the soak test]({PLOT})");
     Ok(fs::write(page, format!("{before}{open}\n{results}\n{plot}\n\n{close}{after}"))?)
 }
 
@@ -149,7 +151,7 @@ impl Run {
         let loads: Vec<f64> = self.facts("load").filter_map(|load| load.parse().ok()).collect();
         let [quic, tcp, unix] = TRANSPORTS.map(|name| self.number(name));
         format!(
-            "The run took {} minutes, with a {} build, at a mean load average of {:.1}.\n\
+            "The run took {} minutes, with the {} build, at a mean load average of {:.1}.\n\
              Faults: {}.\n\
              Bulk calls on QUIC / TCP / Unix links: {quic} / {tcp} / {unix}. \
              Violated invariants: {}.\n",
@@ -185,7 +187,8 @@ impl Run {
         for &resource in Resource::ALL {
             let cells = MEASURED.map(|node| {
                 let growth = self.growth(node, resource);
-                let bold = if growth.misses_target() { "**" } else { "" };
+                let is_checked = resource != Resource::RaftLog;
+                let bold = if is_checked && growth.misses_target() { "**" } else { "" };
                 let Growth { mean, slope, error } = growth;
                 format!("{mean:.0}, {bold}{slope:+.1} ± {error:.1} %{bold}")
             });
@@ -211,6 +214,7 @@ impl Run {
     }
 
     fn problems(&self) -> Vec<String> {
+        use Resource::{Descriptors, Disk, Heap, RaftLog, Resident, Tasks};
         let mut problems = self.violations();
         let unexplained =
             self.failures.iter().filter(|it| cause(it, &self.faults).is_none()).count();
@@ -218,12 +222,15 @@ impl Run {
             problems.push(format!("no injected fault explains {unexplained} failures"));
         }
         if self.cycles() as u64 * CYCLE.as_secs() >= FULL_RUN_SECONDS {
-            // Anonymous memory only helps to explain resident memory.
-            for &resource in Resource::ALL.iter().filter(|it| **it != Resource::Anonymous) {
-                let growing =
-                    MEASURED.iter().filter(|it| self.growth(it, resource).misses_target());
+            for resource in [Heap, Resident, Tasks, Descriptors, Disk] {
+                // The control shows what the allocator does by default.
+                let checked = MEASURED.iter().filter(|it| (**it, resource) != (CONTROL, Resident));
+                let growing = checked.filter(|it| self.growth(it, resource).misses_target());
                 problems.extend(growing.map(|node| format!("{} of {node} grows", resource.name())));
             }
+        }
+        if self.samples.iter().any(|sample| sample.values[RaftLog as usize] > MAX_RAFT_LOG_KIB) {
+            problems.push("the Raft log is not compacted".into());
         }
         problems
     }

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use crate::HEAP;
-use crate::layout::{data_dir, runtime_dir};
+use crate::layout::{VOTES_DIR, data_dir, runtime_dir};
 use crate::records::{Record as _, Sample, now};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,15 +47,20 @@ fn measure(dir: &Path, node: &str) -> io::Result<Vec<f64>> {
     };
     let tasks = Handle::current().metrics().num_alive_tasks();
     let descriptors = fs::read_dir("/proc/self/fd")?.count();
-    let disk = size(&data_dir(dir, node)) + size(&runtime_dir(dir));
+    let raft_log = size(&data_dir(dir, node).join(VOTES_DIR), None);
+    let disk = size(&data_dir(dir, node), Some(VOTES_DIR)) + size(&runtime_dir(dir), None);
+    let [disk, raft_log] = [disk, raft_log].map(|bytes| bytes as f64 / 1024.0);
     let (resident, anonymous) = (kib("VmRSS:")?, kib("RssAnon:")?);
-    Ok(vec![heap, resident, anonymous, tasks as f64, descriptors as f64, disk as f64 / 1024.0])
+    Ok(vec![heap, resident, anonymous, tasks as f64, descriptors as f64, disk, raft_log])
 }
 
 /// The total length of the files under `path`. A file may be removed while it is listed.
-fn size(path: &Path) -> u64 {
+fn size(path: &Path, except: Option<&str>) -> u64 {
+    if except.is_some_and(|name| path.ends_with(name)) {
+        return 0;
+    }
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+        Ok(entries) => entries.flatten().map(|entry| size(&entry.path(), except)).sum(),
         Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
 }
