@@ -141,6 +141,8 @@ incident_kinds! {
     /// The changed files with this node's `cluster secret`, `certificates` or `revocations` are
     /// invalid, so the node keeps the previous ones.
     ReloadFailed = "reload_failed",
+    /// Crashed nodes have left many writer ids in shared state. The detail is their number.
+    AbandonedWriterIds = "abandoned_writer_ids",
 }
 
 impl IncidentKind {

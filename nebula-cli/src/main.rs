@@ -150,6 +150,7 @@ async fn dispatch(
         CliCommand::Resume(nodes) => drain::resume(node, nodes, output).await,
         CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
         CliCommand::Revoke(options) => trust::revoke::revoke(node, options, output).await,
+        CliCommand::Reclaim => drain::reclaim(node, output).await,
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
         CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
@@ -183,6 +184,7 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         | CliCommand::Drain(_)
         | CliCommand::Resume(_)
         | CliCommand::Revoke(cli::RevokeCommand { name: Some(_), .. })
+        | CliCommand::Reclaim
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "interrupted; the change may still take effect".to_owned(),
         )),

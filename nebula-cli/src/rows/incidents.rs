@@ -114,14 +114,16 @@ fn is_part_of_start(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        CertificateExpiring, LoopbackAddress, MissingImport, NoRelay, NoSeed, ReloadFailed,
-        SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport, VoterStopped, VoterWaits,
+        AbandonedWriterIds, CertificateExpiring, LoopbackAddress, MissingImport, NoRelay, NoSeed,
+        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport, VoterStopped,
+        VoterWaits,
     };
     matches!(
         kind,
         NoRelay
             | CertificateExpiring
             | ReloadFailed
+            | AbandonedWriterIds
             | LoopbackAddress
             | MissingImport
             | NoSeed
@@ -229,6 +231,9 @@ impl IncidentRow {
             IncidentKind::Distrusted => format!("{subject} disconnected {nodes}{times}: {detail}"),
             IncidentKind::ReloadFailed => format!("{nodes} cannot reload its {subject}: {detail}"),
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
+            IncidentKind::AbandonedWriterIds => {
+                format!("crashed nodes have left {detail} writer ids in {subject}")
+            }
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),
