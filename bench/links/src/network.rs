@@ -2,22 +2,36 @@
 //! their processes.
 
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use harness::process::Process;
 use harness::{Failure, orders};
+use tempfile::TempDir;
 
 /// The address of servers in the second namespace.
 pub const SERVER_IP: &str = "10.77.0.2";
 /// Their address on the [`DelayLine`].
 pub const DELAYED_SERVER_IP: &str = "10.78.0.2";
+const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A second path between the namespaces: two tap devices, joined by VDE's `wirefilter`.
-pub struct DelayLine(Vec<Child>);
+pub struct DelayLine {
+    processes: Vec<Child>,
+    dir: TempDir,
+}
+
+impl DelayLine {
+    /// VDE's programs read commands from stdin, and exit when it is closed.
+    fn spawn(&mut self, command: &mut Command) -> Result<(), Failure> {
+        self.processes.push(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?);
+        Ok(())
+    }
+}
 
 impl Drop for DelayLine {
     fn drop(&mut self) {
-        for child in &mut self.0 {
+        for child in &mut self.processes {
             // The process may have exited with its neighbour.
             let _ = child.kill().and_then(|()| child.wait());
         }
@@ -58,19 +72,20 @@ impl Network {
     pub fn delay(&self, millis: u32) -> Result<DelayLine, Failure> {
         let tap = "ip tuntap add tap mode tap && ip link set tap up";
         self.on_both(|host| format!("{tap} && ip addr add 10.78.0.{host}/24 dev tap"))?;
-        let (pid, millis) = (self.pid(), millis.to_string());
-        let filter = ["wirefilter", "-d", &millis];
-        let far = ["nsenter", "-n", "-t", &pid, "vde_plug", "tap://tap"];
-        let (mut line, (mut input, first_input)) = (DelayLine(Vec::new()), std::io::pipe()?);
-        // The four processes form a ring of pipes.
-        for words in [&far[4..], &filter, &far] {
-            let (next, output) = std::io::pipe()?;
-            let mut command = Command::new(words[0]);
-            line.0.push(command.args(&words[1..]).stdin(input).stdout(output).spawn()?);
-            input = next;
+        let mut line = DelayLine { processes: Vec::new(), dir: tempfile::tempdir()? };
+        let hub = line.dir.path().join("hub");
+        line.spawn(Command::new("vde_switch").args(["--hub", "--tap", "tap", "--sock"]).arg(&hub))?;
+        let deadline = Instant::now() + HUB_TIMEOUT;
+        while !hub.join("ctl").exists() {
+            if Instant::now() > deadline {
+                return Err("`vde_switch` did not start".into());
+            }
+            std::thread::sleep(Duration::from_millis(10));
         }
-        let mut command = Command::new(filter[0]);
-        line.0.push(command.args(&filter[1..]).stdin(input).stdout(first_input).spawn()?);
+        // On pipes, `wirefilter` damages packets under load.
+        let (ends, millis) = (format!("{}:tap://tap", hub.display()), millis.to_string());
+        let filter = ["-n", "-t", &self.pid(), "wirefilter", "-v", &ends, "-d", &millis];
+        line.spawn(Command::new("nsenter").args(filter))?;
         Ok(line)
     }
 

@@ -30,9 +30,10 @@ const ACK_ALONE: u64 = WINDOW / 4;
 /// The interval of `Ack`s while bytes are unacknowledged in either direction. They double as tail
 /// loss probes, without which TCP retransmits a lost last segment only after 200 ms.
 const TICK: Duration = Duration::from_millis(10);
-/// Ticks without an acknowledgement after which the socket is stalled: 200 ms, so that QUIC takes
-/// over before the peer is marked unresponsive. A frozen process misses its ticks.
-const STALL_TICKS: u32 = 20;
+/// Ticks without an acknowledgement after which the socket is stalled: 120 ms. That is less than
+/// TCP's minimum retransmission timeout, so a path that keeps causing such timeouts stays on QUIC.
+/// A frozen process misses its ticks.
+const STALL_TICKS: u32 = 12;
 /// The interval of the empty datagrams that keep the QUIC connection alive.
 const HEARTBEAT: Duration = Duration::from_millis(200);
 /// Heartbeats without any QUIC packet after which the lane returns to QUIC, where the failure
@@ -50,7 +51,7 @@ pub(crate) enum SocketEnd {
     Closing,
     #[error("peer closed the link")]
     PeerLeft,
-    #[error("peer acknowledged nothing for 200 ms")]
+    #[error("peer acknowledged nothing for 120 ms")]
     Stalled,
     #[error("no QUIC packets arrive")]
     QuicSilent,
