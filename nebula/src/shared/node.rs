@@ -48,6 +48,10 @@ impl Node {
     ///
     /// [`SharedError::NotReclaimed`] if a node is unresponsive, starting or stopping, or was lost in
     /// the last day and is not [forgotten](crate::ClusterHandle::forget).
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the ids are reclaimed even if the future is dropped.
     pub async fn reclaim_writer_ids(&self) -> Result<usize, SharedError> {
         let node = self.clone();
         run_in_task(self, async move { replicated::request_reclaim(&node).await }).await

@@ -74,6 +74,7 @@ async fn ids_of_crashed_nodes_are_reused_once_they_are_reclaimed() {
         write(&web, number).await;
         if number % 3 == 0 {
             cluster.settle().await;
+            web.shared(STARTS).synced().await.unwrap();
             assert_eq!(web.reclaim_writer_ids().await, Ok(3));
         }
     }

@@ -70,8 +70,13 @@ pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
         );
     }
     // A merge keeps running after the timeout.
-    drop(hub.merging.lock().await);
-    hub.with(|state| state.is_synced = true);
+    let merging = hub.merging.lock().await;
+    hub.with(|state| {
+        state.is_synced = true;
+        state.replica.remove_overwritten();
+    });
+    drop(merging);
+    hub.notify_changed();
     hub.notify_progress();
     loop {
         let pause = ANTI_ENTROPY_INTERVAL.mul_f64(rand::random_range(0.75..1.25));

@@ -25,6 +25,8 @@ const MAX_PUSH_BYTES: usize = if cfg!(test) { 1024 } else { 1 << 20 };
 pub(crate) struct Replica {
     /// The id under which this node writes.
     writer: u64,
+    /// The number of the last change that an earlier node made under this id.
+    inherited: u64,
     pub(super) seen: Seen,
     pub(super) removals: RemovalLog,
     /// Whether a [merge](super::merge) is in progress.
@@ -36,7 +38,7 @@ impl Replica {
     pub(crate) fn new(writer: u64) -> Self {
         let (seen, removals, store) =
             (Seen::default(), RemovalLog::default(), VersionStore::default());
-        Self { writer, seen, removals, is_merging: false, store }
+        Self { writer, inherited: 0, seen, removals, is_merging: false, store }
     }
 
     /// The id under which this node writes.
@@ -57,6 +59,7 @@ impl Replica {
     /// local changes to follow that change. No local change may have left this node.
     pub(crate) fn continue_after(&mut self, last: ChangeId) {
         let provisional = std::mem::replace(&mut self.writer, last.writer);
+        self.inherited = last.number;
         let Some(count) = self.seen.remove(provisional) else { return };
         let rename = |change: ChangeId| {
             if change.writer != provisional {
@@ -78,7 +81,7 @@ impl Replica {
     /// Switches to the unused id `fresh`. Returns the last change under the former id.
     pub(crate) fn retire(&mut self, fresh: u64) -> Option<ChangeId> {
         let last = ChangeId { writer: self.writer, number: self.last() };
-        self.writer = fresh;
+        (self.writer, self.inherited) = (fresh, 0);
         (last.number > 0).then_some(last)
     }
 
@@ -128,6 +131,23 @@ impl Replica {
         let change = self.begin_change();
         self.replace(change, removed);
         true
+    }
+
+    /// Removes the concurrent versions that lose against this node's writes. No read changes.
+    ///
+    /// A write before the initial sync replaces nothing, so without this, a node that writes a key
+    /// at each start would add a version each time.
+    pub(crate) fn remove_overwritten(&mut self) {
+        let own = self.store.written_after(self.writer, self.inherited);
+        let losers = own.flat_map(|(place, own)| {
+            let versions = self.store.objects.get(&*place.object, &place.key).iter();
+            versions.filter(move |it| it.change != own.change && own.wins_over(it))
+        });
+        let losers = Vec::from_iter(losers.map(|version| version.change));
+        if !losers.is_empty() && !cfg!(mutant = "overwritten_versions_stay") {
+            let change = self.begin_change();
+            self.replace(change, losers);
+        }
     }
 
     fn begin_change(&mut self) -> ChangeId {

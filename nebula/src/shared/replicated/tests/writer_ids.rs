@@ -40,13 +40,15 @@ fn start_and_write(writer: u64, custodian: &mut ReplicatedState) -> ReplicatedSt
     node.begin_hold();
     let counter = node.open_counter(&hits());
     add(&mut node, 1);
-    custodian.take_spare_id().into_iter().for_each(|last| node.add_borrowed_id(last));
-    fetch(&mut node, custodian);
     let object = Arc::new(ObjectId { kind: Kind::REGISTER, name: "newest".into() });
     let place = ValueLocation { object, key: [][..].into() };
-    node.replica.put(place, 0, writer.to_le_bytes()[..].into()).unwrap();
+    node.replica.put(place.clone(), writer, writer.to_le_bytes()[..].into()).unwrap();
+    custodian.take_spare_id().into_iter().for_each(|last| node.add_borrowed_id(last));
+    fetch(&mut node, custodian);
     node.inherit_writer_id();
     node.end_hold();
+    node.replica.remove_overwritten();
+    assert_eq!(node.replica.store.objects.get(&*place.object, &place.key).len(), 1);
     assert_eq!(counter.sum(), custodian.replica.store.sum(&hits()) + 1);
     node
 }
@@ -114,6 +116,23 @@ fn id_is_usable_only_with_exactly_its_changes() {
     // A late addition does not extend the sequence of the retired id.
     add(&mut writer, 1);
     assert_eq!((writer.replica.seen().last(2), writer.replica.store.sum(&hits())), (2, 3));
+}
+
+#[test]
+fn concurrent_write_that_wins_is_not_removed() {
+    let object = Arc::new(ObjectId { kind: Kind::REGISTER, name: "mode".into() });
+    let place = ValueLocation { object, key: [][..].into() };
+    let mut nodes = [1, 2, 3].map(started);
+    for (time, node) in (0..).zip(&mut nodes) {
+        node.replica.put(place.clone(), time, [time as u8][..].into()).unwrap();
+    }
+    let [mut first, mut second, last] = nodes;
+    fetch(&mut second, &first);
+    fetch(&mut second, &last);
+    second.replica.remove_overwritten();
+    fetch(&mut first, &second);
+    assert_eq!(first.replica.store.len(), 2);
+    assert_eq!(first.replica.store.get(&place.object, &place.key).unwrap()[..], [2]);
 }
 
 #[test]
