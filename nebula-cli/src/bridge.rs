@@ -23,7 +23,8 @@ pub(crate) struct BridgeCommand {
     /// Service that other clusters may call, such as `Stock`
     #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
     export: Vec<String>,
-    /// Service that only some clusters may call: `hq=Till`, or `shop-*=Stock` for a prefix
+    /// Service that only some clusters may call: `hq=Till`, or `shop-*=Stock` for a prefix. Only
+    /// `--outer-certs` proves the name of a cluster
     #[arg(long, value_name = "CLUSTER=SERVICE", value_delimiter = ',', value_parser = scoped_export)]
     export_to: Vec<(String, String)>,
     /// Remote service that this cluster may call: `Stock@hq`, or `Stock@*` for any cluster

@@ -29,6 +29,10 @@ impl Audience {
         self.0.iter().find(|pattern| !is_valid(pattern))
     }
 
+    pub(crate) fn is_everybody(&self) -> bool {
+        self.0.contains("*")
+    }
+
     pub(crate) fn includes(&self, cluster: &str) -> bool {
         self.0.iter().any(|pattern| matches(pattern, cluster))
     }
@@ -37,7 +41,7 @@ impl Audience {
     /// record. The exporting bridge checks each call regardless.
     pub(crate) fn metadata(&self) -> Option<String> {
         let text = Vec::from_iter(self.0.iter().map(String::as_str)).join(",");
-        (!self.0.contains("*") && (1..=MAX_METADATA_VALUE_BYTES).contains(&text.len()))
+        (!self.is_everybody() && (1..=MAX_METADATA_VALUE_BYTES).contains(&text.len()))
             .then_some(text)
     }
 }

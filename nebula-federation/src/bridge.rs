@@ -158,6 +158,7 @@ impl BridgeBuilder {
                 tokio::join!(stop_inner, stop_outer);
                 return Err(error);
             }
+            warn_of_unproved_audiences(&outer, [&services, &events]);
             let (usages, [closing, stopping]) = (Usages::new(quota), Default::default());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
             let stop_tasks = state.stopping.clone().drop_guard();
@@ -197,6 +198,19 @@ fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeEr
             Err(BridgeError::MissingTag(tag))
         }
         _ => Ok(()),
+    }
+}
+
+fn warn_of_unproved_audiences(outer: &Node, lists: [&AllowList; 2]) {
+    let mut exports = lists.into_iter().flat_map(|list| &list.exports);
+    let restricted = exports.find(|(_, audience)| !audience.is_everybody());
+    if let Some((export, _)) = restricted.filter(|_| !outer.mesh().requires_certificates()) {
+        tracing::warn!(
+            target: "nebula_federation::bridge",
+            export,
+            "export is only for some clusters, but any holder of the outer realm's secret can \
+             claim their names; use certificates in the outer realm"
+        );
     }
 }
 

@@ -1,11 +1,12 @@
 //! Chooses the node to which a bridge forwards a call.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::directory::View;
+use macula::directory::{Provider, View};
 use nebula::bridging::{DrainGuard, VIA_HEADER, method_id, versions_of};
 use nebula::call::KEY_HEADER;
 use nebula::{NodeId, VersionRequirement};
@@ -72,6 +73,20 @@ impl Route {
         self.bridge.source_of(self.direction).mesh()
     }
 
+    /// The providers of a method in a cluster. Any node of the outer realm can announce the
+    /// method's id, so with certificates only those count that prove the cluster's name.
+    fn providers<'v>(&self, view: &'v View, cluster: &str, method: u64) -> Cow<'v, [Provider]> {
+        let all = view.providers(method);
+        if self.direction == Direction::Export
+            || !self.mesh().requires_certificates()
+            || cfg!(mutant = "import_routed_to_any_provider")
+        {
+            return all.into();
+        }
+        let cluster_of = |node| self.bridge.cluster_of(view.node(node)?.record.as_deref()?);
+        all.iter().filter(|it| cluster_of(&it.node) == Some(cluster)).copied().collect()
+    }
+
     /// Picks the best node that is not in `asked`, and also returns whether another responsive node
     /// exists.
     pub(crate) fn choose(
@@ -86,14 +101,17 @@ impl Route {
         let turn = if object.is_some() { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) };
         // If the type key matches no provider's signature, it identifies the caller's own types.
         // Only a node that has those types can validate it, so every provider is a candidate.
-        let is_signature =
-            ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
+        let is_signature = self.clusters.iter().zip(ids).any(|(name, &method)| {
+            self.providers(view, name, method).iter().any(|it| it.key == call.key)
+        });
         let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
         let clusters = self.clusters.iter().zip(ids).enumerate();
-        for (cluster, (_, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
+        for (cluster, (name, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
+            let mut providers = self.providers(view, name, method);
             // Actor calls try the nodes in the actor key's ranking order, regardless of load.
-            let ranked = object.map(|object| keyed::ranked_providers(view, method, object));
-            let providers = ranked.as_deref().unwrap_or(view.providers(method));
+            if let Some(object) = object {
+                keyed::rank(providers.to_mut(), view, method, object);
+            }
             let is_only_one = ids.len() == 1 && providers.len() == 1;
             let (before, after) = providers.split_at(turn % providers.len().max(1));
             let fitting =

@@ -9,7 +9,7 @@ use nebula::{NodeBuilder, Service, event};
 use nebula_federation::{Bridge, BridgeBuilder, BridgeError};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use test_support::TestCa;
+use test_support::{CapturedLog, TestCa};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::{OUTER, SECOND, Shelf, StockClient, World, offered, with_id_of};
@@ -87,6 +87,39 @@ async fn shop_cannot_pose_as_another_cluster() {
     assert!(matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_))));
     assert!(call_directly(&liar, "bank", &hq).await.is_err());
     assert_eq!(far.runs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_go_only_to_bridges_that_prove_the_cluster() {
+    let mut all = Certified::new();
+    let (_, far) = all.world.stock("hq", "far").await;
+    let till = all.world.start("shop-2", "till").await;
+    let _hq = all.bridge("hq", "hq").export(["Stock"]).start().await.unwrap();
+    let shop = all.bridge("shop-2", "shop-2").import(["Stock@hq"]).full_mesh(true);
+    let shop = shop.start().await.unwrap();
+    let offer = Service::new(Shelf::new("liar")).name("Stock@hq");
+    let _liar = all.outer("liar", "shop-1").serve(offer).start().await.unwrap();
+    offered(shop.outer(), "Stock@hq", 2).await;
+    sleep(5 * SECOND).await;
+
+    for _ in 0..20 {
+        StockClient::new(&till).left(0).await.unwrap();
+    }
+    assert_eq!(far.runs(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn audience_without_certificates_is_a_warning() {
+    test_support::isolate!();
+    let log = CapturedLog::default();
+    tracing_subscriber::fmt().with_writer(log.clone()).init();
+    let mut all = Certified::new();
+    all.bridge("hq", "hq").export_to("bank", ["Stock"]).start().await.unwrap();
+    let mut world = World::new();
+    world.bridge("hq", "open").export(["Stock"]).start().await.unwrap();
+    assert!(log.lines("can claim their names").is_empty());
+    world.bridge("hq", "unproved").export_to("bank", ["Stock"]).start().await.unwrap();
+    assert_eq!(log.lines("can claim their names").len(), 1);
 }
 
 async fn next(offers: &mut Subscription<Offer>) -> Option<(u32, Option<String>)> {
