@@ -76,12 +76,6 @@ pub enum StartError {
     /// The certificates or revocations cannot be used.
     #[error(transparent)]
     Trust(#[from] TrustError),
-    /// One of the [`Limits`](crate::Limits) is zero, so that the node could not form a cluster.
-    #[error("the limit `{name}` must be greater than zero; for no limit, set a large value")]
-    ZeroLimit {
-        /// The name of the field.
-        name: &'static str,
-    },
 }
 
 fn tcp_remedy(error: &io::Error) -> &'static str {

@@ -5,12 +5,10 @@ use std::time::Duration;
 use nebula_util::wait::MAX_WAIT;
 use tokio::sync::Semaphore;
 
-use crate::error::StartError;
-
 /// A node's resource limits and timeouts.
 ///
 /// The defaults suit a service cluster on one site. All sizes are in bytes. Timeouts are capped at
-/// one year. A node fails to start if `admission_timeout`, `dial_timeout` or `max_members` is zero.
+/// one year. For `admission_timeout`, `dial_timeout` and `max_members`, zero means the default.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
@@ -63,20 +61,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Rejects limits with which a node cannot form a cluster, and caps the others so that no
-    /// arithmetic on them overflows.
-    pub(crate) fn checked(self) -> Result<Self, StartError> {
-        let zeros = [
-            ("admission_timeout", self.admission_timeout.is_zero()),
-            ("dial_timeout", self.dial_timeout.is_zero()),
-            ("max_members", self.max_members == 0),
-        ];
-        if let Some((name, _)) = zeros.into_iter().find(|(_, is_zero)| *is_zero) {
-            return Err(StartError::ZeroLimit { name });
-        }
+    /// Replaces zeros with which a node could not form a cluster by the defaults, and caps the
+    /// limits so that no arithmetic on them overflows.
+    pub(crate) fn checked(mut self) -> Self {
+        let default = Self::default();
+        replace_zero("admission_timeout", &mut self.admission_timeout, default.admission_timeout);
+        replace_zero("dial_timeout", &mut self.dial_timeout, default.dial_timeout);
+        replace_zero("max_members", &mut self.max_members, default.max_members);
         // QUIC reads zero as no timeout, but keep-alive pings need an interval.
         let idle_timeout = if self.idle_timeout.is_zero() { MAX_WAIT } else { self.idle_timeout };
-        Ok(Self {
+        Self {
             max_body: self.max_body.min(isize::MAX.unsigned_abs()),
             admission_timeout: self.admission_timeout.min(MAX_WAIT),
             max_admissions: self.max_admissions.min(Semaphore::MAX_PERMITS),
@@ -84,7 +78,14 @@ impl Limits {
             idle_timeout: idle_timeout.min(MAX_WAIT),
             unused_connection_time: self.unused_connection_time.min(MAX_WAIT),
             ..self
-        })
+        }
+    }
+}
+
+fn replace_zero<T: Default + PartialEq>(limit: &str, value: &mut T, default: T) {
+    if *value == T::default() {
+        tracing::warn!(target: "macula::mesh::start", limit, "limit is zero; using its default");
+        *value = default;
     }
 }
 

@@ -85,6 +85,10 @@ impl Mesh {
     ///     mesh.call_vectored(to, request, vec![file], None).await
     /// }
     /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub fn call_vectored(
         &self,
         node: NodeId,
@@ -116,6 +120,10 @@ impl Mesh {
     }
 
     /// Like [`open_to`](Self::open_to), for a body in [several chunks](Self::call_vectored).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub fn open_vectored(
         &self,
         node: NodeId,

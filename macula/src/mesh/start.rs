@@ -52,7 +52,7 @@ pub(crate) fn start(
         if let Some(addr) = builder.advertise.filter(|addr| !can_be_reached(*addr)) {
             return Err(StartError::Advertise { addr });
         }
-        builder.limits = builder.limits.checked()?;
+        builder.limits = builder.limits.checked();
         // Environment variables apply only to real networks.
         let env = (builder.memory.is_none() && builder.seeds_from_env)
             .then(|| std::env::var_os(SEEDS_VARIABLE))

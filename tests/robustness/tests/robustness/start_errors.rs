@@ -6,7 +6,7 @@ use std::net::{TcpListener, UdpSocket};
 use nebula::config::ConfigError;
 use nebula::nodes::ShareError;
 use nebula::testing::TestRealm;
-use nebula::{Error, Limits, Service, ServiceError, Share, StartError};
+use nebula::{Error, Service, ServiceError, Share, StartError};
 use nebula_federation::{Bridge, BridgeError};
 use nebula_jobs::JobsError;
 use nebula_jobs::testing::MemoryStore;
@@ -40,11 +40,6 @@ async fn error_of_a_node_has_its_typed_source() {
 
     let error = node().certs(dir.path()).start().await.unwrap_err();
     assert!(matches!(error.find(), Some(StartError::Trust(_))), "{error}");
-
-    let mut limits = Limits::default();
-    limits.max_members = 0;
-    let error = node().limits(limits).start().await.unwrap_err();
-    assert!(matches!(error.find(), Some(StartError::ZeroLimit { name: "max_members" })), "{error}");
 
     let file = dir.path().join("node.toml");
     let error = node().config_file(&file).start().await.unwrap_err();

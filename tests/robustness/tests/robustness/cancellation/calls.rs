@@ -98,6 +98,13 @@ pub(super) fn rows() -> Vec<Case> {
                 .await;
             cancels(w, &cut, mesh.open_to(db, request, None)).await;
         }),
+        row("Mesh::call_vectored Mesh::open_vectored", async |w, cut| {
+            let mut request = w.serve_untyped(Gate::new(1, 0));
+            request.term = DeadlineBudget::fixed(Instant::now() + MINUTE);
+            let (mesh, db, tail) = (w.web.mesh(), w.db.id(), vec![vec![0; 20_000].into()]);
+            cancels(w, &cut, mesh.call_vectored(db, request.clone(), tail.clone(), None)).await;
+            cancels(w, &cut, mesh.open_vectored(db, request, tail, None)).await;
+        }),
         row("Streaming Streaming::next", async |w, cut| {
             cancels(w, &cut, async { w.shop.count(1000).await.unwrap().count().await }).await;
             let mut numbers = w.shop.count(3).await.unwrap();

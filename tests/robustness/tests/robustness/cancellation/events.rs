@@ -113,6 +113,14 @@ pub(super) fn rows() -> Vec<Case> {
             cut.run(tracked.on(2)).await;
             until("the entry is replicated", || w.web.shared(ONLINE).contains(1)).await;
         }),
+        row("Node::reclaim_writer_ids", async |w, cut| {
+            w.db.shared(SALES).add(1).unwrap();
+            w.web.shared(SALES).synced().await.unwrap();
+            sleep(SECOND).await;
+            cut.run(w.web.reclaim_writer_ids()).await;
+            sleep(5 * SECOND).await;
+            assert_eq!(w.web.reclaim_writer_ids().await, Ok(0));
+        }),
         row("Node::persist_shared", async |w, cut| {
             let dir = tempfile::tempdir().unwrap();
             cut.run(w.db.persist_shared(dir.path())).await;

@@ -71,13 +71,13 @@ pub(super) fn rows() -> Vec<Case> {
         row("Limits::max_body", ["too large", WORKS], async |w, x| {
             with_limits(w, |limits| limits.max_body = x.size()).await
         }),
-        row("Limits::admission_timeout", ["`admission_timeout` must be", WORKS], async |w, x| {
+        row("Limits::admission_timeout", [WORKS; 2], async |w, x| {
             with_limits(w, |limits| limits.admission_timeout = x.time()).await
         }),
-        row("Limits::dial_timeout", ["`dial_timeout` must be", WORKS], async |w, x| {
+        row("Limits::dial_timeout", [WORKS; 2], async |w, x| {
             with_limits(w, |limits| limits.dial_timeout = x.time()).await
         }),
-        row("Limits::max_members", ["`max_members` must be", WORKS], async |w, x| {
+        row("Limits::max_members", [WORKS; 2], async |w, x| {
             with_limits(w, |limits| limits.max_members = x.size()).await
         }),
         row("Limits::max_admissions", ["timed out", WORKS], async |w, x| {
@@ -111,7 +111,7 @@ pub(super) fn rows() -> Vec<Case> {
                 ["grace", "join_timeout", "limits.idle_timeout", "limits.unused_connection_time"];
             with_file(w, &keys, &file_time(x)).await
         }),
-        row("[timeouts in a file]", ["greater than zero", WORKS], async |w, x| {
+        row("[timeouts in a file]", [WORKS; 2], async |w, x| {
             with_file(w, &["limits.admission_timeout", "limits.dial_timeout"], &file_time(x)).await
         }),
         row("[default_timeout in a file]", ["greater than zero", "24 hours"], async |w, x| {
@@ -120,7 +120,7 @@ pub(super) fn rows() -> Vec<Case> {
         row("[overflow in a file]", [STILL_IN_FLIGHT, "invalid duration"], async |w, x| {
             with_file(w, &["grace"], &format!("'{}h'", x.u64())).await
         }),
-        row("[sizes in a file]", ["greater than zero", WORKS], async |w, x| {
+        row("[sizes in a file]", ["limit of 0 bytes", WORKS], async |w, x| {
             let keys = [
                 "limits.max_body",
                 "limits.max_admissions",
