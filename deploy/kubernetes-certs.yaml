@@ -4,11 +4,21 @@
 #     kubectl patch deployment shop --patch "$(kubectl get configmap shop-certs -o jsonpath='{.data.patch}')"
 #     kubectl exec deploy/shop -- nebula doctor
 #
-# The patch is the first rolling restart of the migration in docs/guide/certificates.md. This is the second:
+# The patch is the first rolling restart of the migration in docs/guide/certificates.md. If there are voters, apply it
+# to `statefulset shop-voter` too. Once `doctor` says that it is safe, start the second, again for both:
 #
 #     kubectl set env deploy/shop MACULA_COOKIE- MACULA_ALLOW_COOKIE-
 #
-# Whoever may create a Certificate or read Secrets in this namespace can become any node.
+# Then make the same changes in your manifests: a pod that has certificates and MACULA_COOKIE does not start.
+#
+# To revoke, copy the three files of the secret `shop-admin` to a directory `ops`. The pods have no volume for
+# revocations, so store them in a ConfigMap:
+#
+#     nebula --certs ops revoke --export > revoked.pem
+#     kubectl create configmap shop-revoked --from-file=revoked.pem --dry-run=client -o yaml | kubectl apply -f -
+#
+# All pods share one certificate, so each can take the name of any other, including a voter's. Whoever may create a
+# Certificate or read Secrets in this namespace can become any node, or an admin.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -58,6 +68,22 @@ spec:
   issuerRef:
     name: shop-ca
 ---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: shop-admin
+spec:
+  secretName: shop-admin
+  uris:
+    - spiffe://cluster.local/nebula/shop/admin/ops
+  duration: 2160h
+  usages: [digital signature, client auth]
+  privateKey:
+    algorithm: ECDSA
+    rotationPolicy: Always
+  issuerRef:
+    name: shop-ca
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -72,10 +98,15 @@ data:
             fsGroup: 65532
           volumes:
             - name: certs
-              secret:
-                secretName: shop-tls
+              projected:
                 # 0440: a node rejects a world-readable key.
                 defaultMode: 288
+                sources:
+                  - secret:
+                      name: shop-tls
+                  - configMap:
+                      name: shop-revoked
+                      optional: true
           containers:
             - name: shop
               env:

@@ -18,5 +18,5 @@ COPY --from=build --chown=65532:65532 /state /var/lib/shop
 ENV DATABASE=/var/lib/shop/shop.db PROBES=0.0.0.0:8081 HTTP=0.0.0.0:8080
 # `nebula` finds the node of its container by the first two.
 ENV NODE__REALM=shop NODE__LISTEN=0.0.0.0:9443 NODE__LOCAL_DISCOVERY=false
-EXPOSE 9443/udp 8080 8081
+EXPOSE 9443/udp 9443/tcp 8080 8081
 CMD ["shop-server"]

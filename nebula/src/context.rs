@@ -420,7 +420,8 @@ pub struct Caller {
     /// The caller's public key. The caller has proved that it holds the secret key.
     pub id: NodeId,
     /// The name that the caller announced. Names are not unique. Empty while unknown: the first
-    /// calls of a new node may arrive before its announcement.
+    /// calls of a new node may arrive before its announcement. If this node accepts only
+    /// certificates, the caller's certificate proves its name and tags.
     pub name: Box<str>,
     /// The tags that the caller announced. Empty while unknown.
     pub tags: Arc<[Box<str>]>,

@@ -75,6 +75,14 @@ impl Realm {
         self.cookie.is_short()
     }
 
+    /// Whether the secret starts with the byte order mark of UTF-8 or UTF-16.
+    pub(crate) fn has_marked_cookie(&self) -> bool {
+        matches!(
+            self.cookie.as_bytes(),
+            [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..]
+        )
+    }
+
     pub(crate) fn cookie_fingerprint(&self) -> String {
         self.cookie.fingerprint()
     }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -186,7 +187,8 @@ impl MeshInner {
             let mut links = self.hidden_links.lock();
             links.entry(link.0.peer.id).or_default().push(Arc::downgrade(&link.0));
         }
-        let messages = HiddenPeerHandler { node: Arc::clone(self), _place: place };
+        let messages =
+            HiddenPeerHandler { node: Arc::clone(self), has_left: false.into(), _place: place };
         let channel = Channel::start(link, self.server.clone(), messages);
         tracing::debug!(
             target: "macula::mesh::hidden",
@@ -220,6 +222,7 @@ impl MeshInner {
 /// Answers a hidden node's requests, and ignores its claims about itself or other nodes.
 struct HiddenPeerHandler {
     node: Arc<MeshInner>,
+    has_left: AtomicBool,
     _place: OwnedSemaphorePermit,
 }
 
@@ -230,7 +233,10 @@ impl ControlMessageHandler for HiddenPeerHandler {
             Message::GetMembers => node.send_members(link),
             Message::Summary(theirs) => node.on_summary(link, theirs),
             Message::Pull(nodes) => node.on_pull(link, &nodes),
-            Message::Goodbye => node.close_after_replies(channel.clone()),
+            // A repeated goodbye has no effect.
+            Message::Goodbye if !self.has_left.swap(true, Ordering::Relaxed) => {
+                node.close_after_replies(channel.clone());
+            }
             Message::Trust(message) => node.on_trust_message(link, message),
             _ => {}
         }

@@ -77,10 +77,15 @@ impl MeshInner {
         let mut changed = self.trust.changed.subscribe();
         let mut warned_at = None;
         loop {
-            let policy = self.trust.policy.load_full();
             for channel in self.all_channels() {
+                let policy = self.trust.policy.load_full();
+                let is_slow = policy.must_verify(&channel.link.trust.lock().proofs);
                 self.check_link(&policy, &channel.link);
+                if is_slow {
+                    tokio::task::yield_now().await;
+                }
             }
+            let policy = self.trust.policy.load_full();
             if let Some(certs) = &policy.certs {
                 self.sweep_records(&policy);
                 self.warn_of_expiry(&certs.certificate, &mut warned_at);

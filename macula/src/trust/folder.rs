@@ -118,7 +118,8 @@ pub(super) fn read_text(path: &Path, limit: usize) -> Result<Option<String>, Tru
 fn decode(path: &Path, bytes: &[u8]) -> Result<String, TrustError> {
     let not_text = |_| invalid(path, "expected PEM text; convert DER with `openssl … -inform DER`");
     let text = Zeroizing::new(text::decode(bytes).map_err(not_text)?);
-    // Files that were joined with `cat` may have byte order marks between their blocks.
+    // Files that were joined with `cat` may have byte order marks between their blocks, or nothing.
+    let text = Zeroizing::new(text.replace("----------BEGIN", "-----\n-----BEGIN"));
     let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|it| !it.is_empty());
     Ok(Vec::from_iter(lines).join("\n"))
 }

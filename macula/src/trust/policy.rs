@@ -149,7 +149,7 @@ impl TrustPolicy {
         revoked: impl FnOnce(&Certificate) -> Result<(), CertificateError>,
         now: u64,
     ) -> Result<(), Distrust> {
-        if peer.verified_under != self.version {
+        if self.must_verify(peer) {
             self.verify(peer, now);
         }
         let mut error = peer.error.clone();
@@ -166,6 +166,11 @@ impl TrustPolicy {
             None if self.requires_certificates() => Err(CertificateError::Missing.into()),
             None => Err(Distrust::Cookie),
         }
+    }
+
+    /// Whether the next [`check_peer`](Self::check_peer) verifies signatures, which is slow.
+    pub(crate) fn must_verify(&self, peer: &PeerProofs) -> bool {
+        peer.verified_under != self.version
     }
 
     fn verify(&self, peer: &mut PeerProofs, now: u64) {

@@ -264,6 +264,9 @@ fn invalid(error: webpki::Error) -> CertificateError {
             let expired = super::Utc(system_time(not_after.as_secs()));
             format!("its intermediate CA expired at {expired}; renew both")
         }
+        Error::CertNotValidYet { .. } => {
+            "it expired before its intermediate CA became valid; renew it".to_owned()
+        }
         Error::CaUsedAsEndEntity => {
             "it is a CA certificate; issue one with `basicConstraints=CA:FALSE`".to_owned()
         }

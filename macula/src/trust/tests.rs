@@ -130,6 +130,16 @@ fn files_are_read_however_they_were_saved() {
 }
 
 #[test]
+fn ca_that_is_appended_to_a_file_without_a_final_newline_is_trusted() {
+    let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    TestCa::new().issue(old.path(), "shop/member/db-1");
+    TestCa::new().issue(new.path(), "shop/member/db-1");
+    let [first, second] = [&old, &new].map(|dir| fs::read_to_string(dir.path().join("ca.crt")));
+    write_private(&new.path().join("ca.crt"), first.unwrap().trim().to_owned() + &second.unwrap());
+    assert_eq!(Certificate::read(new.path()).unwrap().id.name, "db-1");
+}
+
+#[test]
 fn missing_truncated_or_mismatched_file_is_named() {
     let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
     ca.issue(dir.path(), "shop/member/db-1");

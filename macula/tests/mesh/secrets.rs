@@ -57,7 +57,7 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
 
     let directory = tempfile::tempdir().unwrap();
     let cookie = b"Zk3-this-is-the-secret-of-the-realm-9qX".to_vec();
-    let other = b"a-cookie-that-somebody-else-has-made-up".to_vec();
+    let other = b"\xef\xbb\xbfa-cookie-that-somebody-else-has-made-up".to_vec();
     let short = b"Short-of-16-qXz".to_vec();
     let network = MemoryNetwork::new(5);
     let addr = |host: u8| std::net::SocketAddr::from(([10, 0, 0, host], 7000));
@@ -97,6 +97,7 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
     );
     let text = String::from_utf8_lossy(&told);
     assert_eq!(text.matches("cluster secret is shorter than 16 bytes").count(), 1, "one warning");
+    assert_eq!(text.matches("cluster secret starts with a byte order mark").count(), 1);
     for secret in [&cookie, &other, &short] {
         assert!(!contains_secret(&told, secret), "a cluster secret leaked");
     }

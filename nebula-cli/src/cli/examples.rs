@@ -200,7 +200,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         ],
         "nebula cert renew" => &[
             ("Renew a certificate", "nebula cert renew db-1"),
-            ("Move a node to another CA", "nebula cert renew db-1 --ca next-ca"),
+            ("Move a node to another CA that it trusts", "nebula cert renew db-1 --ca next-ca"),
         ],
         "nebula cert show" => &[("Check the files of a node", "nebula cert show /etc/shop/certs")],
         "nebula revoke" => &[

@@ -226,7 +226,9 @@ impl IncidentRow {
                 format!("{nodes} has no TCP link to {subject}{times}: {detail}")
             }
             IncidentKind::CertificateExpiring => {
-                format!("certificate `{subject}` of {nodes} expires at {detail}")
+                format!(
+                    "certificate `{subject}` of {nodes} expires at {detail}, and is due for renewal"
+                )
             }
             IncidentKind::Distrusted => format!("{subject} disconnected {nodes}{times}: {detail}"),
             IncidentKind::ReloadFailed => format!("{nodes} cannot reload its {subject}: {detail}"),

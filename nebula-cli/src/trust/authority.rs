@@ -71,8 +71,9 @@ impl Authority {
         Ok(Self { settings, certificate: read_text(&dir.join("ca.crt"))?, key })
     }
 
-    /// Writes a new key and its certificate to `dir`, and adds this CA to the trusted ones there.
+    /// Writes a new key and its certificate to `dir`, and this CA if `dir` has no `ca.crt`.
     pub(super) fn issue(&self, id: &SpiffeId, validity: Validity, dir: &Path) -> CommandResult {
+        self.ensure_trusted(&dir.join("ca.crt"))?;
         let mut params = params(&id.name, validity);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -84,21 +85,25 @@ impl Authority {
         let key = KeyPair::generate().map_err(signing_error)?;
         let issuer = Issuer::new(self.settings.params(), &self.key);
         let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
-        self.add_to_bundle(&dir.join("ca.crt"))?;
         private_file::write(&dir.join("tls.key"), &key.serialize_pem())?;
         private_file::write(&dir.join("tls.crt"), &certificate.pem())
     }
 
-    fn add_to_bundle(&self, path: &Path) -> CommandResult {
-        let bundle = if path.exists() { read_text(path)? } else { String::new() };
+    /// Never extends a bundle, because that could make a node trust a retired CA again.
+    fn ensure_trusted(&self, path: &Path) -> CommandResult {
+        if !path.exists() {
+            return private_file::write(path, &self.certificate);
+        }
+        let bundle = read_text(path)?;
         let compact = |pem: &str| pem.split_whitespace().collect::<String>();
         if compact(&bundle).contains(&compact(&self.certificate)) {
             return Ok(());
         }
-        private_file::write(
-            path,
-            format!("{}\n{}", bundle.trim_end(), self.certificate).trim_start(),
-        )
+        Err(CommandError::NotRun(format!(
+            "{} does not have this CA; select the current CA with `--ca`, or append the `ca.crt` \
+             of a new one first",
+            path.display()
+        )))
     }
 }
 

@@ -44,6 +44,7 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
     if !command.yes {
         ask(name, until, &disconnected).await?;
     }
+    let covering = covering_prefix(node, name).filter(|_| holders.is_empty());
     let mut members = others(node);
     members.retain(|member| holders.iter().all(|(holder, _)| holder.id() != member.id()));
     node.mesh().revoke(name, until).map_err(|error| CommandError::NotRun(error.to_string()))?;
@@ -55,7 +56,20 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
     // A certificate that is issued in the same second would be revoked too.
     let second_left = (until + Duration::from_secs(1)).duration_since(SystemTime::now());
     sleep(second_left.unwrap_or_default().min(Duration::from_secs(1))).await;
-    print_outcome(node, (name, until), &disconnected, &responses, output)
+    print_outcome(node, (name, until), &disconnected, &responses, output)?;
+    covering.map_or(Ok(()), |prefix| {
+        Err(CommandError::Partial(format!(
+            "the certificate `{prefix}` also covers the name `{name}`, and still works; if that \
+             node had it, revoke `{prefix}`"
+        )))
+    })
+}
+
+/// The name of a member's certificate that is valid for this name too, such as `web-` for `web-3`.
+fn covering_prefix(node: &Node, name: &str) -> Option<String> {
+    let members = others(node);
+    let mut certificates = members.iter().filter_map(|it| node.mesh().certificate(&it.id()));
+    Some(certificates.find(|it| it.id.name != name && it.id.covers(name))?.id.name.clone())
 }
 
 /// The members whose certificates have this name.
@@ -152,6 +166,10 @@ fn print_outcome(
             let (count, list) = (count_of(confirmed.len(), "node"), join_limited(&confirmed, 20));
             output::line(&escaped(&format!("`{name}` is revoked on {count}: {list}")))?;
         }
+    }
+    if disconnected.is_empty() {
+        let note = "no member had a certificate of that name; unless it is a leaf or offline, check the name";
+        eprintln!("nebula: {note}");
     }
     for (nodes, warning) in [
         (&not_stored, "cannot store the revocation; distribute the output of `--export`"),

@@ -77,6 +77,16 @@ async fn operator_issues_certificates_and_revokes_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn revoking_a_name_that_a_shared_certificate_covers_is_partial() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    ops.expect("nebula cert new web- --tag web; mv web- web-2", 0, "").await;
+    let _web = ops.start("web-2", "web").await;
+    ops.expect("nebula --certs ops revoke web-2 --yes", 4, "revoke that name").await;
+    ops.expect("nebula --certs ops revoke web-3 --yes", 6, "revoke `web-`").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_overwrite_no_key_and_reject_what_no_node_could_use() {
     let ops = Workstation::new();
     ops.expect("nebula cert new db-1", 2, "there is no CA").await;
@@ -95,9 +105,17 @@ async fn commands_overwrite_no_key_and_reject_what_no_node_could_use() {
         ops.expect(&format!("nebula {command}"), status, expected).await;
     }
     assert!(before.len() > 200 && keys().await == before);
-    ops.expect("nebula ca new --realm shop --ca next; nebula cert renew db-1 --ca next", 0, "")
-        .await;
-    ops.expect("grep -c 'BEGIN CERTIFICATE' db-1/ca.crt", 0, "2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewal_never_makes_a_node_trust_another_ca() {
+    let ops = Workstation::new();
+    ops.expect("nebula ca new --realm shop; nebula cert new db-1", 0, "").await;
+    ops.expect("nebula ca new --realm shop --ca next", 0, "").await;
+    ops.expect("nebula cert renew db-1 --ca next", 4, "does not have this CA").await;
+    ops.expect("cat next/ca.crt >> db-1/ca.crt; nebula cert renew db-1 --ca next", 0, "").await;
+    ops.expect("cp next/ca.crt db-1/; nebula cert renew db-1", 4, "does not have this CA").await;
+    ops.expect("cmp next/ca.crt db-1/ca.crt; nebula cert show db-1", 0, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,7 +50,7 @@ impl LoadedTrust {
         let hash = sources.files_hash();
         let mut cookies = sources.read_cookies()?;
         cookies.dedup_by(|a, b| a.has_same_cookie(b));
-        warn_of_short_cookies(&cookies);
+        warn_of_odd_cookies(&cookies);
         let certs = sources.read_certs(unix_seconds(SystemTime::now()))?;
         let mut revocations = RevocationSet::default();
         if let Some(CertFolder { certificate, verifier, .. }) = &certs {
@@ -120,13 +120,22 @@ fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError
     Ok(sources)
 }
 
-fn warn_of_short_cookies(cookies: &[Realm]) {
+fn warn_of_odd_cookies(cookies: &[Realm]) {
     if let Some(short) = cookies.iter().find(|it| it.has_short_cookie()) {
         tracing::warn!(
             target: "macula::mesh::start",
             realm = %Safe(short.name()),
             "cluster secret is shorter than 16 bytes, so a peer that this node dials can \
              guess it; use a random secret, or omit it to generate one"
+        );
+    }
+    // Removing the mark would change the secret of an existing cluster.
+    if let Some(marked) = cookies.iter().find(|it| it.has_marked_cookie()) {
+        tracing::warn!(
+            target: "macula::mesh::start",
+            realm = %Safe(marked.name()),
+            "cluster secret starts with a byte order mark, which is part of the secret; if peers \
+             reject this node, save the file as UTF-8 without one"
         );
     }
 }
@@ -255,7 +264,7 @@ impl MeshInner {
         self.trust.policy.store(Arc::new(policy));
         let status = self.trust.status();
         if (&status.cookie, &status.accepted_cookie) != (&before.cookie, &before.accepted_cookie) {
-            warn_of_short_cookies(&self.trust.policy.load().cookies);
+            warn_of_odd_cookies(&self.trust.policy.load().cookies);
             let accepted = status.accepted_cookie;
             tracing::info!(target: "macula::trust", secret = status.cookie, accepted, "cluster secrets reloaded");
         }
