@@ -33,10 +33,9 @@ fuzz target seconds="60":
 mutants *names:
     .ci/mutants {{names}}
 
-# Twenty processes under steady calls and churn, by default for an hour; prints what memory grew by.
-soak *seconds:
-    cargo build --profile test -p e2e --bins
-    cargo run --profile test -p e2e --bin soak -- {{seconds}}
+# Nine processes use every feature under injected faults, by default for an hour. Needs Linux and Postgres.
+soak *args:
+    cargo run --release -p e2e --bin soak -- {{args}}
 
 # Locks of processes that are killed, stopped and cut off, for an hour; `LOCKS_SEED=7` repeats the faults of a run.
 locks-hour:

@@ -85,7 +85,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let network = Network::new()?;
     let (in_veth, with_quic) = (Some(&network), [VETH[0], VETH[3]]);
     // Percentiles need more calls in a round.
-    let long = |slice| Plan { rounds: plan.rounds.min(5), slice, only: None };
+    let long = |slice| Plan { rounds: plan.rounds.div_ceil(2), slice, only: None };
     for part in parts.split(',') {
         match part {
             "veth" => {

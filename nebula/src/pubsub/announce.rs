@@ -120,14 +120,58 @@ pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
 const MAX_DEPARTED: usize = 1024;
 
 impl Topic {
-    /// Forgets all departed publishers once there are more than `MAX_DEPARTED`.
+    /// Forgets the departed publishers that never sent this type, and all departed ones once there
+    /// are more than `MAX_DEPARTED`.
     fn forget_departed_publishers(&self, node: &Node) {
         let view = node.mesh().view();
         let mut links = self.publishers.lock();
+        links.retain(|publisher, link| {
+            let is_used = Arc::strong_count(link) > 1 || link.sessions.load(Ordering::SeqCst) > 0;
+            is_used || view.node(publisher).is_some()
+        });
         let departed: Vec<_> =
             links.keys().filter(|publisher| view.node(publisher).is_none()).copied().collect();
         if departed.len() > MAX_DEPARTED {
             departed.iter().for_each(|publisher| drop(links.remove(publisher)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::{Deserialize, Serialize};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::event;
+
+    #[event(crate = "crate")]
+    #[derive(Debug, Deserialize, Serialize)]
+    struct Wanted;
+
+    #[event(crate = "crate")]
+    #[derive(Debug, Deserialize, Serialize)]
+    struct Other;
+
+    #[test]
+    fn departed_publisher_is_remembered_only_for_the_types_that_it_sent() {
+        crate::testing::run(1, async |mut cluster| {
+            let node = cluster.node("subscriber").start().await;
+            let _events = node.subscribe::<Wanted>().await.unwrap();
+            let topic = EventHub::for_node(&node).topic::<Wanted>(&node).unwrap();
+            let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
+            a.publish(Wanted).at_least(1).acknowledged().await.unwrap();
+            b.publish(Other).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+            let is_known = || [&a, &b].map(|it| topic.publishers.lock().contains_key(&it.id()));
+            assert_eq!(is_known(), [true, true]);
+
+            cluster.shutdown(&b).await.unwrap();
+            sleep(Duration::from_secs(5)).await;
+            cluster.shutdown(&a).await.unwrap();
+            sleep(Duration::from_secs(5)).await;
+            topic.forget_departed_publishers(&node);
+            assert_eq!(is_known(), [true, false]);
+        });
     }
 }

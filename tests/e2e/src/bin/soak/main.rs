@@ -9,7 +9,7 @@
 //! The test fails if no injected fault explains a failed call, if an invariant is violated, or if a
 //! resource grows by more than 1 % per hour in a run of at least an hour.
 //!
-//! `SOAK_RATE` sets the operations per second (8), `SOAK_TIMEOUT` their timeout in seconds (5),
+//! `SOAK_RATE` sets the operations per second (50), `SOAK_TIMEOUT` their timeout in seconds (5),
 //! and `RUST_LOG` filters the logs of the nodes.
 
 // The records can be read on any platform, but only Linux writes them.

@@ -95,7 +95,7 @@ struct Client {
 
 /// Runs the workload until the lifeline closes, and then checks the shared counters.
 pub async fn run(node: &Node, dir: &Path, lifeline: Lifeline) -> Result<()> {
-    let rate = env_number("SOAK_RATE").unwrap_or(8).clamp(1, 10_000) as u32;
+    let rate = env_number("SOAK_RATE").unwrap_or(50).clamp(1, 10_000) as u32;
     let timeout = Duration::from_secs(env_number("SOAK_TIMEOUT").unwrap_or(5));
     let start: u64 = env::var(START_VARIABLE)?.parse()?;
     let jobs = Jobs::connect(node, env::var(DATABASE_VARIABLE)?).await?;
