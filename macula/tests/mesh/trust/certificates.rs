@@ -53,7 +53,7 @@ async fn node_does_not_join_a_seed_of_another_ca() {
     assert!(rejection(&node, &[false_seed]).await.contains("cannot authenticate peer"));
 }
 
-/// A node that still accepts the cluster secret passes on records that it cannot verify.
+/// A node that still accepts the cluster secret forwards records that it cannot verify.
 #[tokio::test(start_paused = true)]
 async fn false_record_that_a_third_node_passes_on_is_rejected() {
     let hosts = Hosts::new();

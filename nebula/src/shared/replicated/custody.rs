@@ -90,7 +90,7 @@ pub(super) async fn borrow_id(
     lender
 }
 
-/// Passes on all ids of a node that has stopped writing.
+/// Hands over all ids of a node that has stopped writing.
 pub(super) async fn retire_ids(hub: &ReplicatedHub, node: &Node, unresponsive: &[NodeRef]) {
     let ids = hub.with(|state| state.retire_ids(rand::random()));
     for heir in peers_by_age(node, unresponsive).into_iter().take(MAX_HEIRS) {

@@ -1,6 +1,6 @@
 //! Makes the [writer ids](super::logic::writer_ids) of crashed nodes reusable.
 //!
-//! A crashed node cannot be told from a partitioned one, which still uses its id or has changes
+//! A crashed node looks like a partitioned one, which still uses its id or has changes
 //! that no other node has seen. So only an operator starts this, and it fails while any node is
 //! unaccounted for.
 
