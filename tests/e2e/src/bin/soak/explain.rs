@@ -3,18 +3,29 @@
 //! A fault explains a failure only if it affected a node that the operation failed on, at that
 //! time, and the guarantees allow the operation to fail. A secret rotation explains nothing.
 
+use crate::layout::WEBS;
 use crate::records::{Failure, Fault, FaultKind, Operation};
 
 /// The seconds that the other nodes may take to learn that a node is back.
 const RECOVERY_TIME: f64 = 3.0;
+/// The seconds that the failure detector may take to declare a node dead.
+const DETECTION_TIME: f64 = 10.0;
 
 pub fn cause<'f>(failure: &Failure, faults: &'f [Fault]) -> Option<&'f Fault> {
     faults.iter().find(|fault| {
         may_fail(failure.operation, fault.kind)
             && failure.nodes.contains(&fault.node)
             && fault.start <= failure.end
-            && failure.start <= fault.end + RECOVERY_TIME
+            && failure.start <= effect_end(fault)
     })
+}
+
+fn effect_end(fault: &Fault) -> f64 {
+    // A process with a new identity does not replace the killed one, which stays a member until
+    // it is declared dead.
+    let lingers = fault.kind == FaultKind::Kill && fault.node == WEBS[2];
+    let detected = fault.start + if lingers { DETECTION_TIME } else { 0.0 };
+    detected.max(fault.end + RECOVERY_TIME)
 }
 
 fn may_fail(operation: Operation, fault: FaultKind) -> bool {
@@ -50,6 +61,8 @@ mod tests {
         assert!(!is_explained(FaultKind::Kill, Operation::Stream, "a", 16.0));
         assert!(!is_explained(FaultKind::Kill, Operation::Idempotent, "a", 11.0));
         assert!(!is_explained(FaultKind::Restart, Operation::Stream, "a", 11.0));
+        let killed = Fault { kind: FaultKind::Kill, node: WEBS[2].into(), start: 10.0, end: 12.0 };
+        assert!(effect_end(&killed) > 19.0);
         for operation in Operation::ALL {
             assert!(!is_explained(FaultKind::Rotation, *operation, "a", 11.0));
         }
