@@ -79,7 +79,7 @@ impl Mesh {
     /// release, and [`Limits::max_body`](crate::Limits) applies to their total length.
     ///
     /// ```
-    /// # use macula::{Mesh, NodeId, rpc::{Request, Response}};
+    /// # use macula::{Mesh, identity::NodeId, rpc::{Request, Response}};
     /// async fn upload(mesh: &Mesh, to: NodeId, mut request: Request, file: bytes::Bytes) -> Response {
     ///     request.body = "report.pdf\n".into();
     ///     mesh.call_vectored(to, request, vec![file], None).await
