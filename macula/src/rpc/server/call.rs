@@ -80,8 +80,7 @@ impl IncomingCall {
         }
         match polled {
             Handled::Done(ran) => {
-                permit.complete();
-                let status = self.finish(ran);
+                let status = self.finish(ran, permit);
                 count(&method.counters, *now - began, status);
             }
             Handled::Running(run) => {
@@ -165,8 +164,7 @@ impl IncomingCall {
         permit.observe(method.id, &self.control);
         match begin(service, incoming, self.key, true) {
             Handled::Done(ran) => {
-                permit.complete();
-                let status = self.finish(ran);
+                let status = self.finish(ran, permit);
                 count(&method.counters, began.elapsed(), status);
             }
             Handled::Running(run) => {
@@ -180,7 +178,7 @@ impl IncomingCall {
     async fn run_on(
         self,
         run: HandlerFuture,
-        mut permit: Permit,
+        permit: Permit,
         counters: Arc<CallCounters>,
         began: Instant,
         needs_timer: bool,
@@ -191,8 +189,7 @@ impl IncomingCall {
             biased;
             // A panic of the handler fails only its own call.
             ran = AssertUnwindSafe(run).catch_unwind() => {
-                permit.complete();
-                end(self.finish(ran.unwrap_or_else(|panic| Err(panicked(&*panic)))));
+                end(self.finish(ran.unwrap_or_else(|panic| Err(panicked(&*panic))), permit));
             }
             // Cancellation must work even if the handler exhausts the task's coop budget on every
             // poll.
@@ -210,11 +207,13 @@ impl IncomingCall {
                 end(ReplyStatus::Overran);
             }
         }
-        drop(permit);
     }
 
     /// Sends the reply. Returns its status.
-    fn finish(self, ran: Result<Answer, HandlerError>) -> ReplyStatus {
+    fn finish(self, ran: Result<Answer, HandlerError>, mut permit: Permit) -> ReplyStatus {
+        permit.complete();
+        // Before the reply, or the caller's next call could be rejected because of this one.
+        drop(permit);
         let (headers, tail) = (self.control.end(), self.control.take_reply_tail());
         let limit = self.channel.server.limits.max_body;
         let (status, answer) = match ran {

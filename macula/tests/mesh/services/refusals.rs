@@ -1,6 +1,7 @@
 //! Calls that a handler rejects before or after admission.
 
 use std::sync::Mutex;
+use std::sync::mpsc::{Sender, channel};
 
 use macula::rpc::{MAX_DENIED_BYTES, Phase};
 
@@ -59,4 +60,58 @@ async fn caller_learns_why_a_handler_rejected_its_call_and_that_nothing_ran() {
         }
     }
     assert_eq!(server.serving(), 0);
+}
+
+/// A reply body that reports the number of running calls when it has been written to the link.
+#[derive(Clone)]
+struct SlotProbe {
+    gate: Arc<Gate>,
+    running: Sender<usize>,
+}
+
+impl AsRef<[u8]> for SlotProbe {
+    fn as_ref(&self) -> &[u8] {
+        b"reply"
+    }
+}
+
+impl Drop for SlotProbe {
+    fn drop(&mut self) {
+        // The handler's own copy outlives the receiver.
+        let _ = self.running.send(self.gate.running());
+    }
+}
+
+struct ProbingHandler {
+    probe: SlotProbe,
+    waits: bool,
+}
+
+impl Handler for ProbingHandler {
+    fn handle(
+        &self,
+        _: Incoming,
+    ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
+        let (probe, waits) = (self.probe.clone(), self.waits);
+        Box::pin(async move {
+            if waits {
+                tokio::task::yield_now().await;
+            }
+            Ok(Bytes::from_owner(probe).into())
+        })
+    }
+}
+
+/// On several threads, the caller's next call can arrive as soon as the reply is written.
+#[tokio::test(start_paused = true)]
+async fn slot_is_free_before_the_reply_is_sent() {
+    for waits in [false, true] {
+        let (gate, (running, reports)) = (Gate::new(1, 0), channel());
+        let method = Method::new("m", 10, KEY, Arc::clone(&gate));
+        let handler = Arc::new(ProbingHandler { probe: SlotProbe { gate, running }, waits });
+        let service = Service::new("Narrow", [method], handler);
+        let (server, client) = two(&MemoryNetwork::new(11), Some(service)).await;
+        ask(&client, &server, 10).await.unwrap();
+        assert_eq!(reports.try_recv(), Ok(0), "waits: {waits}");
+    }
 }
