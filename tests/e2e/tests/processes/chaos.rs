@@ -42,10 +42,14 @@ async fn under_kills(
     let node = site.node("client").unix_links(transport == Transport::Unix);
     let node = node.tcp_links(transport == Transport::Tcp).start().await.unwrap();
     site.sees(&node, &names).await;
-    let load = Load::start(site, &node, rate, work, timeout);
+    // Closed-loop traffic opens the link. On a busy machine, the open-loop load can delay the
+    // client's tasks by more than the timeout of a link's handshake.
+    let warm_up = Traffic::start(site, &node, 24, work, timeout);
     let is_used = |peer: &nebula::NodeInfo| node.mesh().transport(&peer.id()) == Some(transport);
     until(&format!("calls use {transport}"), async || node.nodes().iter().any(|it| is_used(&it)))
         .await;
+    let warm_up = warm_up.stop().await.concat();
+    let load = Load::start(site, &node, rate, work, timeout);
     let mut kills = 0;
     let start = Instant::now();
     while KILL_INTERVAL * (kills + 1) <= Duration::from_secs(seconds) {
@@ -64,7 +68,7 @@ async fn under_kills(
     }
     let made = outcomes.len() as u64;
     assert!(made >= seconds * rate / 2, "the load is too low: {made} calls in {seconds} s");
-    (outcomes, kills)
+    ([warm_up, outcomes].concat(), kills)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
