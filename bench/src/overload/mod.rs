@@ -68,7 +68,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
 fn cell(point: &Point) -> String {
     let latency = point.latency.map(|time| format!(", {} ms", time.as_millis()));
     let has_recovered = point.bad_seconds > 0 && point.goodput > 0.5;
-    let outage = has_recovered.then(|| format!(" ({} s)", point.bad_seconds)).unwrap_or_default();
+    let outage = if has_recovered { format!(" ({} s)", point.bad_seconds) } else { String::new() };
     format!("{:.0} %{}{outage}", point.goodput * 100.0, latency.unwrap_or_default())
 }
 

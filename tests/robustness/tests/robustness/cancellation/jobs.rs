@@ -1,12 +1,8 @@
 //! Background jobs, in memory and in Postgres.
 
-use std::sync::Arc;
-
-use nebula::testing::TestRealm;
 use nebula_jobs::Jobs;
 use nebula_jobs::admin::{Change, JobFilter};
 use nebula_jobs::testing::MemoryStore;
-use test_support::postgres::Postgres;
 
 use super::{Case, Cut, row};
 use crate::world::{MINUTE, ShopClient};
@@ -52,13 +48,14 @@ pub(super) fn rows() -> Vec<Case> {
     ]
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn dropped_future_leaves_the_job_queue_usable_in_postgres() {
-    let postgres = Postgres::for_test();
-    let node = TestRealm::new().node("web").start().await.unwrap();
+    let postgres = test_support::postgres::Postgres::for_test();
+    let node = nebula::testing::TestRealm::new().node("web").start().await.unwrap();
     for step in 1..=test_support::by_profile(4, 6, 40) {
-        let cut = Cut { step, was_reached: Arc::default() };
+        let cut = Cut { step, was_reached: std::sync::Arc::default() };
         let url = postgres.database(&format!("step_{step}"));
         let jobs = cut.next(async || Jobs::connect(&node, &url).await).await.unwrap();
         drop_operations(&jobs, &ShopClient::new(&node), &cut).await;

@@ -3,19 +3,18 @@
 use axum::body::Body;
 use axum::http::Request;
 use nebula::Node;
-use nebula::testing::{TestRealm, ms};
+use nebula::testing::ms;
 use nebula_federation::{Bridge, BridgeBuilder, Quota};
 use nebula_gateway::Gateway;
 use nebula_jobs::admin::JobFilter;
 use nebula_jobs::testing::MemoryStore;
 use nebula_jobs::{Jobs, JobsBuilder};
-use test_support::postgres::Postgres;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tower_service::Service as _;
 
 use super::{Case, Extreme, Outcome, WORKS, row};
-use crate::world::{MINUTE, SECOND, ShopClient, Store, World, address};
+use crate::world::{MINUTE, SECOND, ShopClient, World, address};
 
 /// Runs a job that succeeds and one that fails.
 async fn run_jobs(queue: JobsBuilder, shop: &ShopClient) -> Outcome {
@@ -29,12 +28,6 @@ async fn run_jobs(queue: JobsBuilder, shop: &ShopClient) -> Outcome {
         sleep(ms(20)).await;
     }
     Ok(runner.stop().await?)
-}
-
-fn with_runner_settings(queue: JobsBuilder, x: Extreme) -> JobsBuilder {
-    let queue = queue.first_pause(x.time()).poll_interval(x.time()).give_up_after(x.time());
-    let queue = queue.lease(x.time()).default_timeout(x.time());
-    queue.method_concurrency("Shop.work", x.size()).cluster_concurrency("Shop.work", x.size())
 }
 
 /// Stores jobs with extreme times, and lists them.
@@ -166,9 +159,22 @@ async fn post(w: &World, gateway: Gateway, timeout: &str) -> Outcome {
     if status.is_success() { Ok(()) } else { Err(status.into()) }
 }
 
+#[cfg(target_os = "linux")]
+fn with_runner_settings(queue: JobsBuilder, x: Extreme) -> JobsBuilder {
+    let queue = queue.first_pause(x.time()).poll_interval(x.time()).give_up_after(x.time());
+    let queue = queue.lease(x.time()).default_timeout(x.time());
+    queue.method_concurrency("Shop.work", x.size()).cluster_concurrency("Shop.work", x.size())
+}
+
+#[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn largest_settings_of_jobs_fit_into_postgres() {
+    use nebula::testing::TestRealm;
+    use test_support::postgres::Postgres;
+
+    use crate::world::Store;
+
     let postgres = Postgres::for_test();
     let node = TestRealm::new().node("db").serve(Store::default()).start().await.unwrap();
     let shop = ShopClient::new(&node);
