@@ -49,7 +49,10 @@ fn key_messages() -> Vec<Vec<u8>> {
 fn runtime(bytes: &[u8]) {
     if let Some(runtime) = Runtime::decode(bytes) {
         assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
-        assert_eq!(Runtime::decode(&runtime.encode()), Some(runtime), "round trip failed");
+        let again = Runtime::decode(&runtime.encode()).expect("round trip failed");
+        // The encoder shortens the machine's name in a sample that is nearly full.
+        assert!(runtime.machine.starts_with(&*again.machine));
+        assert_eq!(again, Runtime { machine: again.machine.clone(), ..runtime });
     }
 }
 

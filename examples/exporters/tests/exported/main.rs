@@ -58,6 +58,8 @@ async fn metrics_and_spans_are_exported() {
     let scraped = until("all metrics to be reported", async || {
         let scraped = Scraped::from(endpoint).await;
         let told = scraped.get(FAILED) == Some(1.0)
+            && scraped.kinds.contains_key("nebula_method_calls_total")
+            && scraped.kinds.contains_key("nebula_outgoing_calls_total")
             && scraped.get("nebula_members{node=\"front\"}") == Some(2.0)
             && scraped.get("nebula_calls_here{node=\"back\",service=\"Stock\"}") == Some(0.0);
         told.then_some(scraped)
@@ -79,12 +81,11 @@ fn assert_metrics_match_the_guide(scraped: &Scraped) {
     let known: BTreeMap<_, _> = told
         .map(|(name, row)| (format!("nebula_{name}"), row.split(' ').next().unwrap().to_owned()))
         .collect();
-    for (name, kind) in &known {
-        match scraped.kinds.get(name) {
-            None => assert!(ABSENT_METRICS.contains(&name.as_str()), "{name}"),
-            shown => assert_eq!(shown, Some(kind), "{name}"),
-        }
-    }
+    let differs = |(name, kind): &(&String, &String)| match scraped.kinds.get(*name) {
+        None => !ABSENT_METRICS.contains(&name.as_str()),
+        Some(shown) => shown != *kind,
+    };
+    assert_eq!(Vec::from_iter(known.iter().filter(differs)), []);
     assert!(scraped.kinds.keys().all(|name| known.contains_key(name)), "{:?}", scraped.kinds);
 
     let of = |name: &str, labels: &str| scraped.get(&format!("{name}{{{labels}}}"));

@@ -178,7 +178,7 @@ impl Runtime {
             latency_p99: micros(p99),
             machine: if is_sane { machine } else { "" }.into(),
             is_drained,
-            errors_per_second,
+            errors_per_second: errors_per_second.min(MAX_ERRORS),
             tcp_links,
             unix_links,
             departures_digest: departures,
