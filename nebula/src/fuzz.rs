@@ -50,8 +50,9 @@ fn runtime(bytes: &[u8]) {
     if let Some(runtime) = Runtime::decode(bytes) {
         assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
         let again = Runtime::decode(&runtime.encode()).expect("round trip failed");
-        // The encoder shortens the machine's name in a sample that is nearly full.
-        assert!(runtime.machine.starts_with(&*again.machine));
+        // The encoder reserves the last 3 of 128 bytes, and shortens the machine's name for them.
+        let is_shortened = bytes.len() > 125 && runtime.machine.starts_with(&*again.machine);
+        assert!(is_shortened || again.machine == runtime.machine, "round trip failed");
         assert_eq!(again, Runtime { machine: again.machine.clone(), ..runtime });
     }
 }

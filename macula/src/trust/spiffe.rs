@@ -208,7 +208,7 @@ mod tests {
             "spiffe://d/nebula/r/member",
             "spiffe://d/nebula/r/member/",
             "spiffe://d/nebula/r/member/n/",
-            "spiffe://d/nebula/r/root/n",
+            "spiffe://d/nebula/r/owner/n",
             "spiffe://d/nebula/r/leaf/../admin/n",
             "spiffe://d/nebula/r/leaf/%2e%2e",
             "spiffe://d/nebula/r/leaf/n?/admin",

@@ -64,40 +64,40 @@ async fn caller_learns_why_a_handler_rejected_its_call_and_that_nothing_ran() {
 
 /// A reply body that reports the number of running calls when it has been written to the link.
 #[derive(Clone)]
-struct SlotProbe {
+struct SlotCountingBody {
     gate: Arc<Gate>,
     running: Sender<usize>,
 }
 
-impl AsRef<[u8]> for SlotProbe {
+impl AsRef<[u8]> for SlotCountingBody {
     fn as_ref(&self) -> &[u8] {
         b"reply"
     }
 }
 
-impl Drop for SlotProbe {
+impl Drop for SlotCountingBody {
     fn drop(&mut self) {
         // The handler's own copy outlives the receiver.
         let _ = self.running.send(self.gate.running());
     }
 }
 
-struct ProbingHandler {
-    probe: SlotProbe,
+struct FixedReplyHandler {
+    body: SlotCountingBody,
     waits: bool,
 }
 
-impl Handler for ProbingHandler {
+impl Handler for FixedReplyHandler {
     fn handle(
         &self,
         _: Incoming,
     ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
-        let (probe, waits) = (self.probe.clone(), self.waits);
+        let (body, waits) = (self.body.clone(), self.waits);
         Box::pin(async move {
             if waits {
                 tokio::task::yield_now().await;
             }
-            Ok(Bytes::from_owner(probe).into())
+            Ok(Bytes::from_owner(body).into())
         })
     }
 }
@@ -108,7 +108,8 @@ async fn slot_is_free_before_the_reply_is_sent() {
     for waits in [false, true] {
         let (gate, (running, reports)) = (Gate::new(1, 0), channel());
         let method = Method::new("m", 10, KEY, Arc::clone(&gate));
-        let handler = Arc::new(ProbingHandler { probe: SlotProbe { gate, running }, waits });
+        let handler =
+            Arc::new(FixedReplyHandler { body: SlotCountingBody { gate, running }, waits });
         let service = Service::new("Narrow", [method], handler);
         let (server, client) = two(&MemoryNetwork::new(11), Some(service)).await;
         ask(&client, &server, 10).await.unwrap();

@@ -139,7 +139,8 @@ impl Runtime {
 
     /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
     /// skipped, up to 128 in total: newer versions may send more fields. If the fields after
-    /// `uptime` are absent or invalid, they are 0 and empty. Permille values are clamped to 1000.
+    /// `uptime` are absent or invalid, they are 0 and empty. Permille values are clamped to 1000,
+    /// and the error rate to 2,097,151.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > MAX_BYTES {
             return None;
