@@ -35,8 +35,11 @@ pub const OVERLOAD: std::ops::Range<Duration> = Duration::from_secs(17)..Duratio
 pub const BULK_TIME: Duration = Duration::from_secs(40);
 
 /// The settings of glibc's allocator that the deployment guide recommends.
-pub const ALLOCATOR_SETTINGS: [(&str, &str); 2] =
-    [("MALLOC_ARENA_MAX", "1"), ("MALLOC_MMAP_THRESHOLD_", "131072")];
+pub const ALLOCATOR_SETTINGS: [(&str, &str); 3] = [
+    ("GLIBC_TUNABLES", "glibc.malloc.tcache_count=0"),
+    ("MALLOC_ARENA_MAX", "1"),
+    ("MALLOC_MMAP_THRESHOLD_", "131072"),
+];
 
 /// The variable with the URL of the jobs' database.
 pub const DATABASE_VARIABLE: &str = "SOAK_DATABASE";
