@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::checkpoint::Checkpoint;
 use super::reader::Reader;
 
-const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for storing a checkpoint on one bridge.
-const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often an unchanged checkpoint is stored again, so that it does not expire.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
@@ -42,21 +42,19 @@ impl Reader {
         providers.map(|provider| provider.node).filter(|node| *node != own).collect()
     }
 
-    /// Advances the checkpoint as subscribers acknowledge events, and replicates it.
+    /// Advances the checkpoint as subscribers acknowledge events.
+    pub(super) async fn confirm_periodically(&self) {
+        loop {
+            self.confirm_delivery().await;
+            sleep(COMMIT_INTERVAL / 4).await;
+        }
+    }
+
     pub(super) async fn commit_periodically(&self) {
-        let confirm = async {
-            loop {
-                self.confirm_delivery().await;
-                sleep(COMMIT_INTERVAL / 4).await;
-            }
-        };
-        let commit = async {
-            loop {
-                sleep(COMMIT_INTERVAL).await;
-                self.commit().await;
-            }
-        };
-        tokio::join!(confirm, commit);
+        loop {
+            sleep(COMMIT_INTERVAL).await;
+            self.commit().await;
+        }
     }
 
     /// Waits until the subscribing nodes have everything before the current position.

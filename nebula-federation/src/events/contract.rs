@@ -80,6 +80,10 @@ pub(super) trait Importer {
     /// Stores the checkpoint of the bridge that reads. Returns `false` if a full update is needed.
     #[api(idempotent, timeout = "5s")]
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool;
+
+    /// Stores another bridge's copy of a checkpoint, which expires there after `ttl`.
+    #[api(idempotent, timeout = "5s")]
+    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, ttl: Duration);
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::checkpoint::{Checkpoint, CheckpointUpdate};
 use super::contract::Importer;
 use super::election::{Markers, Winners};
 use super::export::CHECKPOINT_RETENTION;
-use super::reader;
+use super::{bootstrap, reader};
 use crate::error::BridgeError;
 use crate::names::AllowList;
 use crate::offers::Source;
@@ -56,8 +56,8 @@ pub(super) struct ImportState {
     pub(super) version: u64,
     /// Without a checkpoint, the events since this time are read.
     pub(super) wanted_since: Instant,
-    /// When an exporter last responded, or a checkpoint last arrived.
-    seen: Instant,
+    /// Extended whenever an exporter responds, or the reader stores its checkpoint here.
+    pub(super) expires: Instant,
     reachable: Option<Instant>,
     /// Set while this bridge is the reader. It is cancelled once the reader stops.
     stop: Option<CancellationToken>,
@@ -70,7 +70,7 @@ impl ImportState {
 }
 
 /// The imports of a bridge, shared with its [`Importer`] service.
-struct Imports {
+pub(super) struct Imports {
     /// See [`ReaderState::id`](super::checkpoint::ReaderState::id).
     id: u64,
     started: Instant,
@@ -93,7 +93,7 @@ impl Imports {
                 version: 0,
                 // Earlier events may have been read before an evicted checkpoint.
                 wanted_since: Instant::now() - self.started.elapsed().min(CHECKPOINT_RETENTION),
-                seen: Instant::now(),
+                expires: Instant::now() + CHECKPOINT_RETENTION,
                 reachable: None,
                 stop: None,
             });
@@ -107,6 +107,10 @@ impl Imports {
             })
         };
         Some(Arc::clone(all.entry(key).or_insert_with_key(new)))
+    }
+
+    pub(super) fn snapshot(&self) -> Vec<Arc<Import>> {
+        self.all.lock().values().cloned().collect()
     }
 }
 
@@ -123,8 +127,18 @@ impl Importer for ImporterService {
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool {
         let Some(import) = self.0.get(&event, &cluster) else { return true };
         let mut state = import.state.lock();
-        state.seen = Instant::now();
+        state.expires = Instant::now() + CHECKPOINT_RETENTION;
         update.apply(&mut state.checkpoint)
+    }
+
+    async fn adopt(&self, event: String, cluster: String, checkpoint: Checkpoint, ttl: Duration) {
+        let Some(import) = self.0.get(&event, &cluster) else { return };
+        let mut state = import.state.lock();
+        // Restarts must not keep the checkpoint of a long-gone cluster alive.
+        if state.checkpoint.is_none() && state.reachable.is_none() {
+            state.expires = Instant::now() + ttl.min(CHECKPOINT_RETENTION);
+        }
+        state.checkpoint.get_or_insert_default().merge(&checkpoint);
     }
 }
 
@@ -132,25 +146,34 @@ impl Importer for ImporterService {
 pub(crate) struct EventImports {
     imports: Arc<Imports>,
     markers: Markers,
-    readers: JoinSet<()>,
+    /// The readers, and the task that bootstraps new bridges.
+    tasks: JoinSet<()>,
+    stop_bootstrap: CancellationToken,
 }
 
 impl EventImports {
-    pub(crate) async fn start(bridge: &BridgeState, list: &AllowList) -> Result<Self, BridgeError> {
+    pub(crate) async fn start(
+        bridge: &Arc<BridgeState>,
+        list: &AllowList,
+    ) -> Result<Self, BridgeError> {
         let (id, started) = (super::random_id(), Instant::now());
         let imports = Arc::new(Imports { id, started, list: list.clone(), all: Mutex::default() });
+        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
         if !list.imports.is_empty() {
             let service = Service::new(ImporterService(Arc::clone(&imports)));
             bridge.inner.serve(service).await.map_err(BridgeError::node)?;
+            tasks.spawn(
+                bootstrap::run(Arc::clone(bridge), Arc::clone(&imports), stop.clone()).boxed(),
+            );
         }
-        Ok(Self { imports, markers: Markers::default(), readers: JoinSet::new() })
+        Ok(Self { imports, markers: Markers::default(), tasks, stop_bootstrap: stop })
     }
 
     /// Reads the feeds in `sources` for which this bridge is elected.
     pub(crate) fn update(&mut self, bridge: &Arc<BridgeState>, sources: &[Source<'_>]) {
-        while let Some(ended) = self.readers.try_join_next() {
+        while let Some(ended) = self.tasks.try_join_next() {
             if let Err(error) = ended {
-                tracing::error!(target: "nebula_federation::events", %error, "event reader failed");
+                tracing::error!(target: "nebula_federation::events", %error, "event import failed");
             }
         }
         let now = Instant::now();
@@ -180,7 +203,7 @@ impl EventImports {
             } else if state.stop.as_ref().is_none_or(CancellationToken::is_cancelled) {
                 let stop = state.stop.insert(CancellationToken::new()).clone();
                 let (bridge, import) = (Arc::clone(bridge), Arc::clone(import));
-                self.readers.spawn(reader::run(bridge, import, self.imports.id, stop).boxed());
+                self.tasks.spawn(reader::run(bridge, import, self.imports.id, stop).boxed());
             }
         }
     }
@@ -215,9 +238,9 @@ impl EventImports {
             }
             let mut state = import.state.lock();
             if exporters.iter().any(|exporter| exporter.is_responsive) {
-                (state.reachable, state.seen) = (Some(now), now);
+                (state.reachable, state.expires) = (Some(now), now + CHECKPOINT_RETENTION);
             }
-            let is_expired = now.duration_since(state.seen) >= CHECKPOINT_RETENTION;
+            let is_expired = now >= state.expires;
             if is_expired {
                 state.stop_reading();
             }
@@ -229,7 +252,28 @@ impl EventImports {
     /// Stops the readers, lets them store their final checkpoints, and withdraws from the election.
     pub(crate) async fn stop(&mut self, bridge: &BridgeState) {
         self.imports.all.lock().values().for_each(|import| import.state.lock().stop_reading());
-        while self.readers.join_next().await.is_some() {}
+        self.stop_bootstrap.cancel();
+        while self.tasks.join_next().await.is_some() {}
         self.markers.set(bridge, &BTreeMap::new());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn adopted_checkpoint_expires_with_its_original() {
+        let list = AllowList { imports: ["Sale@*".to_owned()].into(), ..AllowList::default() };
+        let imports = Imports { id: 1, started: Instant::now(), list, all: Mutex::default() };
+        let importer = ImporterService(Arc::new(imports));
+        let adopt = async |cluster: &str, ttl| {
+            importer.adopt("Sale".into(), cluster.into(), Checkpoint::default(), ttl).await;
+            importer.0.get("Sale", cluster).unwrap().state.lock().expires - Instant::now()
+        };
+        let minute = Duration::from_secs(60);
+        assert_eq!(adopt("hq", minute).await, minute);
+        assert_eq!(adopt("hq", CHECKPOINT_RETENTION).await, minute);
+        assert_eq!(adopt("lab", Duration::MAX).await, CHECKPOINT_RETENTION);
     }
 }

@@ -6,8 +6,10 @@
 //! numbers, so the reader can continue in any log of that cluster, and counts what none still has.
 //!
 //! The reader replicates its [`checkpoint`] to the other bridges of both clusters ([`commit`]). A
-//! successor replays from there, and subscribers drop the duplicates.
+//! successor replays from there, and subscribers drop the duplicates. A new importing bridge also
+//! gets the copies of the other ones ([`bootstrap`]).
 
+mod bootstrap;
 mod checkpoint;
 mod commit;
 mod contract;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use macula::sync::Mutex;
 use nebula::NodeId;
 use nebula::bridging::{Delivery, EventCursor, in_cluster};
@@ -47,7 +47,8 @@ pub(super) async fn run(
         Ok(reader) => reader,
         Err(why) => return bridge.note_missing(&in_cluster(&import.event, &import.cluster), &why),
     };
-    stop.run_until_cancelled(reader.read()).await;
+    // It commits during the takeover too, when it may have the only copy of the checkpoint.
+    stop.run_until_cancelled(join(reader.read(), reader.commit_periodically())).await;
     if reader.has_taken_over.load(Ordering::Relaxed) {
         // After a timeout, the successor replays the unacknowledged events.
         let _ = timeout(HANDOVER_TIMEOUT, reader.confirm_delivery()).await;
@@ -119,7 +120,7 @@ impl Reader {
                 source = self.connect_with_retries().await;
             }
         };
-        tokio::join!(read, self.commit_periodically());
+        tokio::join!(read, self.confirm_periodically());
     }
 
     async fn back_off(&self, why: &str) {

@@ -3,6 +3,7 @@
 mod audiences;
 mod calls;
 mod diagnosis;
+mod event_checkpoints;
 mod event_faults;
 mod events;
 mod failures;

@@ -1,0 +1,79 @@
+//! Copies this bridge's checkpoints to each importing bridge that joins its cluster.
+//!
+//! A reader replicates its checkpoint too, but during an outage an import may have no reader. A
+//! rolling restart would then lose every copy.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use nebula::bridging::method_id;
+use nebula::{CallError, NodeId};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::commit::{COMMIT_INTERVAL, STORE_TIMEOUT};
+use super::contract::ImporterClient;
+use super::import::Imports;
+use crate::state::BridgeState;
+
+/// A run of another bridge: its node and its incarnation.
+type Sibling = (NodeId, u64);
+
+pub(super) async fn run(bridge: Arc<BridgeState>, imports: Arc<Imports>, stop: CancellationToken) {
+    let mut done = BTreeSet::new();
+    let copy_periodically = async {
+        loop {
+            copy_to_new_siblings(&bridge, &imports, &mut done).await;
+            sleep(COMMIT_INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(copy_periodically).await;
+    // This bridge's successor may have started a moment ago.
+    copy_to_new_siblings(&bridge, &imports, &mut done).await;
+}
+
+async fn copy_to_new_siblings(
+    bridge: &BridgeState,
+    imports: &Imports,
+    done: &mut BTreeSet<Sibling>,
+) {
+    let siblings = responsive_siblings(bridge);
+    done.retain(|sibling| siblings.contains(sibling));
+    let new = Vec::from_iter(siblings.difference(done).copied());
+    let copies = Vec::from_iter(new.iter().map(|(node, _)| copy_all(bridge, imports, *node)));
+    for (sibling, result) in new.into_iter().zip(join_all(copies).await) {
+        match result {
+            Ok(()) => drop(done.insert(sibling)),
+            // An unreachable bridge is reported by the checks of its cluster.
+            Err(error) => tracing::debug!(
+                target: "nebula_federation::events",
+                %error,
+                "cannot copy checkpoints to a new bridge; retrying"
+            ),
+        }
+    }
+}
+
+fn responsive_siblings(bridge: &BridgeState) -> BTreeSet<Sibling> {
+    let (mesh, own) = (bridge.inner.mesh(), bridge.inner.id());
+    let view = mesh.view();
+    let nodes = view.providers(method_id("nebula.importer", "adopt")).iter().map(|it| it.node);
+    let responsive = nodes.filter(|node| *node != own && !mesh.peer(node).suspect);
+    responsive.filter_map(|node| Some((node, mesh.record(&node)?.incarnation))).collect()
+}
+
+async fn copy_all(bridge: &BridgeState, imports: &Imports, to: NodeId) -> Result<(), CallError> {
+    let client = ImporterClient::new(&bridge.inner);
+    for import in imports.snapshot() {
+        let (checkpoint, expires) = {
+            let state = import.state.lock();
+            (state.checkpoint.clone(), state.expires)
+        };
+        let Some(checkpoint) = checkpoint else { continue };
+        let ttl = expires.saturating_duration_since(Instant::now());
+        let call = client.adopt(import.event.clone(), import.cluster.clone(), checkpoint, ttl);
+        call.to(to).timeout(STORE_TIMEOUT).no_wait().await?;
+    }
+    Ok(())
+}
