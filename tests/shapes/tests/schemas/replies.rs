@@ -104,7 +104,7 @@ fn arguments(method: &str) -> Values {
             ("net", text("10\\.[0-9]\\.0\\.0/(8|16)|fd0[0-9]::/[1-9]")),
             ("ip", of(any::<std::net::IpAddr>())),
             ("socket", of(any::<std::net::SocketAddrV4>())),
-            ("url", text("(https?://127\\.0\\.0\\.1/|data:)[ -~ä]{0,20}")),
+            ("url", text("(https?://127\\.0\\.0\\.1/|data:,)[ -~ä]{0,20}")),
         ]),
         "phone" => text("[0-9+ -]{7,15}"),
         "receipt" => {
