@@ -104,7 +104,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             return Claim::Ask(open, Question { life, epoch, digest: self.digest() });
         }
         if self.settings.is_exclusive && !has_lock && !cfg!(mutant = "exclusive_takes_no_lock") {
-            return Claim::Lock;
+            // The holder hands a lock over only to a node that serves.
+            return if self.serves() { Claim::Lock } else { Claim::Refuse };
         }
         if let Some(entry) = self.entry(id) {
             entry.agreed = None;

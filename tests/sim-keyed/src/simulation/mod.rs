@@ -66,3 +66,10 @@ fn exclusive_calls_never_overlap_under_kills_and_partitions() {
     assert_eq!((outcome.overlaps, outcome.refused_writes), (0, 0), "{outcome}");
     assert_eq!((outcome.unserved_keys, outcome.stale_objects), (0, 0), "{outcome}");
 }
+
+/// In this schedule, all callers of a key wait for its lock on a node that is then suspended.
+#[test]
+fn suspended_node_rejects_the_calls_that_wait_for_a_lock() {
+    let outcome = World::new(4019, Scenario::Faults { is_exclusive: true }).run();
+    assert_eq!(outcome.unserved_keys, 0, "{outcome}");
+}
