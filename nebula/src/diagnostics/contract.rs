@@ -17,6 +17,7 @@ use crate::client::statistics::OutgoingCalls;
 use crate::cluster::logic::contract_conflict::ContractConflict;
 use crate::keyed::ObjectsReport;
 use crate::node::history::ClusterHistory;
+use crate::node::history::departures::Departure;
 use crate::node::history::figures::PastFigures;
 
 /// Node diagnostics. Served by every node that is not hidden.
@@ -80,6 +81,11 @@ pub(crate) trait NodeDiagnostics {
     /// Returns how the node would route a call of this method now. Not supported up to 0.1.0.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn route_view(&self, service: String, method: String, on: Option<String>) -> RouteView;
+
+    /// Returns the departures of `cluster_history`, without its many incidents. Not supported up to
+    /// 0.1.0.
+    #[api(idempotent, timeout = "5s")]
+    async fn departures(&self) -> Vec<Departure>;
 }
 
 /// A node's recent activity.

@@ -6,12 +6,14 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::{NodeStatus, View};
+use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
 use tokio::sync::watch;
 
 use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
 use super::departures_file::{departures_path, persist_departures, read_departures};
+use crate::CallError;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::node::history::NodeHistory;
@@ -39,7 +41,7 @@ pub(crate) struct HistoryRecorder {
     /// Nodes that have just disappeared without notice, and when.
     vanished: Vec<(NodeInfo, Duration)>,
     /// Nodes that joined under a previously unknown name, with their join time.
-    newcomers: Vec<(macula::identity::NodeId, Duration)>,
+    newcomers: Vec<(NodeId, Duration)>,
     /// Sends the departure table's digest to the task that persists the table.
     digest: watch::Sender<u64>,
     /// When other nodes' departure tables began to differ from the local table. `patience` is the
@@ -200,12 +202,21 @@ impl HistoryRecorder {
         (self.differs_since, self.patience) = (None, (2 * self.patience).min(MAX_SYNC_DELAY));
         let history = Arc::clone(&self.history);
         let ask = async move {
-            let client = NodeDiagnosticsClient::new(&node);
-            if let Ok(theirs) = client.cluster_history().to(other.id()).no_wait().await {
-                history.table.lock().merge(theirs.departures, history.now());
+            if let Ok(theirs) = fetch_departures(&node, &other).await {
+                history.table.lock().merge(theirs, history.now());
             }
         };
         tokio::spawn(ask.boxed());
+    }
+}
+
+async fn fetch_departures(node: &Node, peer: &NodeInfo) -> Result<Vec<Departure>, CallError> {
+    let client = NodeDiagnosticsClient::new(node);
+    if peer.runtime().is_some_and(|runtime| &*runtime.version == "0.1.0") {
+        // That release has only the method that also returns up to a day of incidents.
+        Ok(client.cluster_history().to(peer.id()).no_wait().await?.departures)
+    } else {
+        client.departures().to(peer.id()).no_wait().await
     }
 }
 

@@ -21,6 +21,7 @@ use crate::keyed::ObjectsReport;
 use crate::keyed::report::ActorList;
 use crate::node::Node;
 use crate::node::history::ClusterHistory;
+use crate::node::history::departures::Departure;
 use crate::node::history::figures::PastFigures;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::service::instance::ServiceHandle;
@@ -70,6 +71,10 @@ impl NodeDiagnostics for DiagnosticsService {
         self.node()
             .map(|node| node.history().local_cluster_history(node.mesh()))
             .unwrap_or_default()
+    }
+
+    async fn departures(&self) -> Vec<Departure> {
+        self.node().map(|node| node.history().departures()).unwrap_or_default()
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {

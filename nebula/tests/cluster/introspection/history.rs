@@ -93,6 +93,24 @@ fn lost_node_is_remembered_when_all_that_saw_it_are_restarted_one_by_one() {
 }
 
 #[test]
+fn new_node_fetches_the_departures_without_the_incidents() {
+    run(2, async |mut cluster| {
+        let witness = cluster.node("witness").start().await;
+        let db = start_desk(&mut cluster, "db").await;
+        cluster.settle().await;
+        cluster.kill(&db);
+        sleep(MINUTE).await;
+        let newcomer = cluster.node("newcomer").start().await;
+        sleep(10 * SECOND).await;
+        let mut served = witness.mesh().served_calls();
+        served.retain(|it| it.service == "nebula.node" && it.counts.ended > 0);
+        assert_eq!(Vec::from_iter(served.iter().map(|it| &it.method)), ["departures"]);
+        cluster.kill(&witness);
+        assert!(departure(&newcomer, "db").await.unwrap().is_missed());
+    });
+}
+
+#[test]
 fn lost_node_is_not_missed_when_one_with_another_name_does_its_job() {
     run(3, async |mut cluster| {
         let web = cluster.node("web").start().await;
