@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
 use super::departures_file::{departures_path, persist_departures, read_departures};
-use crate::CallError;
+use crate::client::error::CallError;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::node::history::NodeHistory;
