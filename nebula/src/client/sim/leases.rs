@@ -109,7 +109,8 @@ impl Cluster {
         let Some(leased) = &self.attempts[attempt].lease else { return };
         leased.lease.end();
         let waited = self.attempts[attempt].open;
-        if waited && !leased.refused && self.stayed_responsive(attempt) {
+        // After a late extension, the caller times out before any message can arrive.
+        if waited && !leased.refused && !leased.late && self.stayed_responsive(attempt) {
             self.expected_successes.push(attempt);
         }
     }
