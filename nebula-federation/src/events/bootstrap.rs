@@ -14,13 +14,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::commit::{COMMIT_INTERVAL, STORE_TIMEOUT};
 use super::contract::ImporterClient;
-use super::import::Imports;
+use super::import::ImportTable;
 use crate::state::BridgeState;
 
-/// A run of another bridge: its node and its incarnation.
+/// Another bridge of this cluster, with its incarnation.
 type Sibling = (NodeId, u64);
 
-pub(super) async fn run(bridge: Arc<BridgeState>, imports: Arc<Imports>, stop: CancellationToken) {
+pub(super) async fn run(
+    bridge: Arc<BridgeState>,
+    imports: Arc<ImportTable>,
+    stop: CancellationToken,
+) {
     let mut done = BTreeSet::new();
     let copy_periodically = async {
         loop {
@@ -35,7 +39,7 @@ pub(super) async fn run(bridge: Arc<BridgeState>, imports: Arc<Imports>, stop: C
 
 async fn copy_to_new_siblings(
     bridge: &BridgeState,
-    imports: &Imports,
+    imports: &ImportTable,
     done: &mut BTreeSet<Sibling>,
 ) {
     let siblings = responsive_siblings(bridge);
@@ -63,7 +67,11 @@ fn responsive_siblings(bridge: &BridgeState) -> BTreeSet<Sibling> {
     responsive.filter_map(|node| Some((node, mesh.record(&node)?.incarnation))).collect()
 }
 
-async fn copy_all(bridge: &BridgeState, imports: &Imports, to: NodeId) -> Result<(), CallError> {
+async fn copy_all(
+    bridge: &BridgeState,
+    imports: &ImportTable,
+    to: NodeId,
+) -> Result<(), CallError> {
     let client = ImporterClient::new(&bridge.inner);
     for import in imports.snapshot() {
         let (checkpoint, expires) = {

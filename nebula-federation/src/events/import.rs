@@ -70,7 +70,7 @@ impl ImportState {
 }
 
 /// The imports of a bridge, shared with its [`Importer`] service.
-pub(super) struct Imports {
+pub(super) struct ImportTable {
     /// See [`ReaderState::id`](super::checkpoint::ReaderState::id).
     id: u64,
     started: Instant,
@@ -78,7 +78,7 @@ pub(super) struct Imports {
     all: Mutex<BTreeMap<(String, String), Arc<Import>>>,
 }
 
-impl Imports {
+impl ImportTable {
     /// Returns `None` if the bridge does not import it, or has reached its limit.
     fn get(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
         self.list.import_of(event, cluster)?;
@@ -114,7 +114,7 @@ impl Imports {
     }
 }
 
-struct ImporterService(Arc<Imports>);
+struct ImporterService(Arc<ImportTable>);
 
 impl Importer for ImporterService {
     async fn release(&self, event: String, cluster: String) -> (u64, Option<Checkpoint>) {
@@ -144,7 +144,7 @@ impl Importer for ImporterService {
 
 /// The imported events of a bridge.
 pub(crate) struct EventImports {
-    imports: Arc<Imports>,
+    imports: Arc<ImportTable>,
     markers: Markers,
     /// The readers, and the task that bootstraps new bridges.
     tasks: JoinSet<()>,
@@ -157,7 +157,8 @@ impl EventImports {
         list: &AllowList,
     ) -> Result<Self, BridgeError> {
         let (id, started) = (super::random_id(), Instant::now());
-        let imports = Arc::new(Imports { id, started, list: list.clone(), all: Mutex::default() });
+        let imports =
+            Arc::new(ImportTable { id, started, list: list.clone(), all: Mutex::default() });
         let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
         if !list.imports.is_empty() {
             let service = Service::new(ImporterService(Arc::clone(&imports)));
@@ -265,7 +266,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn adopted_checkpoint_expires_with_its_original() {
         let list = AllowList { imports: ["Sale@*".to_owned()].into(), ..AllowList::default() };
-        let imports = Imports { id: 1, started: Instant::now(), list, all: Mutex::default() };
+        let imports = ImportTable { id: 1, started: Instant::now(), list, all: Mutex::default() };
         let importer = ImporterService(Arc::new(imports));
         let adopt = async |cluster: &str, ttl| {
             importer.adopt("Sale".into(), cluster.into(), Checkpoint::default(), ttl).await;

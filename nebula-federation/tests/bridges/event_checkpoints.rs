@@ -11,37 +11,37 @@ use crate::fixture::{SECOND, World, until};
 
 #[event]
 #[derive(Debug, Deserialize, Serialize)]
-struct Refund;
+struct RefundEvent;
 
 /// The number of events that are published while no bridge exports them.
 const LOST: u64 = 3;
 
 async fn start_exporter(world: &mut World) -> Bridge {
-    world.bridge("hq", "hq").export_events(["Refund"]).start().await.unwrap()
+    world.bridge("hq", "hq").export_events(["RefundEvent"]).start().await.unwrap()
 }
 
 async fn start_importer(world: &mut World) -> Bridge {
-    world.bridge("shop", "shop").import_events(["Refund@*"]).start().await.unwrap()
+    world.bridge("shop", "shop").import_events(["RefundEvent@*"]).start().await.unwrap()
 }
 
 /// Kills the only exporter and publishes events. Returns the only bridge with the position.
-async fn start_outage(world: &mut World) -> (Subscription<Refund>, Bridge) {
+async fn start_outage(world: &mut World) -> (Subscription<RefundEvent>, Bridge) {
     let (office, till) = (world.start("hq", "office").await, world.start("shop", "till").await);
-    let mut refunds = till.subscribe::<Refund>().await.unwrap();
+    let mut refunds = till.subscribe::<RefundEvent>().await.unwrap();
     let (exporter, importer) = (start_exporter(world).await, start_importer(world).await);
     sleep(4 * SECOND).await;
-    office.publish(Refund).await.unwrap();
+    office.publish(RefundEvent).await.unwrap();
     refunds.next().await.unwrap().unwrap();
     sleep(2 * SECOND).await;
     world.kill_bridge(&exporter);
     for _ in 0..LOST {
-        office.publish(Refund).await.unwrap();
+        office.publish(RefundEvent).await.unwrap();
     }
     sleep(20 * SECOND).await;
     (refunds, importer)
 }
 
-async fn missed(refunds: &mut Subscription<Refund>) -> u64 {
+async fn missed(refunds: &mut Subscription<RefundEvent>) -> u64 {
     let next = timeout(60 * SECOND, refunds.next()).await.expect("the loss is not reported");
     next.unwrap().unwrap_err().count
 }

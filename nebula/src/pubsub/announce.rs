@@ -147,21 +147,21 @@ mod tests {
 
     #[event(crate = "crate")]
     #[derive(Debug, Deserialize, Serialize)]
-    struct Subscribed;
+    struct SubscribedEvent;
 
     #[event(crate = "crate")]
     #[derive(Debug, Deserialize, Serialize)]
-    struct Unrelated;
+    struct UnrelatedEvent;
 
     #[test]
     fn departed_publisher_is_remembered_only_for_the_types_that_it_sent() {
         crate::testing::run(1, async |mut cluster| {
             let node = cluster.node("subscriber").start().await;
-            let _events = node.subscribe::<Subscribed>().await.unwrap();
-            let topic = EventHub::for_node(&node).topic::<Subscribed>(&node).unwrap();
+            let _events = node.subscribe::<SubscribedEvent>().await.unwrap();
+            let topic = EventHub::for_node(&node).topic::<SubscribedEvent>(&node).unwrap();
             let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
-            a.publish(Subscribed).at_least(1).acknowledged().await.unwrap();
-            b.publish(Unrelated).await.unwrap();
+            a.publish(SubscribedEvent).at_least(1).acknowledged().await.unwrap();
+            b.publish(UnrelatedEvent).await.unwrap();
             sleep(Duration::from_secs(1)).await;
             let is_known = || [&a, &b].map(|it| topic.publishers.lock().contains_key(&it.id()));
             assert_eq!(is_known(), [true, true]);
