@@ -202,8 +202,14 @@ impl HistoryRecorder {
         (self.differs_since, self.patience) = (None, (2 * self.patience).min(MAX_SYNC_DELAY));
         let history = Arc::clone(&self.history);
         let ask = async move {
-            if let Ok(theirs) = fetch_departures(&node, &other).await {
-                history.table.lock().merge(theirs, history.now());
+            match fetch_departures(&node, &other).await {
+                Ok(theirs) => history.table.lock().merge(theirs, history.now()),
+                Err(error) => tracing::warn!(
+                    target: "nebula::diagnostics::recorder",
+                    peer = other.name(),
+                    %error,
+                    "cannot fetch the departures of a peer; retrying with backoff"
+                ),
             }
         };
         tokio::spawn(ask.boxed());

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use nebula::diagnostics::{Departure, Incident, IncidentKind, PastFigures};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, run};
+use test_support::CapturedLog;
 use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -105,6 +106,34 @@ fn new_node_fetches_the_departures_without_the_incidents() {
         let mut served = witness.mesh().served_calls();
         served.retain(|it| it.service == "nebula.node" && it.counts.ended > 0);
         assert_eq!(Vec::from_iter(served.iter().map(|it| &it.method)), ["departures"]);
+        cluster.kill(&witness);
+        assert!(departure(&newcomer, "db").await.unwrap().is_missed());
+    });
+}
+
+#[test]
+fn failed_fetch_of_departures_is_logged_and_retried() {
+    test_support::isolate!();
+    let log = CapturedLog::default();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone());
+    let _guard = tracing::subscriber::set_default(subscriber.finish());
+    run(2, async |mut cluster| {
+        let witness = cluster.node("witness").start().await;
+        let db = start_desk(&mut cluster, "db").await;
+        cluster.settle().await;
+        cluster.kill(&db);
+        sleep(MINUTE).await;
+        let newcomer = cluster.node("newcomer").start().await;
+        while newcomer.nodes().get(witness.id()).is_none_or(|it| it.runtime().is_none()) {
+            sleep(SECOND / 10).await;
+        }
+        cluster.pause(&witness);
+        sleep(10 * SECOND).await;
+        let lines = log.lines("cannot fetch the departures");
+        assert!(lines.first().is_some_and(|line| line.contains("witness")), "{lines:?}");
+
+        cluster.resume(&witness);
+        sleep(2 * MINUTE).await;
         cluster.kill(&witness);
         assert!(departure(&newcomer, "db").await.unwrap().is_missed());
     });
