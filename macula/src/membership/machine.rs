@@ -5,6 +5,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 mod belief;
+mod gossip;
 mod probe;
 
 use std::collections::BTreeMap;
@@ -119,6 +120,7 @@ impl MembershipMachine {
                 Timer::ChangeSuspectToDown { .. } => self.ping_suspect(timer),
                 Timer::ProbeRandomMember(_) if !self.sends_probes => {}
                 Timer::ProbeRandomMember(_) => self.probe(&timer, is_preferred),
+                Timer::PeriodicGossip(_) => self.gossip(timer),
                 Timer::PeriodicAnnounceDown(_) => {
                     let sought = self.seek();
                     match self.foca.num_members() {

@@ -358,3 +358,19 @@ fn full_cluster_accepts_no_further_nodes() {
     let news = run(&mut one, Some(MembershipInput::Datagram(claimed)), now, now);
     assert!(!is_up(&news, member(4)), "excess node accepted via its own claim");
 }
+
+#[test]
+fn gossip_rate_doubles_while_the_backlog_is_large() {
+    let packets_in_a_second = |members: u8| {
+        let (now, mut machine) = (start(), MembershipMachine::new(member(0), 0, 256));
+        for number in 1..=members {
+            run(&mut machine, Some(MembershipInput::Alive(member(number))), now, now);
+        }
+        let is_gossip = |news: &&MembershipOutput| match news {
+            MembershipOutput::Send { packet, .. } => Packet::purpose(packet) == "gossip",
+            _ => false,
+        };
+        run(&mut machine, None, now, now + SECOND).iter().filter(is_gossip).count()
+    };
+    assert_eq!((packets_in_a_second(100), packets_in_a_second(250)), (15, 30));
+}
