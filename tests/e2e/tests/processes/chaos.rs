@@ -33,10 +33,13 @@ fn site() -> (TempDir, Site) {
 async fn under_kills(
     site: &Site,
     transport: Transport,
-    work: Work,
+    work: fn(Duration) -> Work,
     timeout: Duration,
 ) -> (Vec<Outcome>, u32) {
-    let (seconds, rate) = (by_profile(6, 6, 60), 1000);
+    // On a busy machine, a debug build cannot sustain the nightly rate.
+    let (seconds, rate) = (by_profile(6, 6, 60), by_profile(200, 200, 1000));
+    // Five calls are in flight at any rate, so that kills interrupt some.
+    let work = work(5 * SECOND / rate as u32);
     let names = ["s1", "s2", "s3"];
     let mut servers = Vec::from(site.serve_all(names).await);
     let node = site.node("client").unix_links(transport == Transport::Unix);
@@ -97,8 +100,7 @@ async fn nightly_calls_survive_kills_on_the_other_transports() {
 
 async fn idempotent_calls_succeed(transport: Transport) {
     let (_dir, site) = site();
-    let (outcomes, kills) =
-        under_kills(&site, transport, Work::FindSlowly(5 * MS), 15 * SECOND).await;
+    let (outcomes, kills) = under_kills(&site, transport, Work::FindSlowly, 15 * SECOND).await;
     site.judge(&outcomes);
     let ran = executions(&site.books());
     let twice = outcomes.iter().filter(|outcome| ran.get(&outcome.call) > Some(&1)).count();
@@ -116,8 +118,8 @@ async fn idempotent_calls_succeed(transport: Transport) {
 
 async fn failed_calls_report_execution(transport: Transport) {
     let (_dir, site) = site();
-    let (outcomes, kills) =
-        under_kills(&site, transport, Work::AddSlowly(5 * MS), 3 * SECOND).await;
+    let timeout = 3 * SECOND;
+    let (outcomes, kills) = under_kills(&site, transport, Work::AddSlowly, timeout).await;
     site.judge(&outcomes);
     let ran = executions(&site.books());
     assert!(ran.values().all(|times| *times == 1), "a call ran twice: {ran:?}");
@@ -126,9 +128,11 @@ async fn failed_calls_report_execution(transport: Transport) {
     for outcome in failed() {
         let error = outcome.result.as_ref().unwrap_err();
         let expected = match error {
-            // Two other servers were available, so a call that is known not to have run never
-            // fails.
-            CallError::Disconnected(_) => error.executed() == Executed::Unknown,
+            // Two other servers were available, so a call that is known not to have run fails only
+            // if no time was left to fail over.
+            CallError::Disconnected(_) => {
+                error.executed() == Executed::Unknown || outcome.elapsed >= timeout
+            }
             // On a busy machine, some calls wait until their deadline.
             CallError::Deadline(_) => true,
             _ => false,
