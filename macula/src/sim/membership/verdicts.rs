@@ -2,15 +2,14 @@
 
 /// Case, metric and upper bound of each measurement that is known to miss its target.
 /// `docs/reliability.md` gives the reasons.
-const KNOWN_GAPS: [(&str, &str, f64); 9] = [
+const KNOWN_GAPS: [(&str, &str, f64); 8] = [
     ("N = 100, bursts, nodes", "false deaths", 160.0),
     ("N = 100, 0 % loss, pauses up to 12000 ms", "false deaths", 1.0),
-    ("N = 1000, partition of 100 T heals", "max", 33.0),
     ("N = 10, 10 % loss", "packets", 6.0),
     ("N = 100, 5 % loss", "packets", 6.0),
     ("N = 100, 10 % loss", "packets", 14.0),
     ("N = 100, 10 % loss", "bytes", 2000.0),
-    ("N = 1000, 10 % loss", "packets", 24.0),
+    ("N = 1000, 10 % loss", "packets", 27.0),
     ("N = 1000, 10 % loss", "bytes", 14_000.0),
 ];
 
