@@ -3,8 +3,9 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use macula::identity::CookieError;
 use nebula::diagnostics::IncidentKind;
-use nebula::{Node, NodeBuilder};
+use nebula::{Node, NodeBuilder, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::NodeOptions;
@@ -27,7 +28,13 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
         builder = builder.allow_cookie(true);
     }
     let node = builder.start().await;
-    let node = node.map_err(|error| no_node(target, &error.to_string()))?;
+    let node = node.map_err(|error| match error.find() {
+        Some(StartError::Cookie(CookieError::Missing { .. })) => {
+            let hint = "if the realm uses certificates, give the CLI one with `--certs`";
+            no_node(target, &format!("{error}; {hint}"))
+        }
+        _ => no_node(target, &error.to_string()),
+    })?;
     let left = until.map_or(target.wait, |until| until.saturating_duration_since(Instant::now()));
     let is_found = || !node.mesh().view().nodes().is_empty();
     if node.wait_for_nodes(1, left).await.is_ok() || is_found() {

@@ -56,6 +56,8 @@ async fn operator_issues_certificates_and_revokes_a_node() {
     let (db, web) = (ops.start("db-1", "db").await, ops.start("web-1", "web").await);
     ops.expect("nebula --certs ops doctor --table", 0, "all names and tags are proved").await;
     ops.expect("nebula nodes --realm shop", 3, "give the CLI one with `--certs`").await;
+    let with_secret = "MACULA_COOKIE=the-secret-before-the-migration nebula nodes --realm shop";
+    ops.expect(with_secret, 3, "requires a certificate; give the CLI one with `--certs`").await;
     ops.expect("nebula cert new till --role leaf", 0, "shop/leaf/till").await;
     ops.expect("nebula --certs till call Users.find 1", 4, "open_to_leaves").await;
 
