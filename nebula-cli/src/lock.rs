@@ -77,10 +77,12 @@ pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResul
 async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, CommandError> {
     let name = &options.name;
     let mut request = node.lock(name);
-    if let Some(limit) = options.timeout {
+    // A zero timeout would expire before the voters reply, even if the lock is free.
+    let no_wait = options.no_wait || options.timeout.is_some_and(|limit| limit.is_zero());
+    if let Some(limit) = options.timeout.filter(|_| !no_wait) {
         request = request.timeout(limit);
     }
-    let lock = if options.no_wait { request.try_now().await } else { request.await.map(Some) };
+    let lock = if no_wait { request.try_now().await } else { request.await.map(Some) };
     let holder = match lock {
         Ok(Some(lock)) => return Ok(lock),
         Ok(None) => node.cluster().leader(name).await.ok().flatten().map(|holder| holder.node),

@@ -40,6 +40,10 @@ async fn command_receives_the_token_and_its_status_is_propagated() {
     // On a busy machine, the CLI may not have learned of the holder.
     assert!(matches!(late.status.code(), Some(75 | 4)), "{late:?}");
     assert!(busy.stdout.is_empty() && late.stdout.is_empty());
+    for (name, status, output) in [("mail", 75, ""), ("free", 0, "ran")] {
+        let at_once = run(&cluster, &["lock", name, "--timeout", "0", "--", "echo", "ran"]).await;
+        assert_eq!((at_once.status.code(), text(&at_once.stdout).trim()), (Some(status), output));
+    }
     assert_output(&run(&cluster, &["lock", "other", "--", "/no/such"]).await, 4, "cannot start");
 }
 
