@@ -46,14 +46,15 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
         });
         engine.failures.send_replace(failures.collect());
         let own = VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
-        if has_begun && !has_compared {
+        // A voter that is being added has a term before it has received the membership.
+        if has_begun && !has_compared && !own.voters.is_empty() {
             has_compared = true;
             let names = names(&own);
             if names != among.join(", ") {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
-                    "the voters are {names}, but `.among(..)` lists {}; use `nebula voters` or \
-                     `set_voters` to change the membership",
+                    "the voters are {names}, but `.among(..)` lists {}; use `nebula voters` to \
+                     change the membership",
                     among.join(", ")
                 );
             }
