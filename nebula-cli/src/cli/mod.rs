@@ -212,8 +212,9 @@ pub(crate) enum CliCommand {
     },
     /// Reuse the writer ids that crashed nodes left in shared state
     ///
-    /// Run it when `doctor` suggests it, and never during a network partition. Fails while a node
-    /// is unresponsive, starting or stopping, or lost and not forgotten.
+    /// Run it when `doctor` suggests it, and never while a node is partitioned or frozen. Fails
+    /// while a node is unresponsive, starting or stopping, or lost and not forgotten. That check
+    /// misses a lost node whose replacement has its name, so make sure that such a node has exited.
     Reclaim,
     /// Manage saved connection settings
     ///
@@ -353,7 +354,7 @@ pub(crate) struct LockCommand {
     /// Exit immediately if the lock is already held
     #[arg(long, short, conflicts_with = "timeout")]
     pub(crate) no_wait: bool,
-    /// Maximum time to wait for the lock, such as `30s` or `15m`
+    /// Maximum time to wait for the lock, such as `30s` or `15m`; 0 means `--no-wait`
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
     /// Minimum time to hold the lock, so that a late cron job on another machine does not run the

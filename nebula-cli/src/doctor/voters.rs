@@ -102,8 +102,8 @@ fn check_voter(voter: &VoterRow, all: &[VoterRow], displaced: &[&str]) -> Option
             displaced_remedy(&[name.as_str()])
         }
         VoterState::Missing => format!(
-            "restart it with its data directory. If the directory is lost, start an empty \
-             voter on a node NEW and run `nebula voters replace {name} NEW`"
+            "restart it with its data directory. If that is lost or corrupt, start an empty voter \
+             under any name NEW and run `nebula voters replace {name} NEW`"
         ),
         VoterState::Silent => "check its process and its machine".to_owned(),
         VoterState::Stopped => format!("free disk space or repair the disk, then restart {name}"),

@@ -102,7 +102,8 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "storage",
             None,
             15,
-            "they take memory on every node: run `nebula reclaim` while no node is partitioned",
+            "run `nebula reclaim` while no node is partitioned or frozen, so that new nodes reuse \
+             them instead of adding more. This notice clears within 15 s",
         ),
         IncidentKind::ServiceFailed => (
             "failures",
