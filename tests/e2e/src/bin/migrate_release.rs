@@ -10,15 +10,19 @@ use test_support::TestCa;
 
 const COOKIE: &str = "the secret of the earlier release";
 
-#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Result<(), Box<dyn Error>> {
     let old = env::args().nth(1).ok_or("missing argument: the earlier release's `node` binary")?;
     let dir = env::temp_dir().join(format!("migrate-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     let new = Site::new(&dir, env::current_exe()?.with_file_name("node"));
-    let mut cluster = Rollout::start(&Site::new(&dir, old), new, COOKIE).await;
+    migrate(&Site::new(&dir, old), new);
+    // The client writes to the directory until its runtime is dropped. The logs are kept on failure.
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn migrate(old: &Site, new: Site) {
+    let mut cluster = Rollout::start(old, new, COOKIE).await;
     cluster.migrate(COOKIE, &TestCa::new()).await;
     println!("migrated to certificates: {} calls, none failed", cluster.finish().await);
-    // The logs are kept on failure.
-    Ok(fs::remove_dir_all(dir)?)
 }
