@@ -4,7 +4,7 @@ use foca::Timer;
 
 use super::{Member, MembershipMachine};
 
-/// The number of pending updates above which gossip is limited by its rate: they fill five packets.
+/// Above this number of pending updates, which fill about five packets, the gossip rate doubles.
 const LARGE_BACKLOG: usize = 128;
 
 impl MembershipMachine {
