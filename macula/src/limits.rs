@@ -9,10 +9,16 @@ use tokio::sync::Semaphore;
 ///
 /// The defaults suit a service cluster on one site. All sizes are in bytes. Timeouts are capped at
 /// one year. For `admission_timeout`, `dial_timeout` and `max_members`, zero means the default.
+///
+/// For `max_body`, `max_calls_per_peer` and `max_admissions`, zero rejects everything, including
+/// the CLI.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
     /// Maximum size of an encoded argument list or reply, sent or received: 16 MiB.
+    ///
+    /// It also applies to each stream item. An oversized item of an input stream is a protocol
+    /// error.
     pub max_body: usize,
     /// Timeout for a peer to prove that it belongs to the realm, counted from its first packet: 5
     /// s.
@@ -40,7 +46,8 @@ pub struct Limits {
     pub unused_connection_time: Duration,
     /// Maximum number of running or queued calls from one peer: 8192.
     pub max_calls_per_peer: usize,
-    /// Maximum number of nodes in a cluster: 16 384.
+    /// Maximum number of nodes in a cluster: 16 384. It can only be lowered. Further nodes are
+    /// rejected, with a warning.
     pub max_members: usize,
 }
 

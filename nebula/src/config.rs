@@ -64,6 +64,26 @@
 //! 1 MiB per file, TOML string or environment variable; 32 levels of nesting; 10 000 values per
 //! layer. Integers have TOML's range, from `i64::MIN` to `i64::MAX`. `None` is represented as an
 //! absent key, so a later layer cannot unset a value from an earlier one.
+//!
+//! # Names
+//!
+//! An environment prefix may contain letters, digits and single underscores. A variable cannot set
+//! a key with uppercase letters, but plugin names are matched case-insensitively.
+//!
+//! A section for a plugin that the service does not have is a warning in the file or the
+//! environment, which services may share, and an error in the other layers.
+//!
+//! # Skipped fields
+//!
+//! For two kinds of field, serde gives no way to detect a lost value. They are silently reset to
+//! their default when another layer changes their section:
+//!
+//! - fields with `#[serde(skip)]`;
+//! - fields with `skip_serializing` and a default that are inside a `flatten` field, in a struct
+//!   that has one, or in an enum with `tag` or `untagged`.
+//!
+//! Supply skipped or masked values, especially secrets, in the file or the environment, and change
+//! them with a TOML string.
 
 #[doc(no_inline)]
 pub use toml::{Table, Value};

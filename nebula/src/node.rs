@@ -158,6 +158,9 @@ impl Node {
 
     /// A snapshot of the known live nodes. It is refreshed in the background with each change of
     /// the cluster and every second. Reading it takes no lock and sends nothing.
+    ///
+    /// A crashed node stays listed for a few seconds. A node of the topology that has never joined
+    /// is not listed.
     #[inline]
     pub fn nodes(&self) -> Nodes {
         self.shared.calls.live.nodes()

@@ -19,6 +19,39 @@
 //!
 //! The caller of `tail` gets a [`Streaming`], and the caller of `write` passes any [`Stream`], such
 //! as a [`file()`]. See [Streams](crate::guide::streams) for details.
+//!
+//! # Signatures
+//!
+//! | in the contract | on the caller's side |
+//! |---|---|
+//! | `-> impl Stream<Item = T>` | `Streaming<T>`, whose items are `Result<T, CallError>` |
+//! | `-> Result<impl Stream<Item = T>, E>` | the same, or `CallError::App(E)` from `.await` |
+//! | `-> impl Stream<Item = Result<T, F>>`, optionally inside a `Result` | `Streaming<T, F>`, which continues after a `CallError::App(F)` item |
+//! | `body: Incoming<T>`, at most one per method | any stream of `T` or of `Result<T, error>` |
+//!
+//! A handler can forward its `Incoming` to another call, or return the [`Streaming`] of another
+//! call, whose items are then `Result`s. To return one of several stream types, call `.boxed()` on
+//! each. To stream from a channel, use `ReceiverStream` of `tokio-stream`. If an input stream
+//! fails, the call fails with `CallError::Protocol`.
+//!
+//! In a local call, items are not serialized, and the handler runs only while its stream is polled.
+//!
+//! # Timeouts
+//!
+//! | phase | timeout |
+//! |---|---|
+//! | until the first input item, or until the method has opened its stream | the call's timeout |
+//! | while items are flowing | none |
+//! | while waiting for an item | `idle`; if unset, none as long as both nodes are alive |
+//! | before the reply, while the method is not reading its input | `idle`; if unset, none |
+//! | from the last input item until the method replies or opens its stream | the call's timeout, restarted |
+//!
+//! Until the method replies or opens its stream, `idle` applies to the input. With
+//! `#[api(idle = "..")]`, the server also cancels a method that stops reading its input before it
+//! has replied, after that time or one hour, whichever is longer.
+//!
+//! When a service stops, active streams have 90 % of the grace period to finish. A stream that
+//! sends nothing for one second is closed earlier, unless a handler is reading it.
 
 use std::io::{self, SeekFrom};
 use std::path::Path;

@@ -73,6 +73,9 @@ impl NodeBuilder {
     }
 
     /// Stores the key of the node in this file, so that it keeps its identity after a restart.
+    ///
+    /// The first start creates the file. If another node on this machine is using it, `start` waits
+    /// up to five seconds for that node to exit, and then fails.
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.settings.identity = Some(path.into());
         self

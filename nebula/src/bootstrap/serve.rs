@@ -56,6 +56,9 @@ impl Node {
     /// The service then accepts calls, unless a plugin is not [ready](crate::plugin::Plugin::ready)
     /// yet, which is not an error.
     ///
+    /// Each call announces all services of the node again. If you have many, pass them to the
+    /// builder, which announces them once.
+    ///
     /// # Errors
     ///
     /// Returns an error if the node already serves a service with this name or has stopped, if the

@@ -41,6 +41,9 @@ use crate::payload::streams::SentToMany;
 /// `Targets` is a typestate that lets the targets be set only once: configured ([`Configured`]),
 /// picked by a closure ([`PickedTarget`]), or not yet set ([`AnyTarget`]).
 ///
+/// Calls and streams can be awaited on any executor. Outside Tokio they use their node's runtime,
+/// and clients without a node share one background thread per process.
+///
 /// # Cancel safety
 ///
 /// Dropping the future cancels the call. The method may have run, completely or in part.
@@ -65,12 +68,19 @@ impl<'a, M: Method> Call<'a, M> {
 
     /// Restricts the call to nodes that match the selector. If no node matches, the call fails
     /// without falling back to other nodes.
+    ///
+    /// Write the selector with `sel!`, parse it from a string (`{:#}` shows the position of a parse
+    /// error), or combine `tag(..)` and `node(..)` with `&`, `|` and `!`. If the node has a
+    /// topology, a selector with an undeclared tag or name fails the call. Selectors in attributes
+    /// are checked when the node starts.
     pub fn on(mut self, selector: impl IntoSelector) -> Call<'a, M, Configured> {
         self.spec.options = self.spec.options.on(selector);
         self.retyped()
     }
 
     /// Sends the call to exactly this node.
+    ///
+    /// The call neither fails over nor spills over to another node.
     pub fn to(mut self, node: NodeId) -> Call<'a, M, Configured> {
         self.spec.target = CallTarget::Node(node);
         self.retyped()
@@ -86,6 +96,9 @@ impl<'a, M: Method> Call<'a, M> {
     ///
     /// The closure runs once, so the call cannot fail over: see
     /// [`pick_with_failover`](Self::pick_with_failover).
+    ///
+    /// The closure replaces any selector of the client, the method or the contract; filter with
+    /// [`Nodes::matching`] if you need both. The call fails if the closure picks no node or panics.
     pub fn pick(
         self,
         choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
@@ -118,6 +131,10 @@ impl<'a, M: Method> Call<'a, M> {
     }
 
     /// Sends the call once to each node that `choose` picks from the method's current providers.
+    ///
+    /// The closure runs once and replaces any selector. The order of its result, duplicates, and
+    /// nodes that it was not given are ignored. For a multicast call, it also sees unresponsive and
+    /// ejected nodes. A quorum of picked nodes cannot use `majority()`.
     pub fn pick_many<I: IntoIterator<Item = NodeInfo>>(
         mut self,
         choose: impl FnOnce(Nodes) -> I + Send + 'a,
@@ -179,6 +196,10 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///
     /// The default is the priority of the calling handler, `Low` for a background job, or else
     /// `Normal`. It is sent in the header `nebula-priority`, unless the call's headers are full.
+    ///
+    /// A queued call can be evicted for a more important call, and then fails with `Overloaded`. An
+    /// adaptive limit periodically drops to half the capacity to measure the unloaded latency,
+    /// which can shed `High` calls too if they need more than that.
     ///
     /// ```
     /// # use nebula::{Priority, prelude::*};
@@ -292,6 +313,14 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Sends the call to every target and waits for all of them. Returns one entry per node.
+    ///
+    /// The targets are the eligible providers that this node knows. A node that is lost or drained
+    /// gets no entry, even if the selector or the topology names it, so check the number of entries
+    /// if every node matters. A node that is shutting down may get `NoProvider`.
+    ///
+    /// Like every multicast call, it first waits up to two seconds if this node is still joining,
+    /// or does not know the services of some member yet. Each node gets the request once, and has
+    /// its own budget of deadline extensions.
     pub fn all(self) -> All<'a, M>
     where
         Targets: ChoosesNodes,
@@ -302,6 +331,9 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Sends the call to every target and returns the first success.
+    ///
+    /// Any reply other than an error is a success, including `None`, unless [`First::success`]
+    /// rejects it.
     pub fn first(self) -> First<'a, M>
     where
         Targets: ChoosesNodes,
@@ -360,6 +392,10 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
 
     /// Sends the call to every target, and returns as soon as enough nodes have succeeded or the
     /// quorum has become impossible.
+    ///
+    /// Each node name counts at most once. A failed quorum is not rolled back. After a successful
+    /// one, the results of slower nodes are discarded, and a later call can overtake this one on
+    /// such a node, so give replicated writes a version.
     pub fn quorum<Q: Threshold<Targets>>(self, successes: Q) -> Quorum<'a, M>
     where
         Targets: ChoosesNodes,

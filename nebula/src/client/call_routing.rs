@@ -12,6 +12,13 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// preferred nodes are missing, unresponsive, ejected, rejecting calls or [falling
     /// behind](crate::guide::overload).
     ///
+    /// At most half of the candidates are ejected, and errors that the preferred nodes return alike
+    /// may eject none. Calls can therefore stay with preferred nodes whose handlers all fail or
+    /// hang.
+    ///
+    /// A service falls behind if it has an adaptive limit, if its calls have become several times
+    /// slower than usual, or if more calls are queued than its fixed limit lets run.
+    ///
     /// ```
     /// # use nebula::prelude::*;
     /// # #[service(global)]
@@ -32,6 +39,9 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     ///
     /// The side is random, unless the call has a [`share_key`](Self::share_key) or a
     /// [sticky](crate::Policy::sticky) policy.
+    ///
+    /// The fraction is not an upper bound: if the other nodes fall behind, even a share of zero
+    /// gets calls. Use a selector to exclude nodes.
     ///
     /// ```
     /// # use nebula::{Share, prelude::*};

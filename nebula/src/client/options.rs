@@ -92,6 +92,8 @@ impl Options {
     /// - until ten seconds after the calling node started, if it has met no other node or a node
     ///   that the [topology](crate::Topology) declares is missing.
     ///
+    /// While none of the calling node's seeds has responded, such a call waits until its deadline.
+    ///
     /// ```
     /// # use nebula::prelude::*;
     /// # #[service(global)]
@@ -145,6 +147,8 @@ impl Options {
     /// A service without a version, or with a version that does not have three numbers, is
     /// excluded. The method's signature must still match the caller's. Nodes with other versions
     /// still count towards the size of a majority, just like nodes that are down.
+    ///
+    /// Use this option if the contract has its own method named `version`.
     pub fn version(mut self, requirement: VersionRequirement) -> Self {
         self.extra().version = Some(requirement);
         self

@@ -11,6 +11,10 @@ impl Node {
     /// [`balance_by`](crate::Call::balance_by), [`pick`](crate::Call::pick) and `nebula nodes`.
     /// Keep the handle, because looking it up takes a lock. Nodes up to 0.1.0 ignore gauges.
     ///
+    /// In a cluster with more members than `Limits::kept_connections`, gauges go to connected
+    /// nodes, and only nodes that have gauges themselves forward some. A snapshot can then lack the
+    /// gauges of nodes that its node has not called.
+    ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> nebula::Result<()> {
@@ -32,6 +36,9 @@ impl Node {
     /// Replaces the routing rules for this node's calls of a service, including those from
     /// [`NodeBuilder::routing`](crate::NodeBuilder::routing) and the configuration. It takes effect
     /// for the next call of every client. The service name is case-insensitive.
+    ///
+    /// Calls through a bridge ignore the rules. Background jobs use only the rules of the node that
+    /// runs them.
     ///
     /// ```
     /// use nebula::{Node, Routing, Share, sel};

@@ -43,6 +43,8 @@ impl fmt::Debug for Secret {
 
 impl NodeBuilder {
     /// Sets the cluster secret, which all nodes of the realm share.
+    ///
+    /// A secret has at most 4096 bytes, and one shorter than 16 bytes triggers a warning.
     pub fn cookie(mut self, cookie: impl Into<String>) -> Self {
         self.settings.trust.cookie = Some(Secret(cookie.into()));
         self

@@ -33,14 +33,16 @@ where
     /// The threshold works as for [`quorum`](Self::quorum). If it is half of the nodes or less,
     /// the first value that reaches it wins. Errors never agree, not even equal ones.
     ///
+    /// To require that all nodes agree, use `at_least` with the number of nodes that you expect.
+    ///
     /// ```
     /// # use nebula::prelude::*;
     /// # #[service(global)]
-    /// # trait Config { #[api] async fn version(&self) -> u64; #[api] async fn load(&self, version: u64); }
+    /// # trait Config { #[api] async fn version(&self) -> u64; }
     /// # async fn run(config: ConfigClient) -> nebula::Result<()> {
     /// let agreement = config.version().agreed(majority()).await?;
-    /// for stale in agreement.dissenting() {
-    ///     config.load(*agreement.value()).to(stale.node.id).await?;
+    /// for other in agreement.dissenting() {
+    ///     println!("{} has {}, not {}", other.node, other.value, agreement.value());
     /// }
     /// # Ok(())
     /// # }

@@ -52,6 +52,9 @@ impl<'a, M: Method> All<'a, M> {
     /// The targets are fixed when the call starts: a node that joins later is not called, and a
     /// node that leaves or drains before its turn counts as a failure.
     ///
+    /// A node that is already lost or drained is not a target, and gets no entry. Names are sorted
+    /// as strings, so `db-10` comes before `db-2`. Nothing is retried or rolled back.
+    ///
     /// ```
     /// # use nebula::prelude::*;
     /// # #[service(global)]

@@ -18,13 +18,18 @@ use crate::payload::values::CallValues;
 /// Calls each of `nodes` with its own arguments, and gathers the replies like any multicast call.
 ///
 /// `call` runs once per node, immediately and in order, and the call that it returns is sent to
-/// exactly that node, with its own options. A node that is listed twice is called once. A node that
-/// is gone, or does not serve the method, gets an entry with an error, so a missing shard is never
-/// overlooked.
+/// exactly that node, with its own options. A listed node that is gone, or does not serve the
+/// method, gets an entry with an error.
+///
+/// **A node that is listed twice is called once**, and its other items are dropped without an
+/// error, so group the work by node.
+///
+/// List the nodes that should exist. [`Node::nodes`](crate::Node::nodes) omits lost nodes, so with
+/// that list their work is skipped silently, and `majority()` counts only the survivors.
 ///
 /// ```
 /// use nebula::prelude::*;
-/// use nebula::call::scatter;
+/// use nebula::call::{NodeRef, scatter};
 ///
 /// #[service(global)]
 /// trait Index {
@@ -32,9 +37,9 @@ use crate::payload::values::CallValues;
 ///     async fn search(&self, shard: usize, query: &str) -> Vec<String>;
 /// }
 ///
-/// async fn search(node: &Node, index: &IndexClient) -> nebula::Result<Vec<String>> {
+/// // Each node holds one shard.
+/// async fn search(nodes: Vec<NodeRef>, index: &IndexClient) -> nebula::Result<Vec<String>> {
 ///     let mut shards = 0..;
-///     let nodes = node.nodes().with_tag("index");
 ///     let replies = scatter(nodes, |_| index.search(shards.next().unwrap(), "tea")).all().await?;
 ///     for (node, error) in replies.failures() {
 ///         eprintln!("no results from {node}: {error}");

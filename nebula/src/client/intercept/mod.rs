@@ -64,6 +64,9 @@ pub type Made<'c> = FinishedCall<'c>;
 /// or a call by name, and even if the node serves it locally. Calls by a client without a node are
 /// not intercepted. Hooks run wherever the call is polled, so they must not block. If no node in
 /// the process has an interceptor, the overhead per call is one atomic load.
+///
+/// `before` hooks run in the order in which the interceptors were added, and `after` hooks in
+/// reverse.
 pub trait Interceptor: Send + Sync + 'static {
     /// Runs before the call is sent to any node, and may change its headers and arguments. A node's
     /// interceptors run in the order in which they were added.

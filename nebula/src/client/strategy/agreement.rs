@@ -69,8 +69,11 @@ impl<T, E> Agreement<T, E> {
         self.0.groups.iter().skip(1).flatten()
     }
 
-    /// The targets to repair, because they are not known to have the agreed value: they dissented,
-    /// failed, or had not replied yet.
+    /// The targets that are not known to have the agreed value: they dissented, failed, or had not
+    /// replied yet.
+    ///
+    /// Such a node may be healthy and have a newer value. Writing the agreed value to it can revert
+    /// an acknowledged write, unless the node ignores older versions.
     pub fn unconfirmed(&self) -> impl Iterator<Item = &NodeRef> {
         let failed = self.0.failures.iter().map(|entry| &entry.node);
         self.dissenting().map(|reply| &reply.node).chain(failed)

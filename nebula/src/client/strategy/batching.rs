@@ -4,6 +4,8 @@
 //! sent alone. But the node runs a batch sequentially while other nodes are idle, so only calls of
 //! fast methods are batched. To identify fast methods, the caller periodically requests the
 //! method's run time from the node.
+//!
+//! No call is held back for a batch. In a debug build, usually no method is fast enough.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;

@@ -28,6 +28,9 @@
 /// quorum with [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
+///
+/// **The calling node needs the topology.** One on the servers is not enough: to a new caller
+/// without it, a single survivor is a majority.
 pub const fn majority() -> Majority {
     Majority(())
 }

@@ -128,6 +128,11 @@ fn has_methods(service: &ServiceRecord, info: &ServiceInfo) -> bool {
 
 /// Two traits that share a service name in the cluster, so calls for one may reach the other.
 /// `Display` is one sentence that names both locations.
+///
+/// Traits are distinguished by their module path, which a node announces as a metadata entry. A
+/// conflict goes undetected if the paths are equal, or if a service already has 16 entries. A
+/// client-only program with its own copy of the trait reports one only if that copy has a method
+/// that the service lacks.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ContractConflict {

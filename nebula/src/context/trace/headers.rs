@@ -18,6 +18,24 @@ const FLAGS: u8 = SAMPLED | RANDOM;
 ///
 /// It is read from and written to the header `traceparent` of W3C Trace Context, in version 00. For
 /// later versions, only the known fields are parsed.
+///
+/// # Propagation
+///
+/// A handler's calls continue its trace, and forward `tracestate`. A header set on a call or client
+/// overrides the inherited one, and an invalid header stops the propagation. The trace headers are
+/// omitted if they do not fit with the call's own. Trace ids do not authenticate the caller.
+///
+/// A queue group's worker continues the publisher's trace, and a subscriber reads it with
+/// `Received::trace`.
+///
+/// # Spans
+///
+/// - A handler's log events are inside its span, but those of tasks that it spawns are not.
+/// - A multicast call has a single span, and `.all().stream()` has none.
+/// - The span of a cast stays open until the call completes.
+/// - For a returned stream, the caller's span closes when the stream starts, and the server's after
+///   the last item.
+/// - Events are delivered as calls to services named `event:…`, which also have spans and metrics.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct TraceContext {
     trace: [u8; 16],

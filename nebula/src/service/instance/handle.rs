@@ -24,6 +24,10 @@ use crate::service::plugin::host::Extensions;
 ///
 /// Dropping an operation's future does not cancel the operation. An operation that waits for hooks
 /// returns an error if it is called from a hook of the same service; spawn a task for it instead.
+///
+/// If another state is requested during a transition, the latest request wins. A failed service
+/// stops its plugins, and restarts with a backoff from 1 s to 60 s. Calls in flight keep the
+/// plugins and settings that they started with.
 #[derive(Clone)]
 pub struct ServiceHandle {
     pub(super) instance: Arc<Instance>,

@@ -144,6 +144,8 @@ impl fmt::Debug for Host {
 /// It lives as long as the service. Pausing the service and stopping plugins do not change it;
 /// [`ServiceHandle::stop`](crate::ServiceHandle::stop) drops all values.
 ///
+/// The values stay in this process, and their size is not limited.
+///
 /// ```
 /// use nebula::Extensions;
 ///

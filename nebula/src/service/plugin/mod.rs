@@ -28,6 +28,21 @@
 //! ```
 //!
 //! The built-in plugins for common needs are in [`plugins`](crate::plugins).
+//!
+//! # Failing hooks
+//!
+//! A hook that panics or times out counts as having returned `Err`.
+//!
+//! If a hook rejects a call after the method has run, the call is not retried: [`Refusal::Expired`]
+//! becomes `Deadline`, and any other refusal becomes `Panicked`. The exception is an `around` hook
+//! that cancels the method and returns [`Refusal::Unavailable`]. A local call can then fail over
+//! only if a copy of its arguments was kept, which `call.args::<()>()` ensures if the hook calls it
+//! first.
+//!
+//! # Streams
+//!
+//! `before` sees the arguments of a streaming call, but not its items. `around` runs until the last
+//! item, and `after` can read their number.
 
 mod around;
 pub(crate) mod call;
@@ -77,6 +92,29 @@ pub trait Plugin: Send + Sync + 'static {
     /// The schema of the plugin's configuration section, if it has one. The section is
     /// `[plugins.name]`, where `name` is the name of the plugin. [`Host::config`] returns the
     /// current configuration.
+    ///
+    /// ```
+    /// use nebula::config::{Invalid, Schema};
+    /// use nebula::plugin::Plugin;
+    ///
+    /// #[derive(serde::Deserialize, serde::Serialize)]
+    /// struct Threshold {
+    ///     below: u32,
+    /// }
+    ///
+    /// struct Reorder;
+    ///
+    /// #[nebula::plugin]
+    /// impl Plugin for Reorder {
+    ///     // The section `[plugins.Reorder]`.
+    ///     fn config(&self) -> Option<Schema> {
+    ///         Some(Schema::checked(Threshold { below: 10 }, |settings| match settings.below {
+    ///             0 => Err(Invalid::new("below", "must be positive")),
+    ///             _ => Ok(()),
+    ///         }))
+    ///     }
+    /// }
+    /// ```
     fn config(&self) -> Option<Schema> {
         None
     }
@@ -165,6 +203,8 @@ pub trait Plugin: Send + Sync + 'static {
     /// reject it.
     ///
     /// It must not block, since it runs in the task that receives the call.
+    ///
+    /// If it answers the call, only the `after` hooks still run.
     ///
     /// # Errors
     ///
