@@ -23,6 +23,71 @@
 //!
 //! See `nebula::guide::bridges` in the documentation of [`nebula`] for which calls cross a bridge,
 //! and for the trust model.
+//!
+//! # Routing
+//!
+//! A call fails over to a bridge if no local node serves the method, or if all are unresponsive,
+//! overloaded or not accepting calls. The bridge first tries the cluster with the lowest round-trip
+//! time, and the least loaded node there. It has no outlier detection.
+//!
+//! | feature | across a bridge |
+//! |---|---|
+//! | a selector (also in the contract), `to`, `pick` | The call stays local. For `Stock@hq`, a selector or `to` chooses the bridge. |
+//! | a policy | It chooses the bridge, so `sticky` has no effect in the remote cluster. |
+//! | a required version | Only remote instances with a matching version get the call. |
+//! | changed types | Calls go to all remote nodes whose replies the caller can read. |
+//! | a client stream | The timeout for the reply starts when the first bridge has read the stream's end. |
+//! | `instances`, `available_nodes`, `wait_for_services` | They find `Stock@hq`, not `Stock`. |
+//! | a service whose name contains `@`; an untyped topic | It cannot be exported. |
+//! | a built-in service | A bridge that imports or exports one fails to start. |
+//!
+//! A multicast call to `Till@*` reaches each cluster through one local bridge, without failover to
+//! another. `entry.node.id` is that bridge, so entries share it, and `Replies::headers` has the
+//! headers of only one cluster per bridge. A cluster that has been unreachable for 3 s has no
+//! entry, and does not count for `available_majority()`.
+//!
+//! # Failures of calls
+//!
+//! | event | result |
+//! |---|---|
+//! | A node behind a bridge is lost. | The bridge retries on one other node if that is safe, and otherwise replies that the method may have run. |
+//! | A call crashes the node that serves it. | The caller and each bridge retry once, so the call can crash more than the usual two nodes. |
+//! | A remote service is gone or partitioned. | The bridge withdraws it within 3 s, and calls fail as not run. |
+//! | A call would loop, or exceed four hops between clusters. | It is denied. Nested calls inherit the list of visited clusters; background jobs do not. |
+//!
+//! # Events
+//!
+//! Every exporting bridge keeps a bounded log of each exported event in memory. One bridge of the
+//! importing cluster reads it, and stores its position on the other bridges of both clusters. An
+//! import begins with the events that are published after its first bridge has started.
+//!
+//! All keys cross, whatever subscribers filter on, in order per publisher. With `keep_last`, a new
+//! subscription gets the last value of each key, whichever cluster published it.
+//! `Received::publisher` and `Missed::publisher` name the local bridge, and a loss between clusters
+//! has the reason `SlowConnection`.
+//!
+//! | event | result |
+//! |---|---|
+//! | A subscribing node stalls. | The import stops applying backpressure, so other nodes can miss events too, even with `lossless`. |
+//! | The clusters are partitioned. | The import resumes from its position. Events that no log still holds are counted as missed. |
+//! | An exporting bridge stops or crashes. | The import resumes in the log of another one. Without another one, the events that were published meanwhile are counted as missed, if their publisher is still running. |
+//! | An importing bridge stops. | Another one, or its successor within 24 hours, resumes from its position. |
+//! | An importing bridge crashes. | The same, but the events that were in flight are replayed. Subscriptions drop the duplicates. Queue groups skip the replay, so they can lose those events. If the exporting bridge that it read is gone too, every event that was logged before the takeover counts as in flight. |
+//! | The importing bridges are partitioned from each other. | Each one reads. Subscriptions drop the duplicates, but a queue group that both reach handles events twice. |
+//! | All importing bridges are down at the same time, and every exporting bridge has restarted since they last reached it. | The position is lost, and the import starts afresh without a `Missed`. |
+//!
+//! # Monitoring
+//!
+//! `nebula why`, the attempts in errors and `reply().node` show a remote target as `bridge-1 → hq`.
+//! The error of a call that finds no node says why the import is missing. `nebula doctor` and the
+//! bridge's log report exports that no node serves or has published, and `doctor` also lists the
+//! clusters with only one bridge.
+//!
+//! To see all bridges and their exports, run the CLI with the outer realm and its secret. Use a
+//! bridge that the others connect to as the seed, because only that one has all their metrics.
+//!
+//! Draining the inner node withdraws the bridge's services within a second, and waits for the calls
+//! in flight. Draining the outer node withdraws nothing, because any cluster could request that.
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

@@ -32,6 +32,8 @@ pub struct Quota {
     ///
     /// Zero is treated as one. A call that has started runs to completion, and later calls are
     /// rejected until the quota has refilled enough to cover its bytes.
+    ///
+    /// A stream that uses the whole quota therefore makes the bridge reject that cluster's calls.
     pub bytes_per_second: u64,
 }
 

@@ -104,6 +104,9 @@ impl Gateway {
 
     /// Exposes the events of this name, from all nodes, as server-sent events. `?key=lobby` filters
     /// for events whose key equals that string or matches that [pattern](nebula::pubsub::Pattern).
+    ///
+    /// **Every client that [`caller`](Self::caller) admits can read all of these events**, because
+    /// the client chooses the filter. To restrict a client, check the query in that hook.
     pub fn expose_events(mut self, name: impl Into<String>) -> Self {
         self.events.insert(name.into());
         self
@@ -122,6 +125,11 @@ impl Gateway {
     ///
     /// A returned stream is collected into a list, and must finish within the method's timeout and
     /// within `max_body` bytes. Methods that take a stream cannot be tools.
+    ///
+    /// A tool is listed without types until the gateway has fetched its schema, and clients are not
+    /// notified when the list changes. A disconnect cancels a call, but `notifications/cancelled`
+    /// does not. `traceparent` is read from the headers or from `_meta`. An integer is accepted as
+    /// the argument `nebula-key`.
     ///
     /// ```
     /// # fn example(node: &nebula::Node) {
@@ -161,6 +169,14 @@ impl Gateway {
     /// The gateway then parses JSON that a host has sent as a string, rejects a call with a
     /// misspelled field, and tells the model about other unknown fields. When disabled, the service
     /// receives the arguments verbatim.
+    ///
+    /// A string such as `"5"` is parsed only where the schema accepts no such string, so an id
+    /// above 2⁵³ can keep its digits. A field is misspelled if it is unknown and resembles an
+    /// absent one, such as `due_on` for `dueOn`. An `alias` counts as known, unless its struct
+    /// derives `JsonSchema`, or is inside `flatten`, `tag` or `untagged`. An unknown argument
+    /// always fails the call.
+    ///
+    /// `nebula gateway` has `--no-check-tool-arguments`.
     pub fn check_tool_arguments(mut self, enabled: bool) -> Self {
         self.settings.checks_arguments = enabled;
         self
@@ -170,6 +186,21 @@ impl Gateway {
     /// Enabled by default.
     ///
     /// When disabled, they are served as the nodes describe them, with formats such as `uint64`.
+    ///
+    /// The JSON of requests and responses is the same either way. `nebula gateway` has
+    /// `--no-adapt-schemas`.
+    ///
+    /// | in the type's schema | in OpenAPI | in an MCP tool |
+    /// |---|---|---|
+    /// | a definition | a component | inlined, unless it is recursive or exceeds 256 KiB or 32 levels |
+    /// | an integer | `int32` if that holds all values, and otherwise `int64` | no `format`, and no bound beyond 2⁵³ |
+    /// | `null` alone, as for `()` | a nullable string whose `enum` has only `null`, because generators have no null type | unchanged |
+    /// | a tuple | also has `items` | also has `items` |
+    /// | an enum with `tag` | also has a `discriminator` | `oneOf` in arguments |
+    /// | an enum in a result | unchanged | also admits unlisted variants |
+    /// | a `format` that validators do not know | unchanged | moved to the `description` |
+    /// | a field with `default` that every sample writes | required, if no request contains its struct and it cannot be `null` | optional, because an older node may omit it |
+    /// | a type named `Status` | keeps its name; the gateway's error body becomes `NebulaStatus` | inlined |
     pub fn adapt_schemas(mut self, enabled: bool) -> Self {
         self.settings.adapts_schemas = enabled;
         self
@@ -190,6 +221,10 @@ impl Gateway {
     /// The headers that the hook returns are sent with the call, where plugins such as `Authorize`
     /// can read them. If the hook returns a status, that status is the response and no call is
     /// made. Without a hook, anyone may call the exposed methods.
+    ///
+    /// A header is large enough for an OpenID Connect token. `nebula-key` confines the client to
+    /// one actor. The OpenAPI document lists that header as a parameter of keyed methods, which is
+    /// required only without a hook. No header filters [events](Self::expose_events).
     ///
     /// ```
     /// use axum::http::request::Parts;

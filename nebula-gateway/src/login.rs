@@ -75,6 +75,9 @@ impl Login {
     /// where clients reach the router, including the path at which it is nested. Tokens for the
     /// tools have the audience `{public_url}/mcp`.
     ///
+    /// A nested router serves the metadata below its own path. A client that ignores the challenge
+    /// and looks at the root of the host needs a redirect from your app.
+    ///
     /// # Errors
     ///
     /// Fails if a URL is not an absolute HTTP or HTTPS URL without a query and a fragment, or if a

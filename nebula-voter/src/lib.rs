@@ -24,6 +24,19 @@
 //!
 //! The guide page `nebula::guide::locks` in the [`nebula`] documentation describes what is and is
 //! not guaranteed.
+//!
+//! # The log
+//!
+//! A voter stores its votes and the locks in `votes`, a write-ahead log with checksums. The log is
+//! compacted at each start, and whenever it exceeds both 1 MiB and twice its compacted size.
+//!
+//! After a crash, the voter drops a torn last write, which it never acknowledged. Any other damage
+//! fails the start with [`VoterError::Storage`], because a lost vote could be cast twice. A voter
+//! cannot detect that its file was replaced by an older copy. Nor can it detect the truncation of
+//! the last record before a power loss, or of records that 0.1.0 or older wrote.
+//!
+//! If the voters' clocks are correct, fencing tokens keep increasing even after all logs are lost.
+//! If a data directory moves to another node, the voter adopts that node's name within a second.
 
 mod change;
 mod disk;

@@ -94,6 +94,10 @@ impl Voter {
     /// The names are only used to bootstrap the Raft group at the first start. Use
     /// [`Voters`](crate::Voters) to change the membership later, and start each new voter with the
     /// voter list as it will be after the change.
+    ///
+    /// The first start needs all voters; the log and the errors of lock requests list the missing
+    /// ones. If a cluster has two Raft groups by mistake, the later one grants no locks, and logs
+    /// how to fix that.
     pub fn among(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.among = Some(nodes.into_iter().map(Into::into).collect());
         self
@@ -101,6 +105,9 @@ impl Voter {
 
     /// Starts the voter, which runs until the node stops. Does not wait for the other voters: see
     /// [`RunningVoter::ready`].
+    ///
+    /// A leader that shuts down transfers its leadership, so lock requests wait only for a fraction
+    /// of a second.
     ///
     /// # Errors
     ///

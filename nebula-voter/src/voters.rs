@@ -32,6 +32,10 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Admin handle for the Raft voters of a cluster, as used by the `nebula voters` command. The node
 /// need not be a voter, and may be hidden.
 ///
+/// Membership changes are atomic. New voters are promoted once all of them have caught up, and the
+/// change fails if that takes more than 30 s. If the leader is lost meanwhile, the change is rolled
+/// back and retried.
+///
 /// ```no_run
 /// use nebula_voter::{VoterState, Voters};
 ///

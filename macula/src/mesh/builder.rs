@@ -152,12 +152,21 @@ impl MeshBuilder {
     ///
     /// `[::]` is dual-stack, or IPv4 only on a system without IPv6. `0.0.0.0` means all IPv4
     /// addresses, and such a node cannot reach IPv6-only nodes.
+    ///
+    /// A [hidden](Self::hidden) node also listens on all addresses by default.
     pub fn listen(mut self, addr: SocketAddr) -> Self {
         self.listen = Some(addr);
         self
     }
 
     /// Sets the address that other nodes dial, if it differs from the listen address.
+    ///
+    /// A node advertises one address on all networks. If it listens on all addresses, the default
+    /// is the source address of the route to its seeds or, without seeds, of its default route.
+    /// That is a loopback address if `listen` is set and the first seed is one, or if there is no
+    /// such route. The node then logs a warning, because other machines cannot dial it.
+    ///
+    /// Setting an address declares the node reachable there, so it needs no relay.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
         self.advertise = Some(addr);
         self
@@ -185,6 +194,12 @@ impl MeshBuilder {
     /// does not resolve to a known member. SRV records are used only with the feature `dns`.
     ///
     /// [`DEFAULT_PORT`]: crate::DEFAULT_PORT
+    ///
+    /// # Retries
+    ///
+    /// SRV targets are tried by priority and weight. An unresponsive seed is retried with a backoff
+    /// of up to 15 s. The sides of a healed partition merge if it lasted less than a day, or if a
+    /// node has a seed on the other side.
     pub fn seed(mut self, seed: impl Into<String>) -> Self {
         self.seeds.push(seed.into());
         self
@@ -225,6 +240,8 @@ impl MeshBuilder {
 
     /// Sets how long `start` waits for the first peer. On timeout `start` returns, and the node
     /// keeps retrying. The default is 5 s.
+    ///
+    /// The first node of a cluster waits for the full timeout if it has seeds other than itself.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
         self
@@ -258,6 +275,18 @@ impl MeshBuilder {
     /// Makes this node a relay for nodes behind a NAT. Every node of the realm must be able to
     /// reach it, so configure the [listen](Self::listen) address, and the address to
     /// [advertise](Self::advertise) if that differs.
+    ///
+    /// A node stays connected to one or two relays, which tell it whether it is behind a NAT. The
+    /// first call to such a node is relayed. Within a second, both nodes switch to a direct path,
+    /// by hole punching or on their LAN, and they fall back to the relay if that path fails.
+    ///
+    /// Some NATs allow no direct path, such as those of two mobile networks. The nodes then retry
+    /// after 5 s and back off, to every 5 minutes while there are no calls. Any other node is also
+    /// dialled through relays if it does not respond within 200 ms, so with up to 10 ms of latency
+    /// to the relays, its first call takes at most half a second.
+    ///
+    /// If the only relay crashes and restarts promptly, relayed calls resume within about 4 s, even
+    /// if it has a new key.
     pub fn relay(mut self, limits: RelayLimits) -> Self {
         self.relay = Some(limits);
         self
@@ -271,6 +300,27 @@ impl MeshBuilder {
     /// accepts up to 4096 connections.
     ///
     /// Startup fails with [`StartError::BindTcp`] if the port is in use or not permitted.
+    ///
+    /// # Tunnels
+    ///
+    /// A node cannot know whether a seed is a relay, so while no relay responds, it tries TCP for
+    /// any seed that is unresponsive for 0.5 s. A node that listens on loopback never does. On TCP,
+    /// a node dials its peers through relays immediately, but still connects directly on its LAN.
+    /// It retries UDP with a backoff from 1 s to 30 s, and logs each switch. Calls in flight finish
+    /// over TCP. A closed tunnel is reopened, which delays calls but fails none.
+    ///
+    /// The outer TLS layer only gets through firewalls: the QUIC connection inside authenticates
+    /// and encrypts as over UDP.
+    ///
+    /// # Proxies
+    ///
+    /// A node reads `https_proxy`, `all_proxy` and `no_proxy`, in either case. `no_proxy` lists
+    /// domains, addresses and networks such as `10.0.0.0/8`. The node sends `CONNECT` for the
+    /// seed's host name, even if its own lookup fails or takes more than 0.5 s. It also uses that
+    /// name as SNI and `Host`.
+    ///
+    /// If the proxy fails, or takes more than a second, the node also connects directly. It logs
+    /// `cannot connect through the HTTP proxy`, which `nebula doctor` shows for five minutes.
     pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
         self.relay.get_or_insert_default();
         self.relay_tcp = Some(addr);
@@ -285,6 +335,14 @@ impl MeshBuilder {
     /// TCP port is taken or blocked, or if the link breaks, calls continue on QUIC: none fails,
     /// runs twice or changes its order.
     ///
+    /// Both nodes must allow the link, and hidden nodes use none. A node listens on TCP only while
+    /// it offers a link, for at most 2 s, and no call waits for that. A reset delays calls by a
+    /// round trip, and a firewall that starts to drop TCP by about 150 ms.
+    ///
+    /// An open link takes about 0.5 MiB for buffers, and retains up to about 2 MiB of
+    /// unacknowledged messages. After messages of 16 KiB or more, it also pools up to 6 MiB. All of
+    /// this is freed when the link closes.
+    ///
     /// ```
     /// let quic_only = macula::Mesh::builder("api").tcp_links(false).unix_links(false);
     /// ```
@@ -298,6 +356,9 @@ impl MeshBuilder {
     ///
     /// **A Unix link is not encrypted.** It connects only processes of the same user, after both
     /// have proved that they are the ends of the authenticated QUIC connection.
+    ///
+    /// The processes must share a network namespace. Otherwise, or with `false`, they use a TCP
+    /// link.
     pub fn unix_links(mut self, on: bool) -> Self {
         self.unix_links = on;
         self

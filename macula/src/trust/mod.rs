@@ -17,6 +17,27 @@
 //! # Limits
 //! A credential is at most 6 KiB, with at most four intermediate certificates. `notBefore` is not
 //! enforced, so that a device without a clock can join. A node holds at most 4096 revocations.
+//!
+//! A node whose clock is far ahead isolates itself. The expiry of the CAs in `ca.crt` is ignored.
+//!
+//! | subject | accepted |
+//! |---|---|
+//! | `ca.crt` | the trusted CAs |
+//! | `tls.crt` | the node's certificate, followed by any intermediate CAs |
+//! | `tls.key` | unencrypted PEM that is not world-readable |
+//! | keys | Ed25519, ECDSA with P-256 or P-384, RSA with 2048 to 4096 bits |
+//! | extended key usage | absent, or including `clientAuth` |
+//! | names and tags in the URI | percent-encoded, except for letters, digits and `._-` |
+//!
+//! CRLs, OCSP, CAs with URI name constraints, ECDSA signatures with SHA-512 and the fixed ids of
+//! csi-driver-spiffe are not supported. The key usage extension is not checked.
+//!
+//! # Reloading
+//! A node keeps its previous certificate if the new files are invalid or half-written, or have
+//! another name or other tags. It keeps its previous secrets if a file is invalid, if both files
+//! have the same secret, or if it has accepted neither of the new secrets before. It logs why.
+//!
+//! The cluster never sends a new secret, because a thief of the old one would receive it too.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -49,6 +49,8 @@ impl Tool {
     ///
     /// Characters other than ASCII letters, digits and `-` become `_`. A name that is empty, is
     /// longer than 64 characters or is shared with another tool gets a hash suffix.
+    ///
+    /// These rules exist because many model APIs accept no other names.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self

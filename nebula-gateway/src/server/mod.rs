@@ -85,6 +85,12 @@ const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 ///   client receives the response and not a connection reset.
 /// - It normalizes unnecessary percent-encoding, so that `/f%69nd` and `/find` are the same path.
 /// - It adds a JSON status to a 404 without a body, as for other errors.
+///
+/// # Compared with `axum::serve`
+///
+/// `axum::serve` has no timeouts, and leaves failed streams open behind nginx. A client that is
+/// still sending may see a broken pipe instead of an early 401 or 413. At shutdown, it resets the
+/// connections in the accept backlog, and waits for browsers that are subscribed to events.
 pub fn serve<'a, T>(
     listener: TcpListener,
     app: Router,

@@ -33,6 +33,81 @@
 //! # node.shutdown().await
 //! # }
 //! ```
+//!
+//! `visits.key("/home")` is itself a client, of type `VisitsClient<WithKey>`, which you can store.
+//! It sends the key in the header [`KEY_HEADER`](crate::call::KEY_HEADER), which a call by name
+//! must set itself.
+//!
+//! # Placement
+//!
+//! A key moves only when its node leaves, or when a new node takes its share of about 1/n of the
+//! keys. A few hot keys therefore make the load uneven. Do not restrict calls with a selector or a
+//! version, because only the owner can run them.
+//!
+//! While nodes start, pause and stop gracefully, a key has one actor at a time. The exception is
+//! nodes that start concurrently without an existing provider: they act as if partitioned until
+//! they connect.
+//!
+//! When a partition heals, both actors of a key are deactivated, because each may have missed the
+//! other's writes. The old one is deactivated even if the second is already gone. A node that was
+//! declared dead cannot know which keys are affected, so it deactivates all its actors.
+//!
+//! # Ordering
+//!
+//! Calls and casts from one task to one key run in the order in which they were first polled, on a
+//! multi-threaded runtime too. Priorities do not reorder a mailbox.
+//!
+//! | the order is not guaranteed | because |
+//! |---|---|
+//! | if a plugin's `around` awaits before `next` | a call enters the mailbox only in `next` |
+//! | while the actor moves, or its node fails | each call fails over separately |
+//! | while nodes with different types negotiate an encoding | a resent call can be overtaken |
+//!
+//! To keep the order, a call that must open a connection or its own QUIC stream holds back its
+//! node's later calls to that actor until it has finished. A large or streaming call also takes one
+//! more round trip.
+//!
+//! # Cancellation
+//!
+//! A call that is cancelled in the mailbox never runs. A running method outlives its caller, and so
+//! do its own calls, unless it makes them through `client.within(&cx)`. A panic or a deadline drops
+//! the actor only if the method takes `&mut self`. What it has saved is not rolled back.
+//!
+//! # Cycles
+//!
+//! A call from a loader, a timer or `on_leave` to its own key is denied with `call_cycle`, like one
+//! from a method. Bridges deny a cycle through another cluster. A cycle through a spawned task is
+//! not detected, and fails at its deadline.
+//!
+//! Casts and background jobs form no cycle. A cast to an actor does not inherit its sender's
+//! deadline, so a chain of casts can continue indefinitely.
+//!
+//! # Plugins
+//!
+//! Plugins see a call before it enters the mailbox, so the time in `around` includes the wait for
+//! the actor. Loaders, timers and `on_leave` bypass plugins.
+//!
+//! - `Cache` keeps each actor's replies separately. A write does not invalidate them.
+//! - `Timeout` measures from the start of the method, but includes the wait for a streaming method.
+//!   It interrupts a method as a deadline does.
+//! - `ConcurrencyLimit` counts the calls in mailboxes, so a hot key can exhaust it. Prefer
+//!   `max_concurrent`.
+//! - Restarting a plugin keeps the actors. The plugin `keyed`, which hosts them, cannot be removed
+//!   or replaced.
+//!
+//! # Drain and shutdown
+//!
+//! When a service drains, running methods finish, and the calls in its mailboxes fail over. The
+//! drain succeeds once all actors are deactivated. A stopping service keeps its keys while their
+//! methods run, and aborts them after 50 s.
+//!
+//! A node that shuts down drains its keyed services first, so `on_leave` can still call its other
+//! services and publish events. That counts towards the grace period, but leaves the other services
+//! at least 2 s. Actors that remain 5 s after the grace period are dropped without `on_leave`, and
+//! `shutdown` returns an error.
+//!
+//! A service that is merely not ready keeps its actors, except those whose keys are called on
+//! another node meanwhile. Their timers wait until it is ready.
 
 // Nearly all of this module is generic over the actor type, so that it generates no machine code in
 // programs without keyed services.

@@ -72,6 +72,12 @@ impl Service {
     /// a [`nebula::Error`](crate::Error), and otherwise with the retryable
     /// [`CallError::NoProvider`](crate::CallError::NoProvider), which has the error's message.
     ///
+    /// An activation continues if its calls time out or are cancelled. A panic counts as an error.
+    /// Except for a `Status`, the node logs `activation failed`, and `nebula doctor` reports it.
+    ///
+    /// Loaders have 1,024 slots of their own. If the service sets `max_concurrent`, loaders and
+    /// methods share that limit, so stalled loaders can delay active actors.
+    ///
     /// ```
     /// # use nebula::{Service, prelude::*};
     /// # #[service(global, keyed)]
@@ -138,6 +144,14 @@ impl Service {
     /// mailboxes together hold at most 16 times the larger of `queue` and 1,024.
     ///
     /// Any other service fails to start with this setting.
+    ///
+    /// # Deadlines
+    ///
+    /// On arrival, a call is judged by the recent run times of the methods ahead of it. At the head
+    /// of the mailbox, it is rejected if less time is left than its method's mean run time or, once
+    /// the actor is overloaded, its longest recent one. A call that is slower than all recent ones
+    /// can still be interrupted. A call that times out while it waits fails with `Deadline` and
+    /// `Executed::No`. Timers are never rejected.
     #[inline]
     pub fn mailbox(self, calls: usize) -> Self {
         self.set_keyed("mailbox", |settings| settings.mailbox = calls)
@@ -186,6 +200,14 @@ impl Service {
     ///
     /// All providers must agree on this setting. A provider that disagrees fails to start, as does
     /// a service that is not keyed.
+    ///
+    /// # Shards
+    ///
+    /// A shard's lock has a name such as `Cart/17`, and activating its first actor takes a Raft
+    /// write. If the lock is lost, running methods are cancelled at their next await.
+    ///
+    /// Shards are placed and moved as a whole. So the load is less even, at most 64 nodes host
+    /// actors, and one long call keeps its whole shard on the old node.
     #[inline]
     pub fn exclusive(self) -> Self {
         let service = self.set_keyed("exclusive", |settings| settings.is_exclusive = true);

@@ -55,6 +55,9 @@ impl<'n> Acquire<'n> {
 
     /// Sets how long to wait. By default the request waits indefinitely for the lock, but at most
     /// 10 s while the Raft voters are unavailable.
+    ///
+    /// The timeout includes the round trip to the voters, so zero always fails. The error names the
+    /// holder.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self

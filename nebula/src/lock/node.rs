@@ -44,6 +44,10 @@ impl Node {
     /// are logged, and the job continues. The job holds the [lock](Self::lock) of the same name, so
     /// it needs a Raft voter.
     ///
+    /// The period is at least 1 ms. The voters store the time of the last run, so the schedule
+    /// survives restarts, and an overdue run starts immediately. Code that blocks its thread is not
+    /// cancelled when the lock is lost, so only the fencing token protects its data.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # use nebula::lock::FencingToken;

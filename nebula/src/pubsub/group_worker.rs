@@ -40,6 +40,14 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builder for joining a queue group: see [`Subscribe::group`](super::Subscribe::group).
+///
+/// - An event is queued on the publishing node until a worker is free. When the last worker leaves,
+///   the queue is kept for a minute in case another joins.
+/// - If a worker's node is lost, only an `idempotent` event is redelivered. It fails permanently
+///   once three workers were lost with it.
+/// - If a worker cannot decode an event, the other workers are tried.
+/// - Handlers have no timeout, and `nebula doctor` does not report one that hangs. After 24 hours,
+///   the publishing node logs that the event may have failed.
 #[must_use = "no events are handled until `.each(..)` is awaited"]
 pub struct JoinGroup<'n, E> {
     node: &'n Node,
@@ -67,6 +75,9 @@ impl<'n, E: Event> JoinGroup<'n, E> {
     /// A handler error is logged, and returned to a publisher that waits for the result
     /// ([`acknowledged`](super::Publish::acknowledged)). The event is not redelivered to another
     /// worker.
+    ///
+    /// A handler that captures a variable must clone it for each event:
+    /// `move |sold: Received<Sold>| { let db = db.clone(); async move { .. } }`.
     pub fn each<F, R>(self, handle: F) -> StartWorker<'n>
     where
         F: Fn(Received<E>) -> R + Send + Sync + 'static,
@@ -119,6 +130,9 @@ impl<E: fmt::Display> WorkerResult for Result<(), E> {
 
 /// A worker that has not started. Awaiting it starts the worker and returns the [`ServiceHandle`]
 /// that pauses and stops it. Pausing or stopping lets in-flight events finish.
+///
+/// The future resolves once the publishers know of the group. Dropping the handle does not stop the
+/// worker.
 ///
 /// # Cancel safety
 ///

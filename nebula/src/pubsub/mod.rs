@@ -37,6 +37,17 @@
 //! unless it is [`lossless`](Subscribe::lossless).
 //!
 //! See the guide page [Events](crate::guide::events) for more.
+//!
+//! An event is encoded once, and sent once to each node that subscribes to its key. Subscriptions
+//! on the publishing node share the original value. The routing table lists subscribers as the
+//! service `event:Sold`, and a queue group as `event:Sold@billing`.
+//!
+//! # Retained events
+//!
+//! With `keep_last`, a new subscription first receives the retained events, after a [`Missed`] if
+//! keys were evicted. After an interruption, it receives the number of missed events, and then the
+//! retained ones. Among several publishers of a key, their clocks decide which event is the last.
+//! The events of a node that does not respond within a second may be missing until it updates them.
 
 mod announce;
 pub(crate) mod bridging;

@@ -39,6 +39,9 @@ impl Node {
     /// [`Subscription`](crate::pubsub::Subscription) once all publishing nodes know of it, or after
     /// two seconds.
     ///
+    /// A publisher that does not respond within a second learns of the subscription later, so its
+    /// first events may be missed.
+    ///
     /// ```no_run
     /// # use nebula::{Node, event};
     /// # use serde::{Deserialize, Serialize};
@@ -102,6 +105,8 @@ impl Node {
 
     /// Subscribes to the JSON values of a string topic, or of all topics that match a
     /// [pattern](crate::pubsub::Pattern) such as `sensors.#`. Requires the `json` feature.
+    ///
+    /// It does not receive typed events.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {

@@ -62,6 +62,9 @@ struct Options {
 pub struct Published {
     /// The number of nodes with a matching subscription, including this node. Another node may
     /// still count for 30 s after its last subscription was dropped.
+    ///
+    /// Nodes that subscribe only to other keys count for a few milliseconds after the type's first
+    /// event, and always if their key has another type.
     pub nodes: usize,
     /// The number of queue groups. One worker in each gets the event.
     pub groups: usize,
@@ -97,6 +100,9 @@ impl<'n, E: Event> Publish<'n, E> {
 
     /// Waits until all subscribers have the event in their buffers, and one worker of each group has
     /// handled it.
+    ///
+    /// The [timeout](Self::timeout) covers both the wait for a worker and its handler. If no worker
+    /// has started by then, the event is removed from the queue, and the error says so.
     pub fn acknowledged(mut self) -> Self {
         self.options.acknowledged = true;
         self

@@ -14,6 +14,27 @@
 //!
 //! The guide page [Shared state](crate::guide::shared_state) describes what is and is not
 //! guaranteed.
+//!
+//! # Replication
+//!
+//! A node sends its changes directly to all other nodes, in batches of 10 ms, or of 10 ms per 32
+//! nodes in a large cluster. Idle nodes compare their replicas every five seconds (anti-entropy).
+//!
+//! Clocks only break ties between writes whose nodes had not seen each other's write. A node that
+//! has seen a value can always overwrite it, even if its clock is behind.
+//!
+//! The writes of a node that starts at the same moment may arrive a few milliseconds after
+//! `synced()` has returned. To replace the only node of a cluster, stop it after `synced()` has
+//! returned on the new node, which otherwise gets [`SharedError::SourceLeft`].
+//!
+//! # Types
+//!
+//! Keys and set elements need a deterministic encoding, so a `HashSet` in them is rejected: use
+//! `BTreeSet` and `BTreeMap`. Lookups keep working after a compatible change of their type.
+//!
+//! A node skips values that it cannot decode, and logs a warning. It drops unknown fields when it
+//! writes a value back, unless the type has a catch-all such as
+//! `#[serde(flatten)] extra: BTreeMap<String, serde_json::Value>`.
 
 mod encoded;
 mod error;

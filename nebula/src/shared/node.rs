@@ -52,6 +52,19 @@ impl Node {
     /// # Cancel safety
     ///
     /// Once the future has been polled, the ids are reclaimed even if the future is dropped.
+    ///
+    /// # Writer ids
+    ///
+    /// Each id takes 70 bytes in every replica, plus 150 bytes per counter that was updated under
+    /// it. A node that shuts down hands its id to the next node that starts, which is safe with
+    /// replicas of any age because nothing is deleted. Obtaining an id takes at most two seconds.
+    /// Until then, a node does not replicate its writes, and a counter's `watch()` does not show
+    /// them. Once synced, it drops the older values of the keys that it has written by then.
+    ///
+    /// An id is abandoned if its node crashes, or if no node is left to take it. `nebula doctor`
+    /// suggests reclaiming from 256 abandoned ids on. The state does not shrink, but does not grow
+    /// until they are used up. The check for lost nodes includes short-lived ones, which `doctor`
+    /// does not report. An on-disk copy that is merely out of date is harmless.
     pub async fn reclaim_writer_ids(&self) -> Result<usize, SharedError> {
         let node = self.clone();
         run_in_task(self, async move { replicated::request_reclaim(&node).await }).await
@@ -62,6 +75,13 @@ impl Node {
     ///
     /// The objects then survive a stop or crash of all nodes, except for changes in the last second
     /// before a crash. Requires the `persist` feature.
+    ///
+    /// Call this before the first [`shared`](Self::shared). The loaded state is merged with that of
+    /// the other nodes. Changes are flushed four times a second, and at shutdown.
+    ///
+    /// If the file is corrupt, the error names it: delete it, and the node resyncs from the others.
+    /// While the disk is full or failing, the node keeps running, logs the error once a minute and
+    /// sets `nebula_shared_storage_failing` to 1. It flushes everything once the disk recovers.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {

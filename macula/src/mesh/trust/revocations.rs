@@ -42,6 +42,22 @@ impl Mesh {
     ///
     /// This node's certificate does not have the role `admin` or expires before `issued_until`, or
     /// 4096 names are revoked already.
+    ///
+    /// # Limits
+    ///
+    /// - A certificate counts as issued at the start of its validity. If the issuer's clock is
+    ///   ahead, that is in the future. `nebula revoke` allows for this only for connected members:
+    ///   for a leaf or an offline node, set `--before` to the time that `nebula cert show` prints.
+    /// - Only the latest revocation of a name is kept. To replace it, as during a change of the CA,
+    ///   give a time that is at least one second later.
+    /// - A node that is partitioned, or starts without its `.revoked` file, admits the holder until
+    ///   it connects to a node that has the revocation. `nebula doctor` warns if no node can write
+    ///   that file.
+    /// - While nodes also accept a cluster secret, the holder can return with that secret.
+    /// - The holder's locks expire, but its writes to shared state stay. If it is readmitted, so do
+    ///   those that it made while it was revoked.
+    /// - An admin's revocations stay valid after that admin is revoked. Only a change of the CA
+    ///   drops them.
     pub fn revoke(&self, name: &str, issued_until: SystemTime) -> Result<(), RevokeError> {
         let policy = self.0.trust.policy.load();
         let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;

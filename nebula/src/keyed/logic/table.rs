@@ -26,6 +26,11 @@ const MIN_STALL: Duration = Duration::from_secs(2);
 type KeyIndex = std::collections::HashMap<Arc<str>, u32>;
 
 /// The reason for an actor's deactivation, passed to `on_leave`.
+///
+/// The hook runs for up to 5 s, after the actor's last call and before the key's next activation.
+/// It is skipped after a crash, an interrupted `&mut self` method or timer,
+/// [`Key::discard`](crate::keyed::Key::discard), or the loss of the lock in
+/// [exclusive mode](nebula::Service::exclusive).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum LeaveReason {

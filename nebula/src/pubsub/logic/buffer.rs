@@ -209,6 +209,8 @@ pub enum MissedReason {
     /// The two nodes could not reach each other for some time.
     Disconnected,
     /// The event cannot be deserialized on this node, because of an incompatible schema change.
+    ///
+    /// All subscriptions to the type report this, whichever keys they filter on.
     Unreadable,
     /// The publisher evicted retained events because it has published too many keys. Reported to a
     /// new subscription to events with `keep_last`.

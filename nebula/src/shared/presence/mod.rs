@@ -42,6 +42,9 @@ use crate::node::Node;
 /// A node's entries are removed everywhere when the node leaves, and a few seconds after it crashes
 /// or becomes unreachable. Several entries can have the same key, such as a user with two devices.
 ///
+/// During a partition, each side sees only its own entries. A [watched](Self::watch) change carries
+/// all values of its key, so in a large chat room, give each visitor a separate key.
+///
 /// ```
 /// use nebula::prelude::*;
 /// use nebula::shared::{Key, Presence};
