@@ -1,6 +1,10 @@
 //! Passes the actor key of a keyed service. HTTP clients send it as a header, and MCP clients as a
 //! tool argument, since a model cannot set headers.
 
+// Percent-decoding `nebula-key` would change the meaning of existing keys that contain `%`.
+// `nebula-key-encoded` carries any key in ASCII, and the gateway decodes it, so nodes of all
+// releases see the same key.
+
 use std::collections::BTreeMap;
 
 use axum::http::HeaderMap;

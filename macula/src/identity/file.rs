@@ -1,3 +1,7 @@
+// By default, a node does not persist its private key: with a default path, starting a program
+// twice would produce two nodes with the same key. The trade-off is that a node without a stored
+// identity restarts as a different node, and the cluster must detect that the old node is gone.
+
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};

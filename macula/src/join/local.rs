@@ -14,6 +14,9 @@
 //! Limits: at most 4096 files are read. An address is only a hint, because the node may have exited
 //! since.
 
+// The directory must belong to the user and have mode 0700, because any process that gets dialled
+// can try to brute-force the cluster secret.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;

@@ -11,6 +11,10 @@
 //!
 //! A node that fails together with all of its neighbours stays listed until some node dials it.
 
+// Control flow: this file replaces SWIM's probes with heartbeats on a node that connects only to
+// its neighbours; `partial/neighbours.rs` decides whom to dial. For a bridge, `peering.rs` in
+// `nebula-federation` names the importers.
+
 mod neighbours;
 
 use std::collections::BTreeSet;

@@ -1,3 +1,8 @@
+// A handler extends its deadline without asking the caller, because that takes a round trip, for
+// which the call may have no time left. The caller enforces the same limits as the server, so a
+// faulty server cannot keep it waiting. The trade-off is that an extension may arrive after the
+// caller has timed out.
+
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

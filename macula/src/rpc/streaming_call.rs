@@ -6,6 +6,15 @@
 //! stream stops without that marker, an ordinary reply carries the reason. So an older node without
 //! streaming support receives only the request, and rejects it.
 
+// QUIC streams share the connection's flow control window, so two stalled readers would block every
+// call, and small per-stream windows would limit throughput on high-latency paths. So a stream's
+// credit starts at 16 KiB and doubles while its reader keeps reading, and total credit is capped so
+// that a third of the window remains for other messages. Opening a stream with an ordinary request
+// reuses the call driver, admission control and rejections, and needs no new protocol version.
+// Input is not sent until credit is granted, so the call can still fail over to another node.
+// Fetching the next items with repeated calls would cost a round trip each, and would leak state
+// when a caller disappears.
+
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;

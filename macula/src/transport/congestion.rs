@@ -6,6 +6,10 @@
 //! bandwidth-delay product of a fast network. The remaining data waits in the sender's stream
 //! buffers, where small messages can overtake it.
 
+// One connection therefore cannot saturate a network above 10 Gbit/s. A lower minimum would cut the
+// latency of calls beside a stream, but halves its throughput at 128 KiB, and acknowledging sooner
+// costs small calls 9 % more CPU time.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::any::Any;

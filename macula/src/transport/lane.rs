@@ -1,3 +1,10 @@
+// Sharing a stream causes head-of-line blocking: a lost packet delays everything behind it. But at
+// 1 % loss, one stream per call needs more packets and is no faster (p99). On a low-latency path,
+// four streams cost 2.5 times the CPU time of one. Medium-sized bodies use the shared stream too,
+// which saves a third of their CPU time, but only on fast network paths: at 100 Mbit/s they would
+// make a small call take 11 ms instead of 2 ms. Large bodies get one task each; a single task for
+// all of them is no faster.
+
 mod bulk;
 
 use std::collections::VecDeque;

@@ -161,7 +161,7 @@ fn missing_truncated_or_mismatched_file_is_named() {
     assert!(read_error(dir.path()).contains("`tls.key` must belong to `tls.crt`"));
 }
 
-/// The samples of format 1, made with OpenSSL from the description in `docs/protocol.md`.
+/// The samples of format 1, made with OpenSSL from the description in `docs/internals/protocol.md`.
 #[test]
 fn samples_of_the_credential_and_the_revocation_file_are_accepted() {
     let verifier = samples::verifier();

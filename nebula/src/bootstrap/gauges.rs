@@ -1,5 +1,5 @@
 //! Reports the metrics of a node through the crate `metrics`. Their names are listed in the guide:
-//! `docs/guide/observability.md`.
+//! `docs/reference/metrics.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

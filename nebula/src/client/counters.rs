@@ -1,5 +1,5 @@
 //! Counters for a node's calls, reported through the `metrics` facade; no-ops without the feature.
-//! The metric names are listed in `docs/guide/observability.md`.
+//! The metric names are listed in `docs/reference/metrics.md`.
 
 use crate::client::error::attempt::Outcome;
 

@@ -1,5 +1,10 @@
 //! The future of a unicast call.
 
+// As async functions, `UnicastState`, `CallDriver` and `ResponseFuture` would be larger than a
+// kilobyte and allocate more. Manual polling saves a fifth of the instructions of a remote call.
+// Boxed futures are still used to wait for a provider, and to continue a local call after its first
+// poll.
+
 use std::fmt;
 use std::hint::cold_path;
 use std::ops::ControlFlow;

@@ -1,5 +1,10 @@
 //! The gauges of the local node, and the loop that publishes them.
 
+// Load reports take several seconds to cross 50 nodes, and old nodes reject larger ones. Sending
+// gauges straight to each member takes one hop, needs less traffic than a gossip fan-out of the
+// same speed, and costs nothing on nodes without gauges. Its cost grows with the cluster, so the
+// interval grows too.
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

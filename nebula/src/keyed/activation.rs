@@ -3,6 +3,13 @@
 //! An activation belongs to its key, not to the call that triggered it. It serves all calls in the
 //! mailbox, and continues if they give up.
 
+// An activation serves every call in the mailbox, so it runs in its own task under its own timeout.
+// If it ran within the first call, a backlog would hand each attempt to the call with the least
+// time left, and a slow loader would never finish. Likewise, a started method outlives its caller,
+// because interrupting it costs the actor for all callers. The cost is work whose result is
+// discarded; `cancel_with_caller` avoids that. The method moves to a task only when its caller
+// leaves, so other calls need no extra task.
+
 use std::sync::Arc;
 use std::time::Duration;
 

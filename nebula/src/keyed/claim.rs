@@ -1,5 +1,11 @@
 //! Claims a key from the other nodes, and acquires its lock if the service is exclusive.
 
+// A node waits indefinitely for a live node's reply, and not at all for a node whose connection is
+// unresponsive. A short timeout would produce duplicate actors, because the first connection to a
+// live node can take longer. A long timeout would delay the recovery from every crash. Nodes query
+// each other instead of trusting the directory, which is always slightly stale. A lock per key
+// would cost a Raft write for each actor, and would make all keyed services depend on voters.
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,6 +3,11 @@
 //! A method that has started belongs to its actor. If the caller leaves, the method moves to a task
 //! and runs until its deadline.
 
+// If a call took its slot before it waited for the actor, the backlog of one hot key would occupy
+// all slots of the service. The gate in front of the mailboxes only bounds their total, and has no
+// queue, because a queue with priorities would reorder calls. The cost is that an actor is blocked
+// while its next call waits for a slot.
+
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;

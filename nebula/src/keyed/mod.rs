@@ -1,7 +1,7 @@
 //! Keyed services: one actor per key, which lives on one node and handles one call at a time.
 //!
 //! Actors are in memory, so unsaved state is lost when their node crashes. See [Keyed
-//! services](crate::guide::keyed) for the guarantees and their limits. The API calls an actor an
+//! services](crate::guide::actors) for the guarantees and their limits. The API calls an actor an
 //! "object".
 //!
 //! ```
@@ -108,6 +108,15 @@
 //!
 //! A service that is merely not ready keeps its actors, except those whose keys are called on
 //! another node meanwhile. Their timers wait until it is ready.
+
+// Control flow: the generated `key(..)` sets a header and a policy (`client/key.rs`). On the
+// server, `objects.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`), without using a
+// plugin hook. `handler.rs` waits for exclusive access (`turn.rs`) and then for a slot, runs the
+// method, and moves it to a task if the caller leaves. If the actor is not active, `activation.rs`
+// spawns a task that claims the key from the other nodes (`claim.rs`, `exchange.rs`,
+// `logic/claims.rs`) and runs the loader. `upkeep.rs` watches the directory, hands keys off
+// (`logic/handoff.rs`) and deactivates actors. `service/sequencer.rs` keeps the calls of a key in
+// order on paths that cannot proceed synchronously, on the server and in `client/driver/order.rs`.
 
 // Nearly all of this module is generic over the actor type, so that it generates no machine code in
 // programs without keyed services.

@@ -1,5 +1,10 @@
 //! In-memory timers of an actor.
 
+// A stored timer costs a database write per tick, and background jobs already provide that. Timers
+// do not keep their actor alive, or an actor with a periodic timer would never be deactivated.
+// Reactivation after a move is optional because it runs the loader for every moved actor, whether
+// or not that actor is called again.
+
 use std::any::type_name;
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,6 +28,9 @@
 //! - If the contract does not declare `singleton`, clients wait for a failover only if they set
 //!   `wait_for_provider`.
 
+// Control flow: `acquire.rs` requests locks in the node's single session (`session.rs`), `lease.rs`
+// tracks its expiry, and `voters.rs` finds the leader. Singletons and periodic jobs build on locks.
+
 mod acquire;
 mod clock;
 #[doc(hidden)]

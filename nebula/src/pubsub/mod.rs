@@ -49,6 +49,13 @@
 //! retained ones. Among several publishers of a key, their clocks decide which event is the last.
 //! The events of a node that does not respond within a second may be missing until it updates them.
 
+// Control flow: `publish.rs` encodes an event, and `topic.rs` assigns its sequence number and
+// queues it for each node and group. One task per event type and node sends batches
+// (`transfer.rs`). On the subscribing node, `logic/sequence.rs` orders the batches, and
+// `subscribers.rs` fills the buffers. `hub.rs` opens and closes queues as the directory changes,
+// and `announce.rs` tells publishers the subscribed keys. `group_sender.rs` and `group_worker.rs`
+// are the two sides of a queue group.
+
 mod announce;
 pub(crate) mod bridging;
 mod contract;

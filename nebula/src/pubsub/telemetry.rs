@@ -1,5 +1,5 @@
 //! Per-event-type counters, which are no-ops without the `metrics` feature, and the publish span.
-//! Their names and fields are listed in `docs/guide/observability.md`.
+//! Their names and fields are listed in `docs/reference/metrics.md`.
 
 use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span, span_enabled};

@@ -4,6 +4,10 @@
 //! it is found with one atomic load. Later services can be swapped while in use, so reading them
 //! also costs a reference count increment.
 
+// A call keeps the version that it started with. The first entry stays in memory until the node
+// shuts down, so it holds the implementation only weakly: files and connection pools are released
+// when the service stops, and a later call is rejected as not executed.
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;

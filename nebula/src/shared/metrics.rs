@@ -1,5 +1,5 @@
 //! Shared state metrics for the `metrics` facade; no-ops without the feature. The names are listed
-//! in `docs/guide/observability.md`.
+//! in `docs/reference/metrics.md`.
 
 /// Size and replication statistics for one kind of object on a node.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -36,6 +36,11 @@
 //! writes a value back, unless the type has a catch-all such as
 //! `#[serde(flatten)] extra: BTreeMap<String, serde_json::Value>`.
 
+// Control flow: `hub.rs` holds each kind of shared object behind a mutex, with a sender task per
+// node. `presence/` and `replicated/` decide what to send and how to merge it, without I/O.
+// `objects.rs` and `handle.rs` provide change streams. In `replicated/`, `custody.rs` moves writer
+// ids from stopping nodes to starting ones, and `reclaim.rs` recovers those of crashed nodes.
+
 mod encoded;
 mod error;
 mod handle;

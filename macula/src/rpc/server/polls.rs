@@ -1,6 +1,9 @@
 //! Detects handlers that block their thread. Each poll is timed, and other tasks move to another
 //! thread during a long poll.
 
+// The task that reads the connection polls a handler once, which saves a task if the handler
+// finishes. A handler that blocks there delays all messages from that peer.
+
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};

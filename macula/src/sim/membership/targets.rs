@@ -1,7 +1,7 @@
 //! Compares membership metrics with their targets.
 //!
 //! The tests that run on every change use few seeds. The nightly tests measure and print the
-//! metrics in `docs/reliability.md`, and fail if a metric misses its target by more than a known
+//! metrics in `tests/results.md`, and fail if a metric misses its target by more than a known
 //! gap.
 
 use super::figures::TimingStats;

@@ -1,7 +1,7 @@
 //! Compares measurements with their targets and with the known gaps.
 
 /// Case, metric and upper bound of each measurement that is known to miss its target.
-/// `docs/reliability.md` gives the reasons.
+/// `tests/results.md` gives the reasons.
 const KNOWN_GAPS: [(&str, &str, f64); 8] = [
     ("N = 100, bursts, nodes", "false deaths", 160.0),
     ("N = 100, 0 % loss, pauses up to 12000 ms", "false deaths", 1.0),

@@ -5,6 +5,10 @@
 //! address. The inner QUIC connection authenticates the peer, and retransmits data lost when the
 //! TCP connection breaks.
 
+// Control flow: `socket.rs` is layered below the relay socket, and gives each TCP connection an
+// address. `dial.rs` and `accept.rs` are the client and server sides of the tunnel, and
+// `websocket.rs` wraps it for ingresses. `mesh/over_tcp.rs` chooses between UDP and TCP.
+
 mod accept;
 mod dial;
 pub(crate) mod framing;

@@ -1,5 +1,9 @@
 //! Lets the application's closure pick among the candidates, with their current load and health.
 
+// Released programs pass `FnOnce` closures to `pick`, so it cannot be called again on failover, nor
+// be asked about the healthy nodes first. `pick_with_failover` takes an `FnMut` for that. `pick`
+// does not hide ejected nodes, because the closure may need that very node.
+
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

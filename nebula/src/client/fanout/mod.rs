@@ -7,6 +7,10 @@
 //! when the result is decided are cancelled or finish in the background, depending on `Stragglers`.
 //! Dropping the future before then cancels all attempts.
 
+// Stragglers keep running after the caller has its result, because a cancelled write would leave a
+// replica stale, and a write should be idempotent too. Only `first` cancels those of an idempotent
+// method, since it is nearly always a read.
+
 pub(crate) mod agreed;
 pub(crate) mod all;
 mod deadlines;

@@ -7,6 +7,10 @@
 //! Limits: at most 4,096 edges, and 1,024 more for calls that fail. Further calls are counted
 //! without their caller and node. Calls by name add at most 2,048 methods.
 
+// Control flow: attempts and the driver record each outcome in an edge (`edge.rs`) of the method's
+// table. `service/activity.rs` tracks running calls. Once a second, `bootstrap/monitor.rs` adds the
+// local calls to the counts of served calls. The CLI decides what is failing, in `rows/edges.rs`.
+
 mod edge;
 mod record;
 mod report;

@@ -7,6 +7,8 @@
 //!
 //! No call is held back for a batch. In a debug build, usually no method is fast enough.
 
+// Latency would not identify a fast method, because it also grows with load and distance.
+
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -1,5 +1,10 @@
 //! Estimates a method's latency, which is the delay before a hedged call's second request.
 
+// A hedged call goes to a second node after the p95 latency, because a fixed delay would be wrong
+// for most methods. This adds about 5 % of traffic. Hedges draw on the retry budget, because during
+// an outage every caller would hedge. Only idempotent methods allow hedging, since both nodes may
+// run the call.
+
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -15,6 +15,10 @@
 //! Limits: there is an entry for each node with failures, until it succeeds or
 //! [`retain`](OutlierTable::retain) removes it.
 
+// An outlier is tried last instead of excluded, so that a false positive costs little. The fraction
+// of outliers is capped, because otherwise a fault of the caller, such as a short timeout, would
+// send all traffic to one node.
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! The builder of a service: its implementation and its settings.
 
+// Each additional service of one contract gets a copy of the contract's descriptor with a different
+// name, which is also its name on the wire, because an instance key would add a lookup to every
+// call. The copies are never freed, so their names must not come from external input.
+
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;

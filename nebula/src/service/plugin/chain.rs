@@ -1,6 +1,9 @@
 //! Runs a local or remote call through a service's plugin chain: the `before` hooks, then the
 //! `around` hooks or the handler, and finally the `after` hooks.
 
+// Most plugins need only `before` or `after`, and should not pay for the boxed future of `around`.
+// The trade-off is that all `before` hooks run ahead of the first `around`.
+
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;

@@ -13,6 +13,12 @@
 //!
 //! All times are durations since an arbitrary origin.
 
+// Netflix's concurrency-limits, Envoy and brpc always limit, and infer a queue from rising latency.
+// That would throttle long polls and methods whose latency varies, and so fail programs that work.
+// nebula knows each call's deadline, so it waits until calls miss theirs, and then tests whether
+// less concurrency makes them faster. The cost is a slower reaction. Each method has its own limit,
+// because one latency signal cannot describe a mix of cheap and expensive methods.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod controller;
