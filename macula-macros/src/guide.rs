@@ -10,9 +10,11 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
 const INDEX: &str = "docs/README.md";
-/// The user-facing pages outside `docs/guide`.
-const FIRST_PAGES: [&str; 3] =
-    ["docs/first-service.md", "docs/from-tonic.md", "docs/guarantees.md"];
+/// Its redirects list the pages that have moved.
+const SITE_CONFIG: &str = "docs/book.toml";
+/// The folders with user-facing pages. The modules are flat, so file names must be unique.
+const FOLDERS: [&str; 6] =
+    ["docs", "docs/tutorial", "docs/guide", "docs/features", "docs/operations", "docs/reference"];
 
 /// The module `guide`, with a module for each page.
 pub(crate) fn expand() -> TokenStream {
@@ -32,9 +34,11 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
         // The constant makes Cargo rebuild the documentation when the page changes.
         Ok(quote!(#![doc = #text] const _: &str = include_str!(#file);))
     };
-    let mut pages = Vec::from(FIRST_PAGES.map(str::to_owned));
-    for entry in fs::read_dir(root.join("docs/guide"))? {
-        pages.push(format!("docs/guide/{}", entry?.file_name().display()));
+    let mut pages = Vec::new();
+    for folder in FOLDERS {
+        for entry in fs::read_dir(root.join(folder))? {
+            pages.push(format!("{folder}/{}", entry?.file_name().display()));
+        }
     }
     let mut guide = documented(INDEX)?;
     for page in pages {
@@ -43,13 +47,27 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
             guide.extend(quote!(pub mod #name { #content }));
         }
     }
+    for (old, new) in fs::read_to_string(root.join(SITE_CONFIG))?.lines().filter_map(renaming) {
+        let old = format_ident!("{old}");
+        let text = format!("Moved to [`{new}`](crate::guide::{new}).");
+        guide.extend(quote!(#[doc = #text] pub mod #old {}));
+    }
     Ok(quote!(pub mod guide { #guide }))
+}
+
+/// The old and the new name of a module, if the line redirects a page to one with another name.
+fn renaming(line: &str) -> Option<(String, String)> {
+    let (old, new) = line.strip_prefix("\"/")?.split_once(".html\" = \"")?;
+    let old = format!("docs/{old}.md");
+    let new = resolve(&old, &format!("{}.md", new.split_once(".html")?.0));
+    module_name(&old).zip(module_name(&new)).filter(|(old, new)| old != new)
 }
 
 /// The name of the module for a file of the repository, if it has one.
 fn module_name(file: &str) -> Option<String> {
-    let name = file.strip_suffix(".md")?.rsplit('/').next()?;
-    (file.starts_with("docs/guide/") || FIRST_PAGES.contains(&file)).then(|| name.replace('-', "_"))
+    let (folder, name) = file.strip_suffix(".md")?.rsplit_once('/')?;
+    let is_page = FOLDERS.contains(&folder) && !matches!(name, "README" | "SUMMARY");
+    is_page.then(|| name.replace('-', "_"))
 }
 
 /// Converts a page for rustdoc: its title becomes the summary, and its links become intra-doc
@@ -96,14 +114,14 @@ fn resolve(page: &str, path: &str) -> String {
     parts.join("/")
 }
 
-/// Removes the last `[` that is not closed.
+/// Removes the last `[` that is not closed, with the `!` of an image.
 fn without_open_bracket(text: &str) -> String {
     let mut depth = 1;
     let open = text.rfind(|c| {
         depth += i32::from(c == ']') - i32::from(c == '[');
         depth == 0
     });
-    open.map_or(text.to_owned(), |at| [&text[..at], &text[at + 1..]].concat())
+    open.map_or(text.to_owned(), |at| [text[..at].trim_end_matches('!'), &text[at + 1..]].concat())
 }
 
 #[cfg(test)]
@@ -131,6 +149,13 @@ mod tests {
             converted("`[x]` [use `#[api]`](../../examples/README.md#tests)."),
             "`[x]` use `#[api]` (`examples/README.md` in the repository)."
         );
+    }
+
+    #[test]
+    fn renamed_page_keeps_its_old_module() {
+        let renamed = renaming(r#""/guide/command-line.html" = "../reference/cli.html#usage""#);
+        assert_eq!(renamed, Some(("command_line".into(), "cli".into())));
+        assert_eq!(renaming(r#""/guide/jobs.html" = "../features/jobs.html""#), None);
     }
 
     #[test]

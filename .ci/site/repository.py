@@ -1,0 +1,95 @@
+"""An mdBook preprocessor that adds a page for each file outside `docs` to which the manual links.
+
+The pages use relative links, so that they work in a checkout. On the site those would be dead, and there is no public
+repository to link to instead.
+"""
+
+import base64
+import json
+import mimetypes
+import os
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS = ROOT / "docs"
+# Matches code blocks too, so that they are skipped.
+LINK = re.compile(r"^(`{3,}).*?^\1|\]\((?P<path>[^):#\s]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
+
+
+def site_path(file: Path) -> Path:
+    """The path of a file's chapter or image, relative to the root of the book."""
+    if file.name == "README.md":
+        file = file.with_name("index.md")
+    if file.is_relative_to(DOCS):
+        return file.relative_to(DOCS)
+    # Web servers often hide names that start with a dot.
+    path = Path("repository", *(part.lstrip(".") for part in file.relative_to(ROOT).parts))
+    return path if path.suffix == ".md" else Path(f"{path}.md")
+
+
+def markdown(file: Path) -> str:
+    title = f"# `{file.relative_to(ROOT)}`\n\n"
+    if file.is_dir():
+        return title + "".join(f"- [{it.name}]({file.name}/{it.name})\n" for it in sorted(file.iterdir()))
+    text = file.read_text(encoding="utf-8")
+    language = "rust,ignore" if file.suffix == ".rs" else file.suffix[1:] or "text"
+    return text if file.suffix == ".md" else f"{title}````{language}\n{text}````\n"
+
+
+def relink(page: Path, linked: list[Path]) -> str:
+    """Returns a page with the links of the site, and appends its new targets outside `docs` to `linked`."""
+
+    def replace(link: re.Match[str]) -> str:
+        if not link["path"]:
+            return link[0]
+        file = (page.parent / link["path"]).resolve()
+        if not file.exists():
+            sys.exit(f"dead link in {page.relative_to(ROOT)}: {link['path']}")
+        if (file / "README.md").exists():
+            file /= "README.md"
+        if not file.is_relative_to(DOCS):
+            if file.suffix in (".svg", ".png"):
+                return f"](data:{mimetypes.guess_type(file)[0]};base64,{base64.b64encode(file.read_bytes()).decode()})"
+            if file not in linked:
+                linked.append(file)
+        return f"]({os.path.relpath(site_path(file), site_path(page).parent)}{link['anchor'] or ''})"
+
+    return LINK.sub(replace, markdown(page))
+
+
+def chapters(items: list) -> Iterator[dict]:
+    for item in items:
+        if "Chapter" in item:
+            yield item["Chapter"]
+            yield from chapters(item["Chapter"]["sub_items"])
+
+
+def add_linked_files(book: dict) -> None:
+    """Puts the files below the last chapter, which `SUMMARY.md` leaves empty."""
+    *pages, parent = chapters(book["items"])
+    linked: list[Path] = []
+    for chapter in pages:
+        page = DOCS / chapter["path"]
+        chapter.update(content=relink(page, linked), path=str(site_path(page)))
+    # The list grows during the loop, until it has all reachable files.
+    contents = {file: relink(file, linked) for file in linked}
+    for number, file in enumerate(sorted(contents), 1):
+        chapter = {
+            "name": str(file.relative_to(ROOT)),
+            "content": contents[file],
+            "number": [*parent["number"], number],
+            "sub_items": [],
+            "path": str(site_path(file)),
+            "source_path": str(site_path(file)),
+            "parent_names": [parent["name"]],
+        }
+        parent["sub_items"].append({"Chapter": chapter})
+
+
+if __name__ == "__main__" and sys.argv[1:2] != ["supports"]:
+    _context, book = json.load(sys.stdin)
+    add_linked_files(book)
+    json.dump(book, sys.stdout)
