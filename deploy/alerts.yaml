@@ -2,7 +2,7 @@
 # `PrometheusRule`.
 #
 # Nodes with the same labels `namespace` and `job` count as one cluster. The commands in the descriptions are explained
-# in docs/guide/troubleshooting.md. After a change, run `promtool test rules alerts.test.yaml`.
+# in docs/operations/troubleshooting.md. After a change, run `promtool test rules alerts.test.yaml`.
 groups:
   - name: nebula-nodes
     rules:

@@ -4,7 +4,7 @@
 #     kubectl patch deployment shop --patch "$(kubectl get configmap shop-certs -o jsonpath='{.data.patch}')"
 #     kubectl exec deploy/shop -- nebula doctor
 #
-# The patch is the first rolling restart of the migration in docs/guide/certificates.md. If there are voters, apply it
+# The patch is the first rolling restart of the migration in docs/operations/certificates.md. If there are voters, apply it
 # to `statefulset shop-voter` too. Once `doctor` says that it is safe, start the second, again for both:
 #
 #     kubectl set env deploy/shop MACULA_COOKIE- MACULA_ALLOW_COOKIE-

@@ -35,7 +35,7 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
         "calls",
         "Calls",
         ".",
-        "cargo run --release -- compare --chart ../docs/performance.svg",
+        "cargo run --release -- compare --chart results/calls.svg",
     ),
     benchmark(
         "idle-nodes",

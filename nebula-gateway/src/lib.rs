@@ -26,11 +26,11 @@
 
 /// Tests the code in the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guide/gateway.md")]
+#[doc = include_str!("../../docs/features/gateway.md")]
 struct Guide;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guide/mcp.md")]
+#[doc = include_str!("../../docs/features/mcp.md")]
 struct McpGuide;
 
 mod call;

@@ -63,5 +63,5 @@ pub type JobId = i64;
 
 /// Runs the guide's examples as doctests.
 #[cfg(all(doctest, feature = "testing"))]
-#[doc = include_str!("../../docs/guide/jobs.md")]
+#[doc = include_str!("../../docs/features/jobs.md")]
 struct Guide;

@@ -38,6 +38,12 @@
 //! If the voters' clocks are correct, fencing tokens keep increasing even after all logs are lost.
 //! If a data directory moves to another node, the voter adopts that node's name within a second.
 
+// Control flow: `engine.rs` appends commands for the state machine `table.rs` to `openraft`'s log,
+// and confirms its leadership before answering a renewal. A leader replicates entries in parallel
+// with its own disk write (`writer.rs`), so a lock request waits for one fsync instead of two
+// sequential ones. `journal.rs` is the write-ahead log, `role.rs` expires sessions, and
+// `first_start.rs` bootstraps the log.
+
 mod change;
 mod disk;
 mod engine;
@@ -72,5 +78,5 @@ pub use voters::{RunningVoter, Voters};
 
 /// Runs the guide's examples as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guide/locks.md")]
+#[doc = include_str!("../../docs/features/locks.md")]
 struct Guide;

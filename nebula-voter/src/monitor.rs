@@ -62,7 +62,7 @@ fn disk_usage(file: &Path) -> DiskUsage {
     DiskUsage { file_bytes: file.metadata().ok().map(|file| file.len()), free_bytes }
 }
 
-/// The metric names are listed in the guide: `docs/guide/observability.md`.
+/// The metric names are listed in the guide: `docs/reference/metrics.md`.
 #[cfg(feature = "metrics")]
 fn set_gauges(engine: &VoterEngine) {
     let (health, voters) = (engine.health(), engine.voters());

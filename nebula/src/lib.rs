@@ -40,7 +40,7 @@
 //! ```
 //!
 //! The macro generates `GreeterClient`. `global` exposes the service to other nodes, and the realm
-//! is the name of the cluster. Continue with [A first service](guide::first_service) or [Coming
+//! is the name of the cluster. Continue with the [tutorial](guide::first_call) or [Coming
 //! from tonic](guide::from_tonic). The manual is in the [`guide`] module.
 //!
 //! # I want to …
@@ -50,7 +50,7 @@
 //! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
 //! | serve a trait that I already have | [`#[service(transparent)]`](macro@service), [`RemoteError`] | [Bring your own trait](guide::your_own_trait) |
 //! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
-//! | roll out a change, or route by my own metrics | [`call::Rolling`], [`call::scatter`], [`Node::gauge`], [`Routing`] | [Cluster-wide operations](guide::cluster_wide) |
+//! | roll out a change, or route by my own metrics | [`call::Rolling`], [`call::scatter`], [`Node::gauge`], [`Routing`] | [Multicast](guide::multicast), [Routing](guide::routing) |
 //! | stay up under load | [`Priority`], [`Policy`] | [Overload](guide::overload) |
 //! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
@@ -58,12 +58,12 @@
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks](guide::locks) |
 //! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Background jobs](guide::jobs) |
-//! | have one actor for each user, room or order | [`Service::keyed`], [`keyed`] | [Keyed services](guide::keyed) |
+//! | have one actor for each user, room or order | [`Service::keyed`], [`keyed`] | [Actors](guide::actors) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
-//! | change the settings of a running service | [`config`] | [Service configuration](guide::service_configuration) |
+//! | change the settings of a running service | [`config`] | [Service settings](guide::configuration#service-settings) |
 //! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
 //! | run on several machines | [`NodeBuilder`], [`Node::run_until_signal`] | [Deployment](guide::deployment) |
-//! | see what the cluster does | [`ClusterHandle`], [`diagnostics`] | [Observability](guide::observability) |
+//! | see what the cluster does | [`ClusterHandle`], [`diagnostics`] | [Monitoring](guide::monitoring) |
 //! | offer services over HTTP | the crate `nebula-gateway` | [Gateway](guide::gateway) |
 //! | call services of other clusters | the crate `nebula-federation` | [Bridges](guide::bridges) |
 //!
@@ -258,56 +258,48 @@ macula_macros::guide!();
 mod pages {
     #[doc = include_str!("../../README.md")]
     struct Readme;
+    #[doc = include_str!("../../docs/features/actors.md")]
+    struct Actors;
+    #[doc = include_str!("../../docs/features/events.md")]
+    struct Events;
+    #[doc = include_str!("../../docs/features/shared-state.md")]
+    struct SharedState;
     #[doc = include_str!("../../docs/guarantees.md")]
     struct Guarantees;
-    #[doc = include_str!("../../docs/guide/your-own-trait.md")]
-    struct YourOwnTrait;
     #[doc = include_str!("../../docs/guide/calls.md")]
     struct Calls;
-    #[doc = include_str!("../../docs/guide/cluster-wide.md")]
-    struct ClusterWide;
-    #[doc = include_str!("../../docs/guide/command-line.md")]
-    struct CommandLine;
-    #[doc = include_str!("../../docs/guide/configuration.md")]
-    struct Configuration;
     #[doc = include_str!("../../docs/guide/contracts.md")]
     struct Contracts;
-    #[doc = include_str!("../../docs/guide/deployment.md")]
-    struct Deployment;
     #[doc = include_str!("../../docs/guide/errors.md")]
     struct Errors;
-    #[doc = include_str!("../../docs/guide/events.md")]
-    struct Events;
-    #[doc = include_str!("../../docs/guide/keyed.md")]
-    struct Keyed;
-    #[doc = include_str!("../../docs/guide/limits.md")]
-    struct Limits;
-    #[doc = include_str!("../../docs/guide/links.md")]
-    struct Links;
-    #[doc = include_str!("../../docs/guide/secret-rotation.md")]
-    struct SecretRotation;
-    #[doc = include_str!("../../docs/guide/certificates.md")]
-    struct Certificates;
-    #[doc = include_str!("../../docs/guide/leaves.md")]
-    struct Leaves;
-    #[doc = include_str!("../../docs/guide/observability.md")]
-    struct Observability;
+    #[doc = include_str!("../../docs/guide/multicast.md")]
+    struct Multicast;
     #[doc = include_str!("../../docs/guide/overload.md")]
     struct Overload;
     #[doc = include_str!("../../docs/guide/plugins.md")]
     struct Plugins;
-    #[doc = include_str!("../../docs/guide/schemas.md")]
-    struct Schemas;
-    #[doc = include_str!("../../docs/guide/service-configuration.md")]
-    struct ServiceConfiguration;
+    #[doc = include_str!("../../docs/guide/routing.md")]
+    struct Routing;
     #[doc = include_str!("../../docs/guide/services.md")]
     struct Services;
-    #[doc = include_str!("../../docs/guide/shared-state.md")]
-    struct SharedState;
     #[doc = include_str!("../../docs/guide/streams.md")]
     struct Streams;
     #[doc = include_str!("../../docs/guide/testing.md")]
     struct Testing;
-    #[doc = include_str!("../../docs/guide/troubleshooting.md")]
-    struct Troubleshooting;
+    #[doc = include_str!("../../docs/guide/your-own-trait.md")]
+    struct YourOwnTrait;
+    #[doc = include_str!("../../docs/operations/certificates.md")]
+    struct Certificates;
+    #[doc = include_str!("../../docs/operations/monitoring.md")]
+    struct Monitoring;
+    #[doc = include_str!("../../docs/operations/networks.md")]
+    struct Networks;
+    #[doc = include_str!("../../docs/operations/security.md")]
+    struct Security;
+    #[doc = include_str!("../../docs/reference/configuration.md")]
+    struct Configuration;
+    #[doc = include_str!("../../docs/reference/limits.md")]
+    struct Limits;
+    #[doc = include_str!("../../docs/reference/schemas.md")]
+    struct Schemas;
 }

@@ -2,8 +2,8 @@
 //! `cargo run -p examples --bin replicas`.
 //!
 //! A restarted replica has missed writes. It first accepts new writes, then copies the entries of
-//! the other replicas, and only then serves reads. docs/guide/shared-state.md explains why no write
-//! is lost.
+//! the other replicas, and only then serves reads. docs/features/shared-state.md explains why no
+//! write is lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

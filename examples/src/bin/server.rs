@@ -5,7 +5,7 @@
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `HOSTNAME` | node name; set in containers | `server` |
-//! | `NODE__LISTEN`, `NODE__REALM`, … | [configuration](../../../docs/guide/configuration.md#environment-variables) of the node | |
+//! | `NODE__LISTEN`, `NODE__REALM`, … | [configuration](../../../docs/reference/configuration.md#environment-variables) of the node | |
 //! | `MACULA_COOKIE`, `MACULA_SEEDS` | cluster secret and seeds | |
 //! | `PROBES` | address for `/live`, `/ready` and `/metrics` | `127.0.0.1:8081` |
 //! | `VOTERS` | comma-separated names of the Raft voters, including this node | not a voter |

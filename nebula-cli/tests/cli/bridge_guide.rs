@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use test_support::{assert_rerun_passed, rerun_args, wide_network};
 use tokio::time::{sleep, timeout};
 
-const GUIDE: &str = include_str!("../../../docs/guide/bridges.md");
+const GUIDE: &str = include_str!("../../../docs/features/bridges.md");
 const PART: &str = "BRIDGE_GUIDE_PART";
 /// Only a failing test waits this long.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

@@ -2,7 +2,7 @@
 
 use test_support::{require, wide_network};
 
-const GUIDE: &str = include_str!("../../../docs/guide/relays.md");
+const GUIDE: &str = include_str!("../../../docs/operations/networks.md");
 
 /// Gives the machine `r` the guide's address and name, and leaves the machine `a` only TCP port 443.
 const NETWORK: &str = r#"

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::common::{Store, UsersClient};
 use crate::{assert_output, output, text};
 
-const GUIDE: &str = include_str!("../../../docs/guide/certificates.md");
+const GUIDE: &str = include_str!("../../../docs/operations/certificates.md");
 
 /// An operator's working directory.
 struct Workstation(TempDir);

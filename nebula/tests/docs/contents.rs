@@ -1,23 +1,25 @@
 //! Each page of the manual is discoverable, and its code samples are compiled.
 
+use std::collections::BTreeSet;
+
 use crate::page::{Page, files, read};
 
 /// Common search terms, with the page that answers them.
 const QUESTIONS: [(&str, &[&str]); 15] = [
     ("README.md", &["cargo add", "git url"]),
-    ("docs/first-service.md", &["share a trait", "two crates"]),
-    ("docs/first-service.md", &["sqlx", "postgres", "pool"]),
-    ("docs/first-service.md", &["axum", "one process", "graceful shutdown"]),
-    ("docs/guide/deployment.md", &["kubernetes", "statefulset", "voters"]),
-    ("docs/guide/locks.md", &["cron job", "one node", "leader election"]),
-    ("docs/guide/gateway.md", &["websocket"]),
-    ("docs/guide/gateway.md", &["jwt", "who is the user"]),
+    ("docs/tutorial/first-service.md", &["share a trait", "two crates"]),
+    ("docs/tutorial/first-service.md", &["sqlx", "postgres", "pool"]),
+    ("docs/tutorial/first-service.md", &["axum", "one process", "graceful shutdown"]),
+    ("docs/operations/deployment.md", &["kubernetes", "statefulset", "voters"]),
+    ("docs/features/locks.md", &["cron job", "one node", "leader election"]),
+    ("docs/features/gateway.md", &["websocket"]),
+    ("docs/features/gateway.md", &["jwt", "who is the user"]),
     ("SECURITY.md", &["mtls", "certificates"]),
-    ("docs/guide/deployment.md", &["rotate the secret"]),
-    ("docs/guide/events.md", &["durable queue", "at least once"]),
-    ("docs/guide/deployment.md", &["macos"]),
-    ("docs/guide/deployment.md", &["graceful shutdown", "health check"]),
-    ("docs/guide/limits.md", &["message too large"]),
+    ("docs/operations/deployment.md", &["rotate the secret"]),
+    ("docs/features/events.md", &["durable queue", "at least once"]),
+    ("docs/operations/deployment.md", &["macos"]),
+    ("docs/operations/deployment.md", &["graceful shutdown", "health check"]),
+    ("docs/reference/limits.md", &["message too large"]),
     ("docs/guide/errors.md", &["no node serves it"]),
 ];
 
@@ -36,6 +38,7 @@ fn each_page_has_the_terms_that_people_search_for() {
 fn manual() -> Vec<String> {
     let mut pages = files("", ".md");
     pages.retain(|page| page.starts_with("docs/") || !page.contains('/'));
+    pages.retain(|page| page != "docs/SUMMARY.md");
     assert!(pages.len() > 20, "{pages:?}");
     pages
 }
@@ -50,14 +53,42 @@ fn every_page_is_in_the_table_of_contents() {
 }
 
 #[test]
+fn every_page_is_in_the_sidebar_of_the_site() {
+    let sidebar = Page::read("docs/SUMMARY.md");
+    for page in manual().iter().filter_map(|page| page.strip_prefix("docs/")) {
+        assert!(sidebar.links().any(|link| link == page), "docs/SUMMARY.md lacks {page}");
+    }
+}
+
+/// `nebula::guide` has a module for each file name.
+#[test]
+fn file_names_are_unique() {
+    let mut names = BTreeSet::new();
+    for page in files("docs", ".md") {
+        assert!(names.insert(page.rsplit('/').next().unwrap().to_owned()), "rename {page}");
+    }
+}
+
+/// A redirect also keeps the page's old module in `nebula::guide`.
+#[test]
+fn every_released_page_exists_or_is_redirected() {
+    let pages = manual();
+    let config = read("docs/book.toml");
+    for page in include_str!("released-pages.txt").lines() {
+        let is_redirected = config.contains(&format!("\n\"/{page}.html\" = \""));
+        assert_ne!(pages.contains(&format!("docs/{page}.md")), is_redirected, "{page}");
+    }
+}
+
+#[test]
 fn every_page_with_rust_samples_is_compiled() {
     let crates = ["nebula", "nebula-federation", "nebula-gateway", "nebula-jobs", "nebula-voter"];
     let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
-    // `.ci/first-service` builds a project and compares it with the samples in `first-service.md`.
-    // The sample in `from-tonic.md` is not compiled, because it needs tonic, which is not a
-    // dependency.
-    let exempt = ["docs/first-service.md", "docs/from-tonic.md"];
-    for page in manual().iter().filter(|page| !exempt.contains(&page.as_str())) {
+    // `examples/tutorial` and `.ci/first-service` build programs, and compare them with the samples
+    // of the tutorial. The sample in `from-tonic.md` needs tonic, which is not a dependency.
+    let is_exempt =
+        |page: &str| page.starts_with("docs/tutorial/") || page.ends_with("/from-tonic.md");
+    for page in manual().iter().filter(|page| !is_exempt(page)) {
         let kinds = Page::read(page).sample_kinds;
         let has_rust = kinds.iter().any(|kind| kind.starts_with("rust"));
         let is_compiled = sources.contains(&format!("include_str!(\"../../{page}\")"));

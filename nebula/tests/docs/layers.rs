@@ -7,7 +7,7 @@ use crate::page::{Page, code, files, read};
 
 /// The layer of each module, counted from the top. Modules in one row are independent.
 fn layers() -> BTreeMap<String, usize> {
-    let tables = Page::read("docs/architecture.md").tables();
+    let tables = Page::read("docs/internals/architecture.md").tables();
     let table = tables.iter().find(|table| table.header[0] == "module").unwrap();
     let rows = table.column("module").into_iter().enumerate();
     let modules = rows.flat_map(|(layer, cell)| code(cell).map(move |name| (name, layer)));

@@ -58,17 +58,17 @@ fn options(file: &str, constants: &[&str]) -> Names {
 fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
     let of_status = options("status/attribute.rs", &["OF_CASE", "OF_FIELD", "OF_TYPE"]);
     [
-        ("service", "services.md", "`#[service]`", options("model.rs", &["SERVICE"])),
-        ("api", "services.md", "`#[api]`", options("model.rs", &["API"])),
-        ("event", "events.md", "`#[event", options("event.rs", &["OPTIONS"])),
-        ("into_status", "errors.md", "`#[status", of_status),
+        ("service", "guide/services.md", "`#[service]`", options("model.rs", &["SERVICE"])),
+        ("api", "guide/services.md", "`#[api]`", options("model.rs", &["API"])),
+        ("event", "features/events.md", "`#[event", options("event.rs", &["OPTIONS"])),
+        ("into_status", "reference/status-codes.md", "`#[status", of_status),
     ]
 }
 
 #[test]
 fn guide_has_the_options_of_the_macros() {
     for (function, page, title, mut options) in macros() {
-        let table = table(&Page::read(&format!("docs/guide/{page}")), title);
+        let table = table(&Page::read(&format!("docs/{page}")), title);
         // The guide documents `crate` only once.
         options.retain(|option| option != "crate" || function == "service");
         assert_same(&format!("{title} in {page}"), &first_column(&table), &options);
@@ -99,7 +99,7 @@ fn default_limits() -> BTreeMap<String, String> {
 
 #[test]
 fn guide_has_the_fields_and_defaults_of_limits() {
-    let table = table(&Page::read("docs/guide/limits.md"), "field of `Limits`");
+    let table = table(&Page::read("docs/reference/limits.md"), "field of `Limits`");
     let rows = table.column("field").into_iter().zip(table.column("default"));
     let documented = rows.map(|(field, value)| (field.replace('`', ""), value.replace(' ', "")));
     assert_eq!(BTreeMap::from_iter(documented), default_limits());
@@ -119,7 +119,7 @@ fn configuration_has_a_key_for_each_field_of_limits() {
 
 #[test]
 fn guide_has_the_keys_of_the_configuration() {
-    let tables = Page::read("docs/guide/configuration.md").tables();
+    let tables = Page::read("docs/reference/configuration.md").tables();
     let documented = names(tables.iter().flat_map(|table| table.column("key")));
     assert_same("configuration.md", &documented, &keys("SettingOverrides"));
 }
@@ -144,9 +144,9 @@ fn metrics() -> Names {
 
 #[test]
 fn guide_has_the_names_of_the_metrics() {
-    let tables = Page::read("docs/guide/observability.md").tables();
+    let tables = Page::read("docs/reference/metrics.md").tables();
     let names = tables.iter().flat_map(first_column).filter(|name| name.starts_with("nebula_"));
-    assert_same("observability.md", &names.collect(), &metrics());
+    assert_same("metrics.md", &names.collect(), &metrics());
 }
 
 #[test]
@@ -154,7 +154,10 @@ fn pages_and_alerts_name_only_metrics_that_exist() {
     let (metrics, crates) =
         (metrics(), ["nebula_federation", "nebula_gateway", "nebula_jobs", "nebula_voter"]);
     let tables = ["nebula_jobs_format", "nebula_jobs_paused", "nebula_jobs_unique"];
-    for file in [files("docs/guide", ".md"), files("deploy", ".yaml")].concat() {
+    let mut pages = files("docs", ".md");
+    // The protocol names the SQL functions of the job queue.
+    pages.retain(|page| page != "docs/internals/protocol.md");
+    for file in [pages, files("deploy", ".yaml")].concat() {
         let text = read(&file);
         for name in words(&text).filter(|word| word.starts_with("nebula_")) {
             let of_histogram = ["_bucket", "_count", "_sum"].map(|end| name.strip_suffix(end));
@@ -176,7 +179,8 @@ fn guide_and_front_page_have_the_cargo_features() {
     let features = lines.filter_map(|line| Some(line.split_once(" = [")?.0.to_owned()));
     let features = features.filter(|name| name != "fuzzing").collect();
     let front = read("nebula/src/lib.rs").replace("//! ", "");
-    for (place, text) in [("lib.rs", front), ("the guide", read("docs/guide/configuration.md"))] {
+    for (place, text) in [("lib.rs", front), ("the guide", read("docs/reference/configuration.md"))]
+    {
         assert_same(place, &first_column(&table(&Page::parse(&text), "Cargo features")), &features);
     }
 }

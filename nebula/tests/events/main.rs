@@ -1,4 +1,4 @@
-//! Pub/sub tests for each guarantee in `docs/guide/events.md`.
+//! Pub/sub tests for each guarantee in `docs/features/events.md`.
 
 mod buffers;
 mod busy_workers;

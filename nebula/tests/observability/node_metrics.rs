@@ -45,7 +45,7 @@ impl TestRecorder {
 
     /// Checks that each name has a description and is in the guide.
     pub(crate) fn assert_names_are_documented(&self) {
-        let guide = include_str!("../../../docs/guide/observability.md");
+        let guide = include_str!("../../../docs/reference/metrics.md");
         for name in self.series.lock().unwrap().keys().map(|name| name.split(',').next().unwrap()) {
             assert!(guide.contains(&format!("`{name}`")), "{name}");
             assert!(self.described.lock().unwrap().iter().any(|known| known == name), "{name}");

@@ -193,7 +193,7 @@ async fn undecodable_entries_are_invisible() {
     assert_eq!((texts.len(), numbers.len(), by_number.len()), (1, 1, 1));
 }
 
-/// As described in `docs/guide/shared-state.md`.
+/// As described in the documentation of `nebula::shared`.
 #[tokio::test(start_paused = true)]
 async fn type_that_keeps_unknown_fields_can_be_written_back_by_an_old_node() {
     #[derive(Deserialize, Serialize)]

@@ -1,4 +1,4 @@
-//! Tests the shared state CRDTs against each guarantee in `docs/guide/shared-state.md`.
+//! Tests the shared state CRDTs against each guarantee in `docs/features/shared-state.md`.
 
 mod fetch;
 mod keys;

@@ -24,12 +24,12 @@ pub const USERS: usize = 1000;
 
 /// After this time, no process may still see the users of a killed process.
 ///
-/// Ten nodes nearly always detect a crash within 10 s (row 1 of `docs/reliability.md`). They detect
+/// Ten nodes nearly always detect a crash within 10 s (row 1 of `tests/results.md`). They detect
 /// it immediately when the node restarts, which the test does after at most 10 s. The remainder is
 /// margin for a busy machine.
 pub const GONE: Duration = Duration::from_secs(15);
 
-/// A process that stalls for longer may be declared dead; see `docs/reliability.md`.
+/// A process that stalls for longer may be declared dead; see `tests/results.md`.
 pub const STANDSTILL: Duration = Duration::from_millis(3500);
 
 /// A user of a process.

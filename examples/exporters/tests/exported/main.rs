@@ -40,7 +40,7 @@ const ABSENT_METRICS: [&str; 12] = [
 /// The counter of calls that failed because of an unknown article.
 const FAILED: &str = "nebula_calls_total{service=\"Stock\",method=\"left\",outcome=\"failed\"}";
 
-const GUIDE: &str = include_str!("../../../../docs/guide/observability.md");
+const GUIDE: &str = include_str!("../../../../docs/reference/metrics.md");
 
 #[tokio::test]
 async fn metrics_and_spans_are_exported() {

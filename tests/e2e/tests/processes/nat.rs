@@ -1,7 +1,7 @@
 //! NAT traversal: two machines with the same private address call each other from behind two NATs.
 //! Needs Linux, root, iproute2 and nftables; `macula/tests/mesh/nat/mod.rs` simulates the same
 //! scenarios without these requirements. The nightly profile repeats each case for the measurements
-//! in docs/reliability.md.
+//! in tests/results.md.
 
 use std::collections::BTreeMap;
 
