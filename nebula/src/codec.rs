@@ -212,7 +212,7 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 /// ```
 #[cfg(feature = "json")]
 pub fn json_schema<T: Wire>() -> serde_json::Value {
-    schema::standalone_schema(schema::read_value::<T>, None)
+    schema::standalone_schema::<T>(None)
 }
 
 /// Declares the JSON schema of a type whose schema cannot be inferred. Call it in the type's

@@ -8,7 +8,8 @@
 //! does not cover the names of types.
 
 use std::any::type_name;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use nebula_util::probing;
 
 use crate::Format;
 use crate::probe::TypeProbe;
@@ -34,25 +35,32 @@ pub enum ShapeError {
 
 /// Returns a hash of the shape of `T`.
 pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
-    let read: &mut SampleCheckFn<'_> =
-        &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
     let name = type_name::<T>();
-    let (hash, probe) = find_shape(name, read)?;
-    random_values_round_trip(probe, read).then_some(hash).ok_or(asymmetric(name))
+    let probe = move || {
+        let read: &mut SampleCheckFn<'_> =
+            &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
+        let (hash, probe) = find_shape(name, read)?;
+        random_values_round_trip(probe, read).then_some(hash).ok_or(asymmetric(name))
+    };
+    probing::isolate(name, probe)
+        .unwrap_or_else(|| Err(ShapeError::Unknown(format!("{name} panics on a sample"))))
 }
 
 /// Returns CBOR-encoded values of `T`, covering as many of its forms as can be found.
 pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
-    let mut samples = Vec::new();
-    // Even if the shape cannot be determined, some samples have been found.
-    let _shape = find_shape(type_name::<T>(), &mut |reader| {
-        let mut sample = Vec::new();
-        if encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok() {
-            samples.push(sample);
-        }
-        Some(RoundTripResult::Same)
-    });
-    samples
+    let probe = || {
+        let mut samples = Vec::new();
+        // Even if the shape cannot be determined, some samples have been found.
+        let _shape = find_shape(type_name::<T>(), &mut |reader| {
+            let mut sample = Vec::new();
+            if encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok() {
+                samples.push(sample);
+            }
+            Some(RoundTripResult::Same)
+        });
+        samples
+    };
+    probing::isolate(type_name::<T>(), probe).unwrap_or_default()
 }
 
 /// The result of round-tripping a value in the positional format.
@@ -91,7 +99,7 @@ fn run_pass(
     probe.begin_pass();
     let mut reader = ValueReader::probing(probe);
     // A sample may make application code panic.
-    let result = catch_unwind(AssertUnwindSafe(|| read(&mut reader))).unwrap_or(None);
+    let result = probing::catch(|| read(&mut reader)).flatten();
     Some((reader.into_probe()?, result))
 }
 

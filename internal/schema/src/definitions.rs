@@ -28,7 +28,7 @@ pub(super) const SERIALIZED: &str = "x-serialized";
 /// #     pub use nebula_schema as nodes;
 /// #     pub mod codec {
 /// #         pub fn json_schema<T: nebula_codec::wire::Wire>() -> serde_json::Value {
-/// #             nebula_schema::standalone_schema(nebula_schema::read_value::<T>, None)
+/// #             nebula_schema::standalone_schema::<T>(None)
 /// #         }
 /// #     }
 /// # }

@@ -121,7 +121,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         self.offer(place, sample.clone()).is_accepted
     }
 
-    /// Returns the first accepted sample. Stops at a panic, because every panic is printed.
+    /// Returns the first accepted sample. Stops at a panic, because unwinding is slow.
     pub(super) fn first_accepted(
         &mut self,
         place: &Place,

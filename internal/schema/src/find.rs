@@ -1,14 +1,16 @@
 //! Infers the schema of a type: explores the type, serializes the samples, and repeats while that
 //! yields new information.
 
+use std::any::type_name;
 use std::collections::BTreeSet;
 
+use nebula_util::probing;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::check::widen;
-use crate::definitions::SchemaDefinitions;
+use crate::definitions::{SchemaDefinitions, gap};
 use crate::derived::{DeriveFn, derive};
 use crate::explorer::{Explorer, Inferred, Learned};
 use crate::notes::Refusal;
@@ -53,10 +55,14 @@ pub fn write_value<T: Serialize>(value: &T, written: Option<&mut Vec<u8>>) {
 }
 
 /// The schema of a type, with the definitions that it needs in `$defs`.
-pub fn standalone_schema(mut read: ReadFn, derived: Option<DeriveFn>) -> Value {
-    let mut definitions = SchemaDefinitions::default();
-    let schema = find(&mut read, derived, "", Direction::Written, &mut definitions);
-    definitions.standalone(&schema)
+pub fn standalone_schema<T: DeserializeOwned + Serialize>(derived: Option<DeriveFn>) -> Value {
+    let mut read: ReadFn = read_value::<T>;
+    let schema = probing::isolate(&format!("schema of {}", type_name::<T>()), move || {
+        let mut definitions = SchemaDefinitions::default();
+        let schema = find(&mut read, derived, "", Direction::Written, &mut definitions);
+        definitions.standalone(&schema)
+    });
+    schema.unwrap_or_else(|| gap("the type panics on a sample"))
 }
 
 /// Whether the type deserializes from `null`.

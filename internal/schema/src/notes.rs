@@ -5,8 +5,8 @@
 
 use std::cell::RefCell;
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use nebula_util::probing;
 use serde::de::{self, Expected, Unexpected};
 
 use crate::sample::{END, PROBE, UNKNOWN};
@@ -79,7 +79,7 @@ fn with_watch<T>(change: impl FnOnce(&mut Observations) -> T) -> Option<T> {
 /// Records notes while a type deserializes a sample.
 pub(super) fn record(read: &mut dyn FnMut()) -> Observations {
     let outer = WATCH.replace(Some(Observations::default()));
-    let has_panicked = catch_unwind(AssertUnwindSafe(read)).is_err();
+    let has_panicked = probing::catch(read).is_none();
     Observations { has_panicked, ..WATCH.replace(outer).unwrap_or_default() }
 }
 

@@ -3,6 +3,7 @@
 pub mod cancel;
 pub mod fnv;
 pub mod panics;
+pub mod probing;
 pub mod sync;
 pub mod text;
 pub mod wait;

@@ -58,6 +58,15 @@ impl CalledMethod {
         Self::Named(Arc::new(NamedMethod { service, name, id, contract: None, signature }))
     }
 
+    /// The method of a generated client; `None` for a call by name.
+    #[inline]
+    pub(crate) fn info(&self) -> Option<&'static MethodInfo> {
+        match self {
+            Self::Typed(_, info) => Some(info),
+            Self::Named(_) => None,
+        }
+    }
+
     /// The signature saved with a stored call; `None` for other calls.
     #[inline]
     pub(crate) fn stored_signature(&self) -> Option<&StoredSignature> {

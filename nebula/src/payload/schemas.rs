@@ -8,6 +8,7 @@ use nebula_schema::{
     DeriveFn, Direction, ReadFn, Refusal, SampleReader, SchemaDefinitions, TEXT, any_of, find,
     pascal_case, takes_null, write_value,
 };
+use nebula_util::probing;
 use serde_json::{Map, Value, json};
 
 use crate::contract::MethodInfo;
@@ -23,7 +24,7 @@ pub(crate) type ReadErrorFn =
     fn(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<Option<Status>, Refusal>;
 
 /// The types of a reply.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ReplyTypes {
     pub(crate) value: ReadFn,
     /// The error type of the method, and the error type of its stream items.
@@ -31,6 +32,7 @@ pub struct ReplyTypes {
 }
 
 /// The types of a method.
+#[derive(Clone)]
 pub(crate) struct MethodTypes {
     pub(crate) arguments: &'static [ReadFn],
     pub(crate) reply: ReplyTypes,
@@ -38,7 +40,7 @@ pub(crate) struct MethodTypes {
 }
 
 /// The schemas that the types of a method provide themselves.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct DerivedSchemas {
     /// One per argument; empty if the method was compiled without the feature `schemars`.
     pub arguments: Vec<Option<DeriveFn>>,
@@ -63,7 +65,23 @@ pub(crate) fn read_error<M: Method, T: 'static, E: Wire>(
 }
 
 impl MethodSchemas {
+    /// Returns `None` if a type panics on a sample, and the program cannot unwind.
     pub(crate) fn find(
+        info: &'static MethodInfo,
+        types: &MethodTypes,
+        definitions: &mut SchemaDefinitions,
+    ) -> Option<Self> {
+        if !cfg!(panic = "unwind") {
+            // A dry run, because a probe that panics would not give the definitions back.
+            let subject = format!("schemas of {}.{}", info.service_name(), info.method_name());
+            let types = types.clone();
+            let dry_run = move || Self::infer(info, &types, &mut SchemaDefinitions::default());
+            probing::isolate(&subject, dry_run)?;
+        }
+        Some(Self::infer(info, types, definitions))
+    }
+
+    fn infer(
         info: &MethodInfo,
         types: &MethodTypes,
         definitions: &mut SchemaDefinitions,

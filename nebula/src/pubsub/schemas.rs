@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use macula::sync::Mutex;
-use nebula_schema::{read_value, standalone_schema};
+use nebula_schema::standalone_schema;
 use serde_json::Value;
 
 use super::event::{Event, EventInfo};
@@ -18,7 +18,7 @@ struct EventSchemas(Mutex<BTreeMap<(&'static str, u32), LazySchema>>);
 
 /// Records that the node publishes or receives events of this type.
 pub(super) fn register_type<E: Event>(node: &Node) {
-    note(node, E::INFO, || standalone_schema(read_value::<E>, E::derived_schema()));
+    note(node, E::INFO, || standalone_schema::<E>(E::derived_schema()));
 }
 
 fn note(node: &Node, info: EventInfo, find: fn() -> Value) {

@@ -81,7 +81,7 @@ fn with_schemas(
     for (method, types) in description.methods.iter_mut().zip(types) {
         let Some((info, types)) = types else { continue };
         let definitions = &mut description.definitions;
-        method.schemas = Some(MethodSchemas::find(info, &types, definitions));
+        method.schemas = MethodSchemas::find(info, &types, definitions);
     }
     let described = Described::new(description);
     let fits = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);

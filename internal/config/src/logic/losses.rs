@@ -15,9 +15,10 @@
 //! `tag` and `untagged`. Mask detection reads at most [`MAX_READ`] values, which is enough for any
 //! section of up to 700 values.
 
+use std::any::type_name;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use nebula_util::probing;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
@@ -50,13 +51,14 @@ pub(crate) struct RoundTrip {
 pub(crate) type RoundTripFn = fn(&ConfigValue) -> RoundTrip;
 
 pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) -> RoundTrip {
-    let run = || {
-        let (value, trace) = read_traced::<C>(node, &KeyPath::Top);
+    let node = node.clone();
+    let run = move || {
+        let (value, trace) = read_traced::<C>(&node, &KeyPath::Top);
         let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
         let written = value.ok().and_then(|value| serialize(&value).ok());
         RoundTrip { trace, written, has_duplicate }
     };
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_default()
+    probing::isolate(&format!("configuration {}", type_name::<C>()), run).unwrap_or_default()
 }
 
 /// Compares a value from code with the section into which it was merged.

@@ -10,14 +10,13 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
 use nebula_codec::vectored::VectoredBody;
-use nebula_util::panics::catch_panic;
+use nebula_util::probing;
 
 use super::encoded_args::EncodedArgs;
+use crate::contract::MethodInfo;
 use crate::payload::args::leave_out;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::reply_samples::{self, SAMPLES};
@@ -188,18 +187,25 @@ const UNKNOWN_ENCODING_PREFIX: &str = "they are in the form `cbor`";
 /// # Errors
 ///
 /// Returns why the remote node's replies cannot be decoded locally.
-pub(super) fn check_replies(samples: &Bytes, payload: &mut dyn CallPayload) -> Result<(), String> {
-    let Some(values) = payload.values() else { return Ok(()) };
-    let mut reads = |sample: &[u8]| {
-        let mut values = values.empty();
+pub(super) fn check_replies(
+    samples: &Bytes,
+    method: Option<&'static MethodInfo>,
+    payload: &mut dyn CallPayload,
+) -> Result<(), String> {
+    let Some((method, values)) = method.zip(payload.values()) else { return Ok(()) };
+    let values = values.empty();
+    let reads = move |sample: &[u8]| {
         // Application code may panic on a value that its own nodes never send.
-        let read = catch_panic(|| Ok::<_, Infallible>(values.read_reply(CallCodec::Cbor, sample)));
-        match read {
-            Ok(Err(error)) if error.is_other_type() => Err(error.to_string()),
+        let read = || probing::catch(|| values.empty().read_reply(CallCodec::Cbor, sample));
+        match read() {
+            Some(Err(error)) if error.is_other_type() => Err(error.to_string()),
             _ => Ok(()),
         }
     };
-    reply_samples::read(samples).into_iter().try_for_each(&mut reads)
+    let samples = samples.clone();
+    let subject = format!("replies of {}.{}", method.service_name(), method.method_name());
+    let probe = move || reply_samples::read(&samples).into_iter().try_for_each(reads);
+    probing::isolate(&subject, probe).unwrap_or(Ok(()))
 }
 
 #[cfg(test)]

@@ -214,7 +214,7 @@ impl RemoteAttempt {
         let is_bridged = plan.bridged_id.is_some();
         match (&response.result, self.request.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
-                match check_replies(samples, payload) {
+                match check_replies(samples, plan.method.info(), payload) {
                     Ok(()) => Ok(Some(NegotiatedEncoding::Names(theirs))),
                     // Another node behind the bridge may have the caller's types.
                     Err(_) if is_bridged && !self.request.needs_same_types => {
