@@ -143,6 +143,9 @@ incident_kinds! {
     ReloadFailed = "reload_failed",
     /// Crashed nodes have left many writer ids in shared state. The detail is their number.
     AbandonedWriterIds = "abandoned_writer_ids",
+    /// A message of this method (such as `Stock.put`) or event had an unknown field, which was
+    /// dropped, while a missing field got its default. A renamed field loses its value that way.
+    DroppedField = "dropped_field",
 }
 
 impl IncidentKind {

@@ -26,6 +26,8 @@ const UNRESPONSIVE_SECONDS: u64 = 1;
 const RELAY_STARTUP_SECONDS: u64 = 20;
 /// Seconds for which a warning is still shown after it is over.
 const RETENTION_SECONDS: u64 = 300;
+/// Possible data loss is shown for as long as nodes retain the incident.
+const DATA_LOSS_SECONDS: u64 = 24 * 3600;
 
 /// Through a relay, a duplicate node key is detected once a minute.
 const SAME_KEY_SECONDS: u64 = 70;
@@ -178,6 +180,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             Some(ONGOING_SECONDS),
             ONGOING_SECONDS,
             "correct the file; the node works with its previous content, but may not restart",
+        ),
+        IncidentKind::DroppedField => (
+            "contracts",
+            None,
+            DATA_LOSS_SECONDS,
+            "if the field was renamed, roll back or add `#[serde(alias)]`; see \"Changing a \
+             contract\" in the manual",
         ),
         IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
         _ => return None,

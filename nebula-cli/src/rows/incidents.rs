@@ -162,8 +162,8 @@ impl IncidentRow {
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.
     pub(crate) fn is_about(&self, name: &str) -> bool {
-        use IncidentKind::{HeldThread, Overloaded, Stalled};
-        let is_of_method = matches!(self.kind, Overloaded | HeldThread | Stalled);
+        use IncidentKind::{DroppedField, HeldThread, Overloaded, Stalled};
+        let is_of_method = matches!(self.kind, Overloaded | HeldThread | Stalled | DroppedField);
         let service = self.subject.rsplit_once('.').filter(|_| is_of_method).map(|(name, _)| name);
         self.subject == name || service == Some(name)
     }
@@ -242,6 +242,9 @@ impl IncidentRow {
             IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),
             IncidentKind::UnpublishedExport => {
                 format!("{nodes} exports the event `{subject}`, which no node has published")
+            }
+            IncidentKind::DroppedField => {
+                format!("`{subject}` may have lost data on {nodes}{times}: {detail}")
             }
             _ => format!("{nodes}: {subject} {detail}"),
         }
