@@ -11,7 +11,7 @@ use crate::recover::{self, CompileErrors, at};
 use crate::syntax;
 use crate::syntax::kind_of;
 
-const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
+const OPTIONS: &str = "key, keep_last, idempotent, deny_dropped_fields, name, version, crate";
 /// The maximum length of an event name. Lower than for services, because nebula derives longer
 /// names from it.
 const NAME_BYTES: usize = 100;
@@ -25,6 +25,7 @@ struct EventArgs {
     key: Option<AttrOption>,
     keep_last: bool,
     idempotent: bool,
+    deny_dropped_fields: bool,
     krate: Option<Path>,
 }
 
@@ -66,6 +67,7 @@ fn read(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
             "key" => args.key = Some(option),
             "keep_last" => args.keep_last = option.flag(errors),
             "idempotent" => args.idempotent = option.flag(errors),
+            "deny_dropped_fields" => args.deny_dropped_fields = option.flag(errors),
             "crate" => args.krate = option.path(errors),
             _ => option.unknown("`#[event]`", OPTIONS, &[], errors),
         }
@@ -85,6 +87,7 @@ fn implement(
     let version = args.version.unwrap_or(1);
     let keep_last = args.keep_last.then(|| quote!(.keep_last()));
     let idempotent = args.idempotent.then(|| quote!(.idempotent()));
+    let deny = args.deny_dropped_fields.then(|| quote!(.deny_dropped_fields()));
     // Generated even if the key is invalid, because each use of the key would otherwise cause
     // another error. The trivially true bound prevents a second error about a missing `Serialize`,
     // because the compiler does not check `for<'a>` bounds here.
@@ -121,7 +124,7 @@ fn implement(
             #[automatically_derived]
             #header {
                 const INFO: #krate::pubsub::EventInfo =
-                    #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent;
+                    #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent #deny;
                 type Key = #key;
                 fn key(&self) -> &#key {
                     &#of_self

@@ -82,6 +82,11 @@ use proc_macro::TokenStream;
 ///   appear.
 /// - `max_extensions = 3`: how many times a handler may extend its call's deadline, for methods
 ///   that do not set their own; 0 disables extensions, and the maximum is 1000.
+/// - `deny_dropped_fields`: this program rejects arguments, replies and stream items in which one
+///   struct has a value in an unknown field and lacks a known field, as after a rename. By default
+///   that is only logged. A field that the sender omits with `skip_serializing_if` also counts as
+///   lacking, so such a struct cannot gain fields in a rolling update. If the struct has `flatten`
+///   too, its omitted fields are not checked. Calls in JSON are not checked.
 /// - `transparent`: the client also implements the trait. Every `#[api]` method must then return a
 ///   `Result` whose error implements `From<CallError>`, as `anyhow::Error` and `io::Error` do.
 /// - `client = RemoteUsers`: the name of the client type, instead of `UsersClient`.
@@ -119,8 +124,8 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 /// - `on = "&db"`: the default selector for calls.
 /// - `policy = "round_robin"`: the load-balancing policy for unicast calls, as for `#[service]`.
 /// - `stragglers = "cancel" | "finish"`: whether to cancel the outstanding calls of a multicast
-///   once its result is decided, or let them finish. By default they are cancelled only if the
-///   method is idempotent.
+///   once its result is decided, or let them finish. By default they finish, except in a `first`
+///   call of an idempotent method.
 /// - `wait_for_provider`, `no_wait`: whether calls wait while no node is known to serve the method,
 ///   as for `#[service]`.
 /// - `max_extensions = 3`: how many times a handler may extend its call's deadline
@@ -165,6 +170,8 @@ pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
 ///   struct, use the index, as in `key = 0`. By default events have no key.
 /// - `keep_last`: a new subscriber first receives the last event for each key, or the last event if
 ///   the type is not keyed.
+/// - `deny_dropped_fields`: as for [`macro@service`]. A subscriber gets `Missed` instead of the
+///   event, and a group worker rejects it.
 /// - `idempotent`: the event may be delivered twice within a group, so that another worker can take
 ///   over when the first one fails.
 /// - `name = "orders"`: the wire name; defaults to the type's name. At most 100 bytes, without `/`,

@@ -102,7 +102,7 @@ impl ApiMethod {
 }
 
 const SERVICE: &str = "global, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
-                       queue, stragglers, wait_for_provider, no_wait, transparent, client, types, crate";
+                       queue, stragglers, wait_for_provider, no_wait, deny_dropped_fields, transparent, client, types, crate";
 const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, name, version";
 
@@ -116,6 +116,7 @@ pub(crate) struct ServiceArgs {
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<LitStr>,
     pub(crate) calls: CallSettings,
+    pub(crate) deny_dropped_fields: bool,
     pub(crate) transparent: bool,
     pub(crate) client: Option<Ident>,
     pub(crate) types: Vec<Binding>,
@@ -167,6 +168,7 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
             "keyed" => args.keyed = option.flag(errors).then(|| option.name.clone()),
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.text("1.2.0", version_error, errors),
+            "deny_dropped_fields" => args.deny_dropped_fields = option.flag(errors),
             "transparent" => args.transparent = option.flag(errors),
             "client" => args.client = option.type_name(errors),
             "types" => args.types = option.bindings(errors).unwrap_or_default(),

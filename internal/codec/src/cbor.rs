@@ -8,7 +8,8 @@ use serde::de::Unexpected;
 
 use crate::read::error::ReadError;
 
-pub(crate) const UNSIGNED: u8 = 0;
+/// The major type of unsigned integers.
+pub const UNSIGNED: u8 = 0;
 pub(crate) const NEGATIVE: u8 = 1;
 /// The major type of byte strings.
 pub const BYTES: u8 = 2;

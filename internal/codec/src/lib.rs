@@ -12,6 +12,7 @@
 //! once for both. The nesting depth is limited to `MAX_DEPTH`.
 
 pub mod cbor;
+pub mod dropped_fields;
 #[cfg(test)]
 mod generated;
 pub mod keys;

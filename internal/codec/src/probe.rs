@@ -51,6 +51,8 @@ pub(super) struct TypeProbe {
     /// The state of the random number generator that chooses options, lists and variants. It is set
     /// once the shape is known.
     random: Option<u64>,
+    /// Whether scalars start with their second sample, which is neither zero nor empty.
+    is_filled: bool,
 }
 
 /// A value that is being read.
@@ -63,7 +65,7 @@ struct ProbeFrame {
 
 impl TypeProbe {
     /// Creates a probe for the type of this name.
-    pub(super) fn new(name: &'static str) -> Self {
+    pub(super) fn new(name: &'static str, is_filled: bool) -> Self {
         Self {
             graph: TypeGraph::new(name),
             frames: Vec::new(),
@@ -75,6 +77,7 @@ impl TypeProbe {
             keeps_empty: false,
             is_stuck: false,
             random: None,
+            is_filled,
         }
     }
 
@@ -195,9 +198,23 @@ impl TypeProbe {
         let refused = |key| self.refused.get(&key).copied().unwrap_or(0);
         let number = refused(RejectingCheck::Position(position)) + refused(key);
         let (_, samples) = sample(kind, number);
-        let (bytes, _) = sample(kind, number + self.draw_other_sample(number > 0, samples));
+        let offset = usize::from(self.is_filled && !self.is_in_map_key());
+        let offset = offset + self.draw_other_sample(number > 0, samples);
+        let (bytes, _) = sample(kind, number + offset);
         self.last = Some(LastSample { key, samples, kind, position });
         Ok(bytes)
+    }
+
+    /// Whether the current scalar is a map key. Keys are part of paths, so they never vary.
+    fn is_in_map_key(&self) -> bool {
+        self.frames.last().is_some_and(|ProbeFrame { next, .. }| {
+            next.child == 1 && self.graph.node(next.parent).kind == TypeKind::Map
+        })
+    }
+
+    /// The names of all fields and variants that were found, including aliases.
+    pub(super) fn names(&self) -> impl Iterator<Item = MemberNames> {
+        self.graph.names()
     }
 
     /// Records that the visitor accepted the last sample. Only a later check can still reject it.

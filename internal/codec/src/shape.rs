@@ -8,6 +8,7 @@
 //! does not cover the names of types.
 
 use std::any::type_name;
+use std::collections::BTreeSet;
 
 use nebula_util::probing;
 
@@ -39,7 +40,7 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
     let probe = move || {
         let read: &mut SampleCheckFn<'_> =
             &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
-        let (hash, probe) = find_shape(name, read)?;
+        let (hash, probe) = find_shape(name, false, read)?;
         random_values_round_trip(probe, read).then_some(hash).ok_or(asymmetric(name))
     };
     probing::isolate(name, probe)
@@ -48,17 +49,31 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
 
 /// Returns CBOR-encoded values of `T`, covering as many of its forms as can be found.
 pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
-    let probe = || {
+    find_samples::<T>(false).0
+}
+
+/// The names of the fields or variants of each struct or enum in a type, including aliases.
+pub type Names = BTreeSet<&'static [&'static str]>;
+
+/// Like [`samples_of`], with values that are not zero or empty, so that `skip_serializing_if` rarely
+/// omits them. If they cover the whole type, also returns its names.
+pub fn filled_samples_of<T: Wire>() -> (Vec<Vec<u8>>, Option<Names>) {
+    let (samples, probe) = find_samples::<T>(true);
+    (samples, probe.map(|probe| probe.names().collect()))
+}
+
+fn find_samples<T: Wire>(is_filled: bool) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
+    let probe = move || {
         let mut samples = Vec::new();
         // Even if the shape cannot be determined, some samples have been found.
-        let _shape = find_shape(type_name::<T>(), &mut |reader| {
+        let shape = find_shape(type_name::<T>(), is_filled, &mut |reader| {
             let mut sample = Vec::new();
             if encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok() {
                 samples.push(sample);
             }
             Some(RoundTripResult::Same)
         });
-        samples
+        (samples, shape.ok().map(|(_, probe)| probe))
     };
     probing::isolate(type_name::<T>(), probe).unwrap_or_default()
 }
@@ -107,10 +122,11 @@ fn run_pass(
 /// recorded it. The function is not generic, so it is compiled only once.
 fn find_shape(
     name: &'static str,
+    is_filled: bool,
     read: &mut SampleCheckFn<'_>,
 ) -> Result<(u64, Box<TypeProbe>), ShapeError> {
     let mut needs_names = false;
-    let mut probe = Box::new(TypeProbe::new(name));
+    let mut probe = Box::new(TypeProbe::new(name, is_filled));
     for _ in 0..MAX_PASSES {
         let Some((returned, result)) = run_pass(probe, read) else { break };
         probe = returned;

@@ -104,6 +104,11 @@ impl TypeGraph {
         &mut self.types[position.parent].alternatives[position.alternative]
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = MemberNames> {
+        let forms = self.types.iter().flat_map(|node| &node.alternatives).map(|form| form.names);
+        self.types.iter().map(|node| node.names).chain(forms)
+    }
+
     /// Resets the `open` count of every form.
     pub(super) fn close_all(&mut self) {
         let alternatives = self.types.iter_mut().flat_map(|node| &mut node.alternatives);

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::cbor::{self, put_head};
 use crate::read::{self, ReadError};
 use crate::write::{WriteError, put_varint, write};
-use crate::{Format, shared_body, vectored};
+use crate::{Format, dropped_fields, shared_body, vectored};
 
 /// A value that can be an argument, a reply or an error of a service method: owned, sendable, and
 /// serializable with serde. The trait is implemented for every such type.
@@ -198,9 +198,15 @@ pub fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<u8>) {
 }
 
 /// Decodes a value that takes up all of `bytes`.
-pub fn decode<T: DeserializeOwned + 'static>(bytes: &[u8], format: Format) -> Result<T, Malformed> {
+pub fn decode<T: DeserializeOwned + Serialize + 'static>(
+    bytes: &[u8],
+    format: Format,
+) -> Result<T, Malformed> {
     let (value, rest) = take(bytes, format)?;
     expect_end(rest)?;
+    if format == Format::Cbor {
+        dropped_fields::check(&value, bytes);
+    }
     Ok(value)
 }
 

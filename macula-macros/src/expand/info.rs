@@ -36,6 +36,7 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     chain.extend(calls.stragglers.iter().chain(&calls.wait).map(|choice| quote!(.#choice())));
     chain.extend(number("max_extensions", calls.max_extensions));
     chain.extend(options.spawn.then(|| quote!(.spawn())));
+    chain.extend(service.args.deny_dropped_fields.then(|| quote!(.deny_dropped_fields())));
     chain.extend(number("version", options.version));
     chain
 }

@@ -35,6 +35,7 @@ use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 use crate::contract::policy::Policy;
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::sequencer::Sequencer;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
@@ -57,6 +58,7 @@ pub(crate) struct CallingNode {
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of this node's services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
+    pub(crate) dropped_fields: Arc<DroppedFieldLog>,
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
     pub(crate) routing: RoutingTable,

@@ -37,6 +37,7 @@ pub struct MethodInfo {
     version: u32,
     idempotent: bool,
     spawn: bool,
+    deny_dropped_fields: bool,
     takes_stream: bool,
     returns_stream: bool,
     idle_ms: Option<u64>,
@@ -73,6 +74,7 @@ impl MethodInfo {
             version: 1,
             idempotent: false,
             spawn: false,
+            deny_dropped_fields: false,
             takes_stream: false,
             returns_stream: false,
             idle_ms: None,
@@ -142,6 +144,17 @@ impl MethodInfo {
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
         self
+    }
+
+    /// Rejects a value that has an unknown field and lacks a known one in the same struct.
+    #[doc(hidden)]
+    pub const fn deny_dropped_fields(mut self) -> Self {
+        self.deny_dropped_fields = true;
+        self
+    }
+
+    pub(crate) const fn denies_dropped_fields(&self) -> bool {
+        self.deny_dropped_fields
     }
 
     /// Spawns a task for each handler that a remote call starts.

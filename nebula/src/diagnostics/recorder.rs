@@ -89,6 +89,7 @@ impl HistoryRecorder {
         sample.departures_digest = short(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
             record_storage_incidents(&node);
+            node.server().dropped_fields.record_incidents(mesh);
             self.sync_departures(node);
         }
     }

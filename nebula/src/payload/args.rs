@@ -25,6 +25,8 @@ use super::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::named_args::JsonArgs;
 use crate::contract::MethodInfo;
+#[cfg(feature = "testing")]
+use crate::payload::sampled::SampledType;
 
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///
@@ -39,6 +41,9 @@ pub trait Args: Sized + Send + 'static {
     /// Returns the samples that can be generated for each argument, in the named encoding.
     #[cfg(feature = "testing")]
     fn samples() -> Vec<Vec<Vec<u8>>>;
+    /// Returns the type of each argument.
+    #[cfg(feature = "testing")]
+    fn sampled_types() -> Vec<SampledType>;
     /// Decodes the arguments from a JSON array or object, which must consume all of `bytes`. The
     /// error describes the problem.
     #[cfg(feature = "json")]
@@ -91,6 +96,11 @@ macro_rules! args {
             #[cfg(feature = "testing")]
             fn samples() -> Vec<Vec<Vec<u8>>> {
                 vec![$(samples_of::<$name>()),*]
+            }
+
+            #[cfg(feature = "testing")]
+            fn sampled_types() -> Vec<SampledType> {
+                vec![$(SampledType::new::<$name>()),*]
             }
 
             #[cfg(feature = "json")]

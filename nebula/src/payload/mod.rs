@@ -2,12 +2,15 @@
 
 pub(crate) mod args;
 pub(crate) mod codec;
+pub(crate) mod dropped_fields;
 pub(crate) mod error_codec;
 pub(crate) mod load_report;
 pub(crate) mod method;
 #[cfg(feature = "json")]
 mod named_args;
 pub(crate) mod reply_samples;
+#[cfg(feature = "testing")]
+pub(crate) mod sampled;
 #[cfg(feature = "json")]
 pub(crate) mod schemas;
 pub(crate) mod shape;

@@ -81,11 +81,7 @@ impl MethodSchemas {
         Some(Self::infer(info, types, definitions))
     }
 
-    fn infer(
-        info: &MethodInfo,
-        types: &MethodTypes,
-        definitions: &mut SchemaDefinitions,
-    ) -> Self {
+    fn infer(info: &MethodInfo, types: &MethodTypes, definitions: &mut SchemaDefinitions) -> Self {
         let (mut properties, mut required, mut gaps) = (Map::new(), Vec::new(), Vec::new());
         let (method, derived) = (info.method_name(), &types.derived);
         let name_of = |part: &str| pascal_case(&format!("{method} {part}"));

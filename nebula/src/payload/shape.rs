@@ -17,6 +17,8 @@ use nebula_util::fnv::fnv1a;
 use super::error_codec::{ErrorCodec, PlainError};
 #[cfg(feature = "json")]
 use crate::payload::method::Method;
+#[cfg(feature = "testing")]
+use crate::payload::sampled::SampledType;
 #[cfg(feature = "json")]
 use crate::payload::schemas::{ReplyTypes, read_error};
 use crate::status::Status;
@@ -49,6 +51,9 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     fn shape() -> Result<u64, ShapeError>;
     /// Returns all reply samples that can be generated, in the named encoding.
     fn samples() -> Vec<Vec<u8>>;
+    /// Returns the types of the value and of the errors.
+    #[cfg(feature = "testing")]
+    fn sampled_types() -> Vec<SampledType>;
     /// Returns the functions used to infer the schemas of `R`, which is either the reply of `M` or
     /// an item of its stream.
     #[cfg(feature = "json")]
@@ -102,6 +107,11 @@ impl<T: Wire> ShapeOf<T> for Shape<false> {
         samples_of::<T>()
     }
 
+    #[cfg(feature = "testing")]
+    fn sampled_types() -> Vec<SampledType> {
+        vec![SampledType::new::<T>()]
+    }
+
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
         ReplyTypes { value: read_value::<T>, errors: [None, None] }
@@ -143,6 +153,12 @@ impl<T: Wire, E: Wire, C: ErrorCodec<E>> ShapeOf<Result<T, E>> for Shape<true, C
 
     fn samples() -> Vec<Vec<u8>> {
         wire::result_samples(samples_of::<T>(), samples_of::<E>())
+    }
+
+    #[cfg(feature = "testing")]
+    fn sampled_types() -> Vec<SampledType> {
+        let error = C::CAN_FAIL.then(|| SampledType::new::<E>().within("Err"));
+        [SampledType::new::<T>().within("Ok")].into_iter().chain(error).collect()
     }
 
     #[cfg(feature = "json")]

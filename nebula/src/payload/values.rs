@@ -27,7 +27,7 @@ use super::method::{Method, Value};
 use super::schemas::MethodTypes;
 use super::types::{TypesKey, types_of};
 use crate::context::Context;
-#[cfg(feature = "json")]
+#[cfg(any(feature = "json", feature = "testing"))]
 use crate::contract::is_internal_service;
 use crate::payload::args::Args as _;
 #[cfg(feature = "testing")]
@@ -35,8 +35,11 @@ use crate::payload::args::join_samples;
 use crate::payload::codec::CallCodec;
 #[cfg(feature = "json")]
 use crate::payload::codec::STATUS_KEY;
+#[cfg(feature = "testing")]
+use crate::payload::sampled::SampledType;
 use crate::payload::shape::ShapeOf as _;
 use crate::payload::streams::input::{InputSlot, MethodInput};
+use crate::payload::streams::item::ItemDecoder;
 #[cfg(feature = "json")]
 use crate::payload::streams::item_errors::WriteStatus;
 #[cfg(feature = "json")]
@@ -72,7 +75,7 @@ pub(crate) trait TypedPayload: CallPayload {
     /// Decodes the arguments, and stores them.
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
     /// Starts receiving the method's input stream from a remote caller.
-    fn receive_input(&mut self, call: &CallControl, codec: CallCodec);
+    fn receive_input(&mut self, call: &CallControl, decoder: ItemDecoder);
     /// Encodes the reply, and appends it to `out`.
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
     /// Returns the service name, and the function that encodes a stream item's public status.
@@ -89,10 +92,10 @@ pub(crate) trait TypedPayload: CallPayload {
     fn arg_samples(&self) -> Vec<Vec<u8>>;
     /// Returns sample items of the method's input stream, if it has one.
     #[cfg(feature = "testing")]
-    fn input_samples(&self) -> Option<Vec<Vec<u8>>>;
-    /// Checks that a sample, encoded with field names, is a valid item of the input stream.
+    fn input_samples(&self) -> Option<(Vec<Vec<u8>>, SampledType)>;
+    /// Returns the types of the arguments and of the reply.
     #[cfg(feature = "testing")]
-    fn read_input_sample(&self, bytes: &[u8]) -> Result<(), Malformed>;
+    fn sampled_types(&self) -> [Vec<SampledType>; 2];
     /// Returns the whole return value of the method.
     fn reply(&mut self) -> Option<&mut dyn Any>;
     /// Returns the content of `Ok`, or the whole reply if it is not a `Result`.
@@ -221,8 +224,8 @@ impl<M: Method> TypedPayload for CallValues<M> {
         Ok(())
     }
 
-    fn receive_input(&mut self, call: &CallControl, codec: CallCodec) {
-        if let Some(input) = M::Input::receive(call, codec) {
+    fn receive_input(&mut self, call: &CallControl, decoder: ItemDecoder) {
+        if let Some(input) = M::Input::receive(call, decoder) {
             self.input = input.into_slot();
         }
     }
@@ -273,13 +276,18 @@ impl<M: Method> TypedPayload for CallValues<M> {
     }
 
     #[cfg(feature = "testing")]
-    fn input_samples(&self) -> Option<Vec<Vec<u8>>> {
+    fn input_samples(&self) -> Option<(Vec<Vec<u8>>, SampledType)> {
         M::Input::samples()
     }
 
     #[cfg(feature = "testing")]
-    fn read_input_sample(&self, bytes: &[u8]) -> Result<(), Malformed> {
-        M::Input::read_sample(bytes)
+    fn sampled_types(&self) -> [Vec<SampledType>; 2] {
+        // A constant, so that the other branch is not compiled.
+        if const { is_internal_service(M::INFO.service_name()) } {
+            Default::default()
+        } else {
+            [M::Args::sampled_types(), M::Shape::sampled_types()]
+        }
     }
 
     fn reply(&mut self) -> Option<&mut dyn Any> {

@@ -2,7 +2,11 @@
 
 use std::borrow::Cow;
 
+use nebula_codec::Format;
 use nebula_codec::wire::Wire;
+
+use crate::codec;
+use crate::payload::dropped_fields::DroppedFieldLog;
 
 /// A type whose values can be published: see [the module](super). Implement it with
 /// [`#[event]`](macro@nebula::event).
@@ -28,6 +32,19 @@ pub trait Event: Wire + Sync {
     }
 }
 
+/// Decodes an event from another node.
+pub(super) fn decode<E: Event>(
+    bytes: &[u8],
+    format: Format,
+    log: &DroppedFieldLog,
+) -> Result<E, String> {
+    let decode = || codec::decode(bytes, format).map_err(|error| error.to_string());
+    match format {
+        Format::Postcard => decode(),
+        Format::Cbor => log.check(&[E::INFO.name], E::INFO.deny_dropped_fields, decode),
+    }
+}
+
 /// An event with a key that subscribers can filter by: `#[event(key = field)]`.
 #[diagnostic::on_unimplemented(
     message = "event type `{Self}` has no key",
@@ -49,12 +66,20 @@ pub struct EventInfo {
     pub(super) key: &'static str,
     pub(super) keep_last: bool,
     pub(super) idempotent: bool,
+    pub(super) deny_dropped_fields: bool,
 }
 
 impl EventInfo {
     /// Describes an event type with this name and version.
     pub const fn new(name: &'static str, version: u32) -> Self {
-        Self { name, version, key: "", keep_last: false, idempotent: false }
+        Self {
+            name,
+            version,
+            key: "",
+            keep_last: false,
+            idempotent: false,
+            deny_dropped_fields: false,
+        }
     }
 
     /// Sets the name of the key field. Keys are never compared between programs that use different
@@ -77,9 +102,16 @@ impl EventInfo {
         self
     }
 
+    /// Treats an event as undecodable if it has an unknown field and lacks a known one in the same
+    /// struct, as after a rename.
+    pub const fn deny_dropped_fields(mut self) -> Self {
+        self.deny_dropped_fields = true;
+        self
+    }
+
     /// The name of the service that subscribing nodes run for this event type: `event:Message`, or
     /// `event:Message:2` for version 2.
-    pub(super) fn service(&self) -> String {
+    pub(crate) fn service(&self) -> String {
         match self.version {
             0 | 1 => format!("event:{}", self.name),
             version => format!("event:{}:{version}", self.name),

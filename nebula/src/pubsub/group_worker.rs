@@ -22,7 +22,6 @@ use super::subscription::Received;
 use super::worker_slots::WorkerSlots;
 use crate::builtin::{StopHook, in_runtime};
 use crate::client::reply::NodeRef;
-use crate::codec;
 use crate::context::Context;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
@@ -86,12 +85,12 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         #[cfg(feature = "json")]
         super::schemas::register_type::<E>(self.node);
         let handle = Arc::new(handle);
+        let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
         let worker = WorkerService {
             slots: WorkerSlots::new(self.at_once),
             event: E::INFO.name,
             handle: Box::new(move |body, publisher, cx| {
-                let event =
-                    codec::decode::<E>(&body, Format::Cbor).map_err(|error| error.to_string())?;
+                let event = super::event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
                 let trace = cx.trace().map(Box::new);
                 let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
                 let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);

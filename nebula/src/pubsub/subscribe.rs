@@ -347,7 +347,10 @@ impl SubscriptionGuard {
             let mut latest = 0;
             for frame in frames::read(&kept.events).unwrap_or_default() {
                 latest = frame.time.max(latest);
-                let Ok(event) = (self.topic.decode)(frame.body, frame.format) else { continue };
+                let log = &self.topic.dropped_fields;
+                let Ok(event) = (self.topic.decode)(frame.body, frame.format, log) else {
+                    continue;
+                };
                 let key =
                     (self.topic.key_of)(&event).filter(|key| self.subscriber.wanted.passes(key));
                 let Some(key) = key else { continue };

@@ -13,7 +13,7 @@ use nebula_codec::Format;
 use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
 
-use super::event::{Event, EventInfo};
+use super::event::{self, Event, EventInfo};
 use super::logic::buffer::MissedReason;
 use super::logic::cursor::EventCursor;
 use super::logic::event_times::NewestEventTimes;
@@ -27,6 +27,7 @@ use crate::client::reply::NodeRef;
 use crate::codec::{self, CodecError};
 use crate::context::trace::TraceContext;
 use crate::node::Node;
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::instance::ServiceHandle;
 
 /// The state of one event type.
@@ -39,7 +40,8 @@ pub(super) struct Topic {
     pub(super) types: EventTypeKeys,
     /// Whether its events have keys.
     pub(super) has_keys: bool,
-    pub(super) decode: fn(&[u8], Format) -> Result<SharedEvent, CodecError>,
+    pub(super) decode: fn(&[u8], Format, &DroppedFieldLog) -> Result<SharedEvent, String>,
+    pub(super) dropped_fields: Arc<DroppedFieldLog>,
     /// The [key](super::logic::key_bytes) of an event.
     pub(super) key_of: fn(&SharedEvent) -> Option<Bytes>,
     /// Converts a key from postcard to CBOR.
@@ -102,8 +104,9 @@ impl Topic {
                 key: codec::type_key::<E::Key>().map(|key| key_type(key, E::INFO.key)),
             },
             has_keys: size_of::<E::Key>() > 0,
-            decode: |bytes, format| {
-                codec::decode::<E>(bytes, format).map(|event| Arc::new(event) as _)
+            dropped_fields: Arc::clone(&node.server().dropped_fields),
+            decode: |bytes, format, log| {
+                event::decode::<E>(bytes, format, log).map(|event| Arc::new(event) as _)
             },
             key_of: |event| key_bytes(event.downcast_ref::<E>()?.key()).ok().map(Bytes::from),
             name_key: |key| {

@@ -210,7 +210,8 @@ impl Topic {
                 .is_none_or(|it| self.origins.lock().advance(it.run, it.number.saturating_add(1)))
         });
         let decode = |frame: EventFrame<'b>| {
-            let event = match (!self.is_opaque()).then(|| (self.decode)(frame.body, frame.format)) {
+            let decode = || (self.decode)(frame.body, frame.format, &self.dropped_fields);
+            let event = match (!self.is_opaque()).then(decode) {
                 None => OpaqueEvent::read(&frame, batch.head.run),
                 Some(Ok(event)) => Some(event),
                 Some(Err(error)) => {

@@ -18,6 +18,7 @@ use crate::context::trace::wanted;
 use crate::contract::MethodInfo;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::stored;
+use crate::payload::streams::item::ItemDecoder;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
 use crate::payload::values::TypedPayload;
@@ -99,13 +100,14 @@ pub(super) fn start_call(
 /// Runs a call whose method takes or returns a stream.
 fn start_streaming(
     served: Arc<ServedService>,
-    method: &MethodInfo,
+    method: &'static MethodInfo,
     mut cx: Context,
     encoding: CallEncoding,
     mut values: Box<dyn TypedPayload>,
 ) -> rpc::HandlerFuture {
     let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
-    values.receive_input(&control, codec);
+    let dropped_fields = served.dropped_fields().cloned();
+    values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
     let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
     let stop = StopRule::new(&served, position, values.input());
     let call = RunningCall::new(served, position, cx, false);

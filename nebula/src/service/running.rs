@@ -21,6 +21,7 @@ use super::served::ServedService;
 use super::span::ServerSpan;
 use crate::context::{Context, HandlerScope};
 use crate::payload::codec::CallCodec;
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::values::TypedPayload;
 
 /// The handler future of a call. There is none before the call has started, or if a plugin has
@@ -138,7 +139,18 @@ pub(crate) fn decode(
     args: &Bytes,
 ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
     let mut values = served.dispatch().empty_values(position)?;
-    codec.read_args(args, &mut *values).map_err(RpcError::Malformed)?;
+    let mut read = || codec.read_args(args, &mut *values);
+    let decoded = if codec == CallCodec::Cbor {
+        DroppedFieldLog::check_call(
+            served.dropped_fields(),
+            served.info().at(position),
+            codec,
+            read,
+        )
+    } else {
+        read()
+    };
+    decoded.map_err(RpcError::Malformed)?;
     Ok(values)
 }
 

@@ -23,6 +23,7 @@ use crate::context::Context;
 use crate::context::trace::KEY_HEADER;
 use crate::contract::ServiceInfo;
 use crate::contract::sticky_key::StickyKey;
+use crate::payload::dropped_fields::DroppedFieldLog;
 
 /// The grace period of a service that has no node.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
@@ -60,6 +61,7 @@ pub(crate) struct ServiceCore {
     /// The version of the instance, if it differs from the version of the contract.
     version: OnceLock<Box<str>>,
     grace: OnceLock<Duration>,
+    dropped_fields: OnceLock<Arc<DroppedFieldLog>>,
     #[cfg(feature = "json")]
     description: OnceLock<SharedDescription>,
 }
@@ -154,6 +156,15 @@ impl ServedService {
     /// Sets the grace period. Only the first call has an effect.
     pub(crate) fn set_grace(&self, grace: Duration) {
         self.core.grace.get_or_init(|| grace);
+    }
+
+    /// The log of the node that serves the service.
+    pub(crate) fn dropped_fields(&self) -> Option<&Arc<DroppedFieldLog>> {
+        self.core.dropped_fields.get()
+    }
+
+    pub(crate) fn set_dropped_fields(&self, log: &Arc<DroppedFieldLog>) {
+        self.core.dropped_fields.get_or_init(|| Arc::clone(log));
     }
 
     /// The version of the service; empty if none is set.
@@ -287,6 +298,7 @@ impl ServiceCore {
             owner,
             version,
             grace,
+            dropped_fields: OnceLock::new(),
             #[cfg(feature = "json")]
             description: OnceLock::new(),
         }

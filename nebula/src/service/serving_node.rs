@@ -14,6 +14,7 @@ use super::instance::{ServiceError, ServiceHandle};
 use super::slot::ServiceSlots;
 use crate::cluster::callers::CallerDirectory;
 use crate::contract::by_name::ContractRegistry;
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::service::events::ServiceEventBus;
 
 /// The state that all services of a node share. The node owns it. A service must not keep it, since
@@ -24,6 +25,7 @@ pub(crate) struct ServingNode {
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
+    pub(crate) dropped_fields: Arc<DroppedFieldLog>,
     /// The services of this node, by name.
     pub(crate) services: LocalServiceRegistry,
     /// Notified whenever a service of this node changes.

@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use macula::sync::Mutex;
 use nebula_codec::Format;
@@ -16,6 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedError;
 use crate::codec;
+use crate::payload::dropped_fields::DroppedFieldLog;
 
 /// The maximum length of an encoded key, in bytes.
 pub(super) const MAX_KEY_BYTES: usize = 1 << 10;
@@ -46,13 +47,16 @@ impl Encoded {
 
     /// Decodes a key or a value of the object `name`. `None` if it has another type.
     pub(super) fn decode<T: Wire>(&self, name: &str) -> Option<T> {
-        let decoded = codec::decode(&self.0, Format::Cbor);
+        // Only logged: the stored entry keeps the field.
+        static DROPPED_FIELDS: LazyLock<DroppedFieldLog> = LazyLock::new(DroppedFieldLog::default);
+        let decode = || codec::decode(&self.0, Format::Cbor).map_err(|error| error.to_string());
+        let decoded = DROPPED_FIELDS.check(&[name], false, decode);
         decoded.inspect_err(|error| warn_once(name, error)).ok()
     }
 }
 
 /// Logs that an entry cannot be decoded. Only once per object, because the entry may be read often.
-fn warn_once(name: &str, error: &codec::CodecError) {
+fn warn_once(name: &str, error: &str) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock();
     if warned.len() < MAX_WARNED && warned.insert(name.to_owned()) {

@@ -77,7 +77,7 @@ mod settle;
 use std::time::Duration;
 
 pub use cluster::Cluster;
-pub use contract::assert_contract;
+pub use contract::{assert_contract, assert_event_contract};
 pub use links::Links;
 pub use node::{TestNode, TestNodeBuilder};
 pub use realm::TestRealm;

@@ -2,7 +2,9 @@
 
 mod basics;
 mod contract;
+mod contract_edits;
 mod faults;
 mod fixture;
 mod links;
+mod renamed_fields;
 mod restarts;

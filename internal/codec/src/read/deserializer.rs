@@ -1,15 +1,17 @@
 //! Implements serde's `Deserializer` for the reader, and converts numbers that were written with
 //! another type.
 
+use std::any::type_name;
+
 use serde::de::value::SeqDeserializer;
 use serde::de::{Deserializer, Error as _, Visitor};
 
 use super::entries::{EntryReader, VariantReader};
 use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
-use crate::Format;
 use crate::cbor::{self, CborToken, take_array, unexpected};
 use crate::samples::TypeKind;
+use crate::{Format, dropped_fields};
 
 /// Scalars. Postcard encodes them without a type tag.
 macro_rules! leaves {
@@ -34,6 +36,10 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
                 probe.give_up(reason);
             }
             return Err(ReadError::new(reason));
+        }
+        // serde buffers the input of `flatten`, `tag` and `untagged`, and decodes it out of sight.
+        if type_name::<V>().starts_with("serde::") {
+            dropped_fields::suspect();
         }
         match cbor::take(&mut self.bytes)? {
             CborToken::Unsigned(number) => visitor.visit_u64(number),
@@ -218,7 +224,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         visitor: V,
     ) -> Result<V::Value> {
         if !self.is_postcard() {
-            return self.deserialize_map(visitor);
+            return self.named_fields(fields.len(), visitor);
         }
         self.begin::<V>(TypeKind::Struct, fields, fields.len())?;
         self.fields(fields.len(), visitor)
@@ -261,7 +267,11 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.deserialize_any(visitor)
+        // The parts of an ignored value do not count.
+        let ignored = self.ignored + 1;
+        let value = self.deserialize_any(visitor);
+        self.ignored = ignored;
+        value
     }
 
     fn is_human_readable(&self) -> bool {

@@ -172,7 +172,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
         self.set_form("struct", fields);
         match self.reader.format {
             Format::Postcard => self.reader.entries(fields.len(), visitor),
-            Format::Cbor => self.reader.deserialize_map(visitor),
+            Format::Cbor => self.reader.named_fields(fields.len(), visitor),
         }
     }
 }

@@ -21,7 +21,7 @@ pub use self::error::ReadError;
 use crate::cbor::{self, CborToken, take_array, take_slice, unexpected};
 use crate::probe::TypeProbe;
 use crate::samples::TypeKind;
-use crate::{Format, MAX_DEPTH, too_deep};
+use crate::{Format, MAX_DEPTH, dropped_fields, too_deep};
 
 /// The maximum number of zero-byte elements in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
@@ -31,7 +31,7 @@ type Result<T> = std::result::Result<T, ReadError>;
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
 pub fn take<T: DeserializeOwned>(bytes: &[u8], format: Format) -> Result<(T, &[u8])> {
     let elements = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
-    let mut reader = ValueReader { bytes, format, depth: 0, elements, probe: None };
+    let mut reader = ValueReader { bytes, format, depth: 0, elements, ignored: 0, probe: None };
     let value = read_next(&mut reader)?;
     Ok((value, reader.bytes))
 }
@@ -52,7 +52,8 @@ pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u
         {
             return Ok(Some(short));
         }
-        let mut reader = ValueReader { bytes, format, depth: 0, elements: 0, probe: None };
+        let mut reader =
+            ValueReader { bytes, format, depth: 0, elements: 0, ignored: 0, probe: None };
         return Ok(Some((reader.slice()?, reader.bytes)));
     }
     match cbor::take(&mut bytes)? {
@@ -76,6 +77,8 @@ pub(crate) struct ValueReader<'de> {
     depth: usize,
     /// The remaining budget of elements that the lists of this message may declare.
     elements: usize,
+    /// The number of entries that the innermost struct has ignored.
+    ignored: usize,
     probe: Option<Box<TypeProbe>>,
 }
 
@@ -83,7 +86,7 @@ impl ValueReader<'static> {
     /// Creates a reader that decodes a probe's samples.
     pub(super) fn probing(probe: Box<TypeProbe>) -> Self {
         let (format, elements) = (Format::Postcard, usize::MAX);
-        Self { bytes: &[], format, depth: 0, elements, probe: Some(probe) }
+        Self { bytes: &[], format, depth: 0, elements, ignored: 0, probe: Some(probe) }
     }
 
     /// Returns the probe with the types that it has recorded.
@@ -283,6 +286,21 @@ impl<'de> ValueReader<'de> {
         let value = visitor.visit_seq(&mut entries)?;
         entries.finish()?;
         self.ascend();
+        Ok(value)
+    }
+
+    /// Decodes a struct in CBOR. `names` is the number of its fields and aliases.
+    fn named_fields<V: Visitor<'de>>(&mut self, names: usize, visitor: V) -> Result<V::Value> {
+        let length = match cbor::take(&mut self.bytes)? {
+            CborToken::Map(length) => length,
+            item => return Err(ReadError::invalid_type(unexpected(item), &visitor)),
+        };
+        let outer = std::mem::take(&mut self.ignored);
+        let value = self.map(length, visitor)?;
+        let ignored = std::mem::replace(&mut self.ignored, outer);
+        if ignored > 0 && length.is_none_or(|length| length < names + ignored) {
+            dropped_fields::suspect();
+        }
         Ok(value)
     }
 

@@ -2,7 +2,7 @@
 
 use serde::{Serialize, ser};
 
-use super::{Result, ValueWriter, WriteError};
+use super::{OMITTED, Result, ValueWriter, WriteError};
 use crate::{Format, cbor};
 
 /// Writes the elements or fields of a value one after the other.
@@ -24,11 +24,16 @@ impl EntryWriter<'_, '_> {
         self.writer.descend().map(|_| ())
     }
 
-    fn skip(&self, name: &str) -> Result {
+    fn skip(&mut self, name: &str) -> Result {
         match self.writer.format {
             Format::Postcard => Err(WriteError::NeedsNames(format!(
                 "field `{name}` is skipped by an attribute such as `skip_serializing_if`"
             ))),
+            Format::Cbor if self.writer.marks_omitted => {
+                self.writer.text(name);
+                self.writer.out.extend_from_slice(OMITTED);
+                Ok(())
+            }
             Format::Cbor => Ok(()),
         }
     }

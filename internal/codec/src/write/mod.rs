@@ -16,7 +16,19 @@ type Result<T = ()> = std::result::Result<T, WriteError>;
 /// function is not inlined, so that it is compiled once for each type.
 #[inline(never)]
 pub fn write<T: Serialize + ?Sized>(value: &T, format: Format, out: &mut Vec<u8>) -> Result {
-    value.serialize(&mut ValueWriter { out, format, depth: 0 })
+    value.serialize(&mut ValueWriter { out, format, depth: 0, marks_omitted: false })
+}
+
+/// The CBOR value that [`write_all_fields`] gives an omitted field.
+pub const OMITTED: &[u8] = b"\x68\0omitted";
+
+/// Encodes a value in CBOR, including the fields that `skip_serializing_if` omits, as [`OMITTED`].
+/// The result is for comparing structures, and is never sent.
+pub fn write_all_fields<T: Serialize>(value: &T) -> Result<Vec<u8>> {
+    let mut out = Vec::new();
+    let format = Format::Cbor;
+    value.serialize(&mut ValueWriter { out: &mut out, format, depth: 0, marks_omitted: true })?;
+    Ok(out)
 }
 
 /// Appends a postcard varint: seven bits per byte, least significant first.
@@ -34,6 +46,7 @@ pub(crate) struct ValueWriter<'o> {
     out: &'o mut Vec<u8>,
     format: Format,
     depth: usize,
+    marks_omitted: bool,
 }
 
 impl ValueWriter<'_> {
@@ -128,6 +141,11 @@ impl<'w, 'o> ValueWriter<'o> {
     /// Starts a sequence of positional fields. Postcard does not write their count.
     fn fields(&'w mut self, kind: u8, fields: usize) -> EntryWriter<'w, 'o> {
         if self.format == Format::Cbor {
+            // serde does not count omitted fields.
+            if self.marks_omitted && kind == cbor::MAP {
+                self.out.push(cbor::MAP_INDEFINITE);
+                return EntryWriter { writer: self, left: None };
+            }
             put_head(kind, fields as u64, self.out);
         }
         EntryWriter { writer: self, left: Some(fields) }

@@ -117,7 +117,9 @@ impl NodeBuilder {
             let callers = CallerDirectory::default();
             let mut mesh = settings.mesh()?;
             let slots = Arc::new(ServiceSlots::default());
+            let dropped_fields = Arc::default();
             for (name, served) in &services {
+                served.set_dropped_fields(&dropped_fields);
                 let slot = slots.slot(name);
                 slot.put(Arc::clone(served));
                 if !settings.overload_protection {
@@ -191,6 +193,7 @@ impl NodeBuilder {
                 caller,
                 slots,
                 contracts,
+                dropped_fields,
                 topology: TopologyCell::new(settings.topology),
                 choices: CallRandomSource::new(settings.random_seed),
                 routing: RoutingTable::new(settings.routing),
@@ -211,6 +214,7 @@ impl NodeBuilder {
                 mesh: calls.mesh.clone(),
                 slots: Arc::clone(&calls.slots),
                 contracts: Arc::clone(&calls.contracts),
+                dropped_fields: Arc::clone(&calls.dropped_fields),
                 services: LocalServiceRegistry::default(),
                 changes,
                 events: Arc::default(),

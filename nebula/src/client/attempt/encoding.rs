@@ -12,6 +12,7 @@
 
 use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
+use nebula_codec::dropped_fields;
 use nebula_codec::vectored::VectoredBody;
 use nebula_util::probing;
 
@@ -19,6 +20,7 @@ use super::encoded_args::EncodedArgs;
 use crate::contract::MethodInfo;
 use crate::payload::args::leave_out;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
+use crate::payload::dropped_fields::rejection;
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
 use crate::payload::values::CallPayload;
@@ -197,8 +199,9 @@ pub(super) fn check_replies(
     let reads = move |sample: &[u8]| {
         // Application code may panic on a value that its own nodes never send.
         let read = || probing::catch(|| values.empty().read_reply(CallCodec::Cbor, sample));
-        match read() {
-            Some(Err(error)) if error.is_other_type() => Err(error.to_string()),
+        match dropped_fields::watch(read) {
+            (_, Some(field)) if method.denies_dropped_fields() => Err(rejection(&field)),
+            (Some(Err(error)), _) if error.is_other_type() => Err(error.to_string()),
             _ => Ok(()),
         }
     };

@@ -32,6 +32,7 @@ use crate::cluster::logic::instances::LoadReport;
 use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::cluster::outlier_detector::AttemptVerdict;
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::load_report::{self, LOAD_HEADER};
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
@@ -287,7 +288,7 @@ impl RemoteAttempt {
             return Ok(headers);
         }
         let failure = match result {
-            Ok(body) => match self.read_reply(&body, &mut headers, payload) {
+            Ok(body) => match self.read_reply(&body, &mut headers, plan, payload) {
                 Ok(()) => {
                     let is_error = payload.is_error();
                     self.report_outcome(match is_error {
@@ -363,6 +364,7 @@ impl RemoteAttempt {
         &self,
         body: &Bytes,
         headers: &mut Headers,
+        plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
         let codec = match headers.get(HEADER) == Some(CBOR) {
@@ -381,7 +383,10 @@ impl RemoteAttempt {
                 headers.remove(LOAD_HEADER);
             }
         }
-        codec.read_reply(body, payload)
+        let log = Some(&self.request.own_node.dropped_fields);
+        DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
+            codec.read_reply(body, payload)
+        })
     }
 
     /// The path of the current connection to the node.

@@ -26,6 +26,7 @@ use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::payload::codec::CallCodec;
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::shape::ShapeOf;
 use crate::payload::streams::item::read_item;
 use crate::payload::streams::output::{EncodeItems, HandlerItems};
@@ -138,7 +139,12 @@ impl<F: ItemFormat> ReplyStream<F> {
             ItemSource::Over => Poll::Ready(Ok(None)),
             ItemSource::Remote { items, codec } => {
                 let item = ready!(items.poll_next(task))?;
-                Poll::Ready(Ok(item.map(|item| F::read(&item, *codec))))
+                let log = self.origin.own_node.as_ref().map(|node| &node.dropped_fields);
+                let method = self.origin.method.info();
+                let read = |item| {
+                    DroppedFieldLog::check_call(log, method, *codec, || F::read(&item, *codec))
+                };
+                Poll::Ready(Ok(item.map(read)))
             }
             ItemSource::Here { items, handler } => {
                 let _entered = enter(self.origin.own_node.as_deref());

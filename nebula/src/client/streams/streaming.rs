@@ -26,6 +26,8 @@ use crate::context::Context;
 use crate::payload::error_codec::{ErrorCodec, PlainError};
 #[cfg(feature = "json")]
 use crate::payload::method::Method;
+#[cfg(feature = "testing")]
+use crate::payload::sampled::SampledType;
 #[cfg(feature = "json")]
 use crate::payload::schemas::{ReplyTypes, read_error};
 use crate::payload::shape::ShapeOf;
@@ -192,6 +194,11 @@ where
         S::samples()
     }
 
+    #[cfg(feature = "testing")]
+    fn sampled_types() -> Vec<SampledType> {
+        S::sampled_types()
+    }
+
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
         let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
@@ -261,6 +268,12 @@ where
 
     fn samples() -> Vec<Vec<u8>> {
         wire::result_samples(S::samples(), samples_of::<E>())
+    }
+
+    #[cfg(feature = "testing")]
+    fn sampled_types() -> Vec<SampledType> {
+        let error = C::CAN_FAIL.then(|| SampledType::new::<E>().within("Err"));
+        S::sampled_types().into_iter().map(|item| item.within("Ok")).chain(error).collect()
     }
 
     #[cfg(feature = "json")]

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, sleep};
 
-use super::item::{read_item, write_item};
+use super::item::{ItemDecoder, write_item};
 use super::output::EncodeItems;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::Shape;
@@ -308,10 +308,10 @@ impl<T> Drop for Incoming<T> {
 
 impl<T: Wire> Incoming<T> {
     /// Creates the stream of items that a remote caller sends.
-    pub(super) fn from_reader(mut reader: ItemReader, codec: CallCodec) -> Self {
+    pub(super) fn from_reader(mut reader: ItemReader, decoder: ItemDecoder) -> Self {
         let items = futures_util::stream::poll_fn(move |task| {
             Poll::Ready(match ready!(reader.poll_next(task)) {
-                Ok(item) => item.map(|item| read_item::<Shape<false>, T>(&item, codec)),
+                Ok(item) => item.map(|item| decoder.read::<Shape<false>, T>(&item)),
                 // The caller is gone or has failed, so the call is about to be cancelled.
                 Err(ItemsError::Lost) => return Poll::Pending,
                 Err(error) => Some(Err(error.to_string())),

@@ -7,17 +7,15 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use macula::rpc::CallControl;
 use macula::sync::Mutex;
-#[cfg(feature = "testing")]
-use nebula_codec::Format;
 use nebula_codec::shape::ShapeError;
-#[cfg(feature = "testing")]
-use nebula_codec::wire::Malformed;
 use nebula_codec::wire::Wire;
 
 use super::incoming::{Incoming, InputProgress};
+use super::item::ItemDecoder;
 use super::output::EncodeItems;
 use crate::context::Context;
-use crate::payload::codec::CallCodec;
+#[cfg(feature = "testing")]
+use crate::payload::sampled::SampledType;
 use crate::payload::shape::{Shape, ShapeOf};
 
 /// The stream that a method takes: [`Incoming`], or `()` for none.
@@ -32,15 +30,12 @@ pub trait MethodInput: Sized + Send + 'static {
     /// The type-erased slot.
     fn erased(slot: &Self::Slot) -> Option<Arc<dyn InputSlot>>;
     /// Receives the stream of this call from another node.
-    fn receive(call: &CallControl, codec: CallCodec) -> Option<Self>;
+    fn receive(call: &CallControl, decoder: ItemDecoder) -> Option<Self>;
     /// The hash of the item type; `None` if the method takes no stream.
     fn shape() -> Option<Result<u64, ShapeError>>;
-    /// Sample items in the named encoding, if the method takes a stream.
+    /// Sample items in the named encoding and their type, if the method takes a stream.
     #[cfg(feature = "testing")]
-    fn samples() -> Option<Vec<Vec<u8>>>;
-    /// Checks that a sample decodes as an item.
-    #[cfg(feature = "testing")]
-    fn read_sample(bytes: &[u8]) -> Result<(), Malformed>;
+    fn samples() -> Option<(Vec<Vec<u8>>, SampledType)>;
 }
 
 impl MethodInput for () {
@@ -56,7 +51,7 @@ impl MethodInput for () {
         None
     }
 
-    fn receive(_: &CallControl, _: CallCodec) -> Option<()> {
+    fn receive(_: &CallControl, _: ItemDecoder) -> Option<()> {
         None
     }
 
@@ -65,13 +60,8 @@ impl MethodInput for () {
     }
 
     #[cfg(feature = "testing")]
-    fn samples() -> Option<Vec<Vec<u8>>> {
+    fn samples() -> Option<(Vec<Vec<u8>>, SampledType)> {
         None
-    }
-
-    #[cfg(feature = "testing")]
-    fn read_sample(_: &[u8]) -> Result<(), Malformed> {
-        Ok(())
     }
 }
 
@@ -91,8 +81,8 @@ impl<T: Wire> MethodInput for Incoming<T> {
         Some(Arc::clone(slot) as _)
     }
 
-    fn receive(call: &CallControl, codec: CallCodec) -> Option<Self> {
-        Some(Self::from_reader(call.input_items()?, codec))
+    fn receive(call: &CallControl, decoder: ItemDecoder) -> Option<Self> {
+        Some(Self::from_reader(call.input_items()?, decoder))
     }
 
     fn shape() -> Option<Result<u64, ShapeError>> {
@@ -100,13 +90,8 @@ impl<T: Wire> MethodInput for Incoming<T> {
     }
 
     #[cfg(feature = "testing")]
-    fn samples() -> Option<Vec<Vec<u8>>> {
-        Some(<Shape<false> as ShapeOf<T>>::samples())
-    }
-
-    #[cfg(feature = "testing")]
-    fn read_sample(bytes: &[u8]) -> Result<(), Malformed> {
-        <Shape<false> as ShapeOf<T>>::decode(bytes, Format::Cbor).map(drop)
+    fn samples() -> Option<(Vec<Vec<u8>>, SampledType)> {
+        Some((<Shape<false> as ShapeOf<T>>::samples(), SampledType::new::<T>()))
     }
 }
 

@@ -8,6 +8,7 @@
 
 use std::any::Any;
 use std::cell::Cell;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::rpc::ItemBuffer;
@@ -15,7 +16,9 @@ use nebula_codec::shared_body;
 use nebula_codec::wire::{Malformed, Unencodable, put_byte_string_head};
 use nebula_util::panics::catch_panic;
 
+use crate::contract::MethodInfo;
 use crate::payload::codec::CallCodec;
+use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::shape::ShapeOf;
 
 pub(super) const CALL_ENCODING: u8 = 0;
@@ -94,6 +97,26 @@ pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes)
 pub(crate) fn read_item<S: ShapeOf<R>, R>(item: &Bytes, codec: CallCodec) -> Result<R, String> {
     let (codec, value) = split(item, codec).map_err(|error| error.to_string())?;
     catch_panic(|| shared_body::read(&value, |bytes| S::decode(bytes, codec.format())))
+}
+
+/// Decodes the items of a method's input stream.
+#[derive(Debug)]
+pub struct ItemDecoder {
+    pub(crate) codec: CallCodec,
+    pub(crate) method: &'static MethodInfo,
+    pub(crate) dropped_fields: Option<Arc<DroppedFieldLog>>,
+}
+
+impl ItemDecoder {
+    pub(super) fn read<S: ShapeOf<R>, R>(&self, item: &Bytes) -> Result<R, String> {
+        let read = || read_item::<S, R>(item, self.codec);
+        DroppedFieldLog::check_call(
+            self.dropped_fields.as_ref(),
+            Some(self.method),
+            self.codec,
+            read,
+        )
+    }
 }
 
 #[cfg(test)]

@@ -121,6 +121,16 @@ impl Service {
         )
     }
 
+    /// The implementation, unless it is built only when the service starts.
+    #[cfg(feature = "testing")]
+    pub(crate) fn implementation(&self) -> Option<&dyn Dispatch> {
+        match &self.make {
+            ImplementationSource::Value(service) => Some(&**service),
+            ImplementationSource::Served(served) => Some(served.dispatch()),
+            ImplementationSource::Factory(_) => None,
+        }
+    }
+
     /// Returns the names and methods of the service, under its configured name.
     pub(crate) fn info(&self) -> Result<&'static ServiceInfo, BadServiceName> {
         match &self.name {

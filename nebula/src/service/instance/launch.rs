@@ -163,6 +163,7 @@ impl Service {
         node.contracts.serve(info);
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
+        core.set_dropped_fields(&node.dropped_fields);
         if !node.has_overload_protection {
             core.disable_overload_protection();
         }

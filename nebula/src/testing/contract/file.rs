@@ -1,12 +1,11 @@
 //! The contract of a release as a TOML file.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use serde::Deserialize;
-
-use crate::contract::ServiceInfo;
 
 /// The comment at the beginning of each file.
 const HEADER: &str = "\
@@ -14,7 +13,13 @@ const HEADER: &str = "\
 # After a release, delete this file and run the test that has made it.
 ";
 
-/// The only version of the format so far.
+/// The line in which the user accepts changes.
+const INTENDED: &str = "\
+# Pairs of a removed and an added field that lose no value, as \"old -> new\".
+intended = []
+";
+
+/// The only version of the format so far. Readers ignore the keys that they do not know.
 const FORMAT: u32 = 1;
 
 #[derive(Debug, Deserialize)]
@@ -24,6 +29,10 @@ pub(super) struct ContractFile {
     /// Whether the service is advertised to other nodes.
     #[serde(default)]
     pub(super) global: bool,
+    #[serde(default)]
+    pub(super) intended: Vec<String>,
+    /// Set instead of the methods in the contract of an event.
+    pub(super) event: Option<Samples>,
     #[serde(default, rename = "method")]
     pub(super) methods: Vec<MethodFile>,
 }
@@ -53,12 +62,43 @@ pub(super) struct Samples {
     pub(super) closed: Vec<String>,
     /// Hex-encoded CBOR values.
     pub(super) samples: Vec<String>,
+    /// `None` in a file of 0.1.1 or earlier.
+    pub(super) types: Option<Vec<TypeFile>>,
+}
+
+/// One argument, value or error.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct TypeFile {
+    pub(super) path: String,
+    /// Hex-encoded CBOR values, in which omitted fields are marked.
+    pub(super) samples: Vec<String>,
+    pub(super) fields: BTreeSet<Field>,
+}
+
+/// A field of a struct or a variant, at any depth.
+#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd)]
+#[serde(default)]
+pub(super) struct Field {
+    pub(super) path: String,
+    pub(super) aliases: Vec<String>,
+    /// The value that the field gets if it is missing, as text. `None` if the field is required.
+    pub(super) default: Option<String>,
+    /// Whether the field is not sent while it has its default.
+    pub(super) omitted: bool,
 }
 
 impl ContractFile {
-    pub(super) fn new(service: &ServiceInfo, methods: Vec<MethodFile>) -> Self {
-        let (service, global) = (service.service_name().to_owned(), service.is_global());
-        Self { format: FORMAT, service, global, methods }
+    /// Creates a contract without methods.
+    pub(super) fn new(service: &str, global: bool) -> Self {
+        let service = service.to_owned();
+        Self {
+            format: FORMAT,
+            service,
+            global,
+            intended: Vec::new(),
+            event: None,
+            methods: Vec::new(),
+        }
     }
 
     /// Reads a file; `None` if it does not exist.
@@ -91,10 +131,13 @@ impl ContractFile {
     }
 
     fn to_toml(&self) -> String {
-        let Self { format, service, global, methods } = self;
+        let Self { format, service, global, event, methods, .. } = self;
         let service = text(service);
         let head = format!("{HEADER}format = {format}\nservice = {service}\nglobal = {global}\n");
-        methods.iter().fold(head, |file, method| file + "\n" + &method.to_toml())
+        let event = event.as_ref().map(|event| event.to_toml("event")).unwrap_or_default();
+        methods
+            .iter()
+            .fold(head + INTENDED + &event, |file, method| file + "\n" + &method.to_toml())
     }
 }
 
@@ -115,13 +158,35 @@ impl MethodFile {
 
 impl Samples {
     fn to_toml(&self, of: &str) -> String {
-        let Self { needs, closed, samples } = self;
+        let Self { needs, closed, samples, types } = self;
+        let types = Vec::from_iter(types.iter().flatten().map(TypeFile::to_toml));
         format!(
-            "{of}.needs = {}\n{of}.closed = {}\n{of}.samples = {}\n",
+            "{of}.needs = {}\n{of}.closed = {}\n{of}.samples = {}\n{of}.types = {}\n",
             list(needs),
             list(closed),
-            list(samples)
+            list(samples),
+            array(&types)
         )
+    }
+}
+
+impl TypeFile {
+    fn to_toml(&self) -> String {
+        let fields = array(&Vec::from_iter(self.fields.iter().map(Field::to_toml)));
+        let samples = list(&self.samples);
+        format!("{{ path = {}, samples = {samples}, fields = {fields} }}", text(&self.path))
+    }
+}
+
+impl Field {
+    fn to_toml(&self) -> String {
+        let mut keys = vec![format!("path = {}", text(&self.path))];
+        keys.extend(
+            (!self.aliases.is_empty()).then(|| format!("aliases = {}", list(&self.aliases))),
+        );
+        keys.extend(self.default.iter().map(|default| format!("default = {}", text(default))));
+        keys.extend(self.omitted.then(|| "omitted = true".to_owned()));
+        format!("{{ {} }}", keys.join(", "))
     }
 }
 
@@ -138,14 +203,25 @@ fn text(text: &str) -> String {
     out + "\""
 }
 
-/// One line for each entry, so that changes are visible in a review.
 fn list(texts: &[String]) -> String {
-    match texts {
-        [] => "[]".to_owned(),
-        [one] => format!("[{}]", text(one)),
-        several => {
-            let lines: String = several.iter().map(|one| format!("  {},\n", text(one))).collect();
-            format!("[\n{lines}]")
-        }
+    array(&Vec::from_iter(texts.iter().map(|one| text(one))))
+}
+
+/// One line for each entry, so that changes are visible in a review.
+fn array(entries: &[String]) -> String {
+    if entries.len() > 1 {
+        format!("[\n  {},\n]", entries.join(",\n").replace('\n', "\n  "))
+    } else {
+        format!("[{}]", entries.concat())
     }
+}
+
+pub(super) fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digits = text.as_bytes().chunks(2);
+    let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    digits.map(byte).collect::<Option<_>>().filter(|_| text.len().is_multiple_of(2))
 }

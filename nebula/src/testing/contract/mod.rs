@@ -1,6 +1,9 @@
 //! A test for applications that compares the current contract with that of the last release.
 
+mod fields;
 mod file;
+mod losses;
+mod message;
 mod tree;
 
 use std::collections::BTreeSet;
@@ -8,17 +11,19 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use nebula_codec::wire::Malformed;
+use nebula_codec::shape::samples_of;
 
-use self::file::{ContractFile, MethodFile, Samples};
-use self::tree::{CborTree, FieldPaths};
+use self::file::{ContractFile, MethodFile, from_hex};
+use self::message::Message;
+use crate::bootstrap::serve::Servable;
 use crate::contract::MethodInfo;
 use crate::contract::method::SignatureKey;
 use crate::payload::args::complete_args;
 use crate::payload::codec::CallCodec;
+use crate::payload::sampled::SampledType;
 use crate::payload::values::TypedPayload;
-use crate::service::input::{DispatchResult, Input};
-use crate::service::serve::{Dispatch, Serve};
+use crate::pubsub::Event;
+use crate::service::serve::Dispatch;
 
 /// Checks that a service is compatible with the clients and servers of the last release, whose
 /// contract is in the file at `path` (relative to the package, as in any test). Keep the file in
@@ -27,11 +32,31 @@ use crate::service::serve::{Dispatch, Serve};
 /// If the file does not exist, it is written, and the test fails once with a message. After a
 /// release, or to accept a breaking change, delete the file and run the test again.
 ///
-/// The file contains samples of all arguments and replies. The current types must be able to read
-/// them, and must still send each field that the last release requires. Value-dependent
-/// incompatibilities are not detected, such as a variant that old nodes do not know, or a number
-/// that is too large for them. If the `samples` of a method are empty, no values of its types could
-/// be generated, and only its signature is compared.
+/// `service` is an implementation, or for a keyed service `Service::keyed(load)`. None of its code
+/// runs.
+///
+/// The file contains samples of all arguments, replies, errors and stream items. At any depth:
+///
+/// - The current types must be able to read the samples, and must still send each field that the
+///   last release requires.
+/// - No field may disappear while one with a default appears in the same struct, because a renamed
+///   field would lose its value. If the two are unrelated, write `intended = ["old -> new"]` at the
+///   top of the file.
+/// - A field may take a name that the last release has as an alias. Aliases are not recorded in
+///   files of 0.1.1 and earlier, nor for a type that contains `flatten`, `tag`, `untagged` or
+///   `serde_json::Value`: list such a rename under `intended`.
+/// - A field that `skip_serializing_if` omits must keep its default. `None`, booleans, empty
+///   values, unit variants and the integers from -1 to 1000 are told apart.
+///
+/// # Limits
+///
+/// Value-dependent incompatibilities are not detected, such as a variant that old nodes do not
+/// know, or a number that is too large for them. Nor are two fields that swap their names, or
+/// changes of a field with `skip_serializing_if` in a struct with `flatten`.
+///
+/// Only the parts that have samples are compared; the first run names the incomplete messages.
+/// `flatten`, `tag`, `untagged` and `serde_json::Value` need nebula's feature `json`. A type that
+/// rejects all samples also needs an example from [`with_schema`](crate::codec::with_schema).
 ///
 /// ```no_run
 /// # use nebula::prelude::*;
@@ -55,24 +80,78 @@ use crate::service::serve::{Dispatch, Serve};
 /// If the contracts are incompatible, with a line for each reason. Also if there was no file, or it
 /// cannot be read.
 #[track_caller]
-pub fn assert_contract<S: 'static>(service: impl Serve<S>, path: impl AsRef<Path>) {
-    if let Err(reason) = check(service, path.as_ref()) {
+pub fn assert_contract<S: 'static>(service: impl Servable<S>, path: impl AsRef<Path>) {
+    let service = service.into_service();
+    let Some(service) = service.implementation() else {
+        panic!("cannot check a service from `Service::build`; pass a value of its implementation");
+    };
+    let name = service.info().service_name();
+    let describe = |incomplete: &mut _| describe(service, incomplete);
+    if let Err(reason) = check(name, path.as_ref(), describe, |last| compare(last, service)) {
         panic!("{reason}");
     }
 }
 
-fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> {
-    let service = service.erase();
-    let (name, file) = (service.info().service_name(), path.display());
+/// Like [`assert_contract`], for the publishers and subscribers of an event type. Each event type
+/// has its own file.
+///
+/// ```no_run
+/// #[nebula::event]
+/// #[derive(serde::Deserialize, serde::Serialize)]
+/// struct Shipped {
+///     order: u64,
+/// }
+///
+/// nebula::testing::assert_event_contract::<Shipped>("contracts/shipped.toml");
+/// ```
+///
+/// # Panics
+///
+/// As `assert_contract` does.
+#[track_caller]
+pub fn assert_event_contract<E: Event>(path: impl AsRef<Path>) {
+    let name = E::INFO.service();
+    let event = single_value("the event".to_owned(), samples_of::<E>(), SampledType::new::<E>());
+    let describe = |incomplete: &mut _| {
+        let mut file = ContractFile::new(&name, true);
+        file.event = Some(event.describe(incomplete));
+        file
+    };
+    let compare = |last: &ContractFile| match &last.event {
+        Some(samples) if last.service == name => event.compare(samples, &last.intended),
+        _ => vec![format!("the name or the version has changed from `{}`", last.service)],
+    };
+    if let Err(reason) = check(&name, path.as_ref(), describe, compare) {
+        panic!("{reason}");
+    }
+}
+
+fn check(
+    name: &str,
+    path: &Path,
+    describe: impl FnOnce(&mut BTreeSet<String>) -> ContractFile,
+    compare: impl FnOnce(&ContractFile) -> Vec<String>,
+) -> Result<(), String> {
+    let file = path.display();
     let Some(last) = ContractFile::load(path)? else {
-        let methods = service.info().methods().iter().filter_map(|info| describe(&*service, info));
-        ContractFile::new(service.info(), methods.collect()).save(path)?;
-        return Err(format!(
+        let mut incomplete = BTreeSet::new();
+        describe(&mut incomplete).save(path)?;
+        let mut report = format!(
             "no contract of `{name}` to compare with, so the current one was written to \
              {file}; add that file to the repository and run the test again"
-        ));
+        );
+        if !incomplete.is_empty() {
+            let _ = write!(
+                report,
+                "\nParts of these messages have no samples, and will not be compared: {}. Enable \
+                 nebula's feature `json`, and give a type that validates its input an example \
+                 with `codec::with_schema`.",
+                Vec::from_iter(incomplete).join(", ")
+            );
+        }
+        return Err(report);
     };
-    let breaks = compare(&last, &*service);
+    let breaks = compare(&last);
     if breaks.is_empty() {
         return Ok(());
     }
@@ -89,75 +168,69 @@ fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> 
     Err(report)
 }
 
-/// Reads arguments or a reply of a method.
-type SampleReadFn<'f> = dyn Fn(&mut dyn TypedPayload, &[u8]) -> Result<(), Malformed> + 'f;
-
-fn read_args(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
-    values.read_args(CallCodec::Cbor, bytes)
+/// A message that consists of one value.
+fn single_value(title: String, samples: Vec<Vec<u8>>, ty: SampledType) -> Message<'static> {
+    let round_trip = ty.round_trip;
+    let read = Box::new(move |bytes: &[u8]| round_trip(bytes).map(drop));
+    Message { title, samples, types: vec![ty], is_positional: false, read }
 }
 
-fn read_reply(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
-    values.read_reply(CallCodec::Cbor, bytes)
+/// The messages of a method.
+struct MethodMessages<'m> {
+    arguments: Message<'m>,
+    input: Option<Message<'m>>,
+    reply: Message<'m>,
 }
 
-fn read_input(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
-    values.read_input_sample(bytes)
-}
-
-/// Describes a method; `None` if the service does not have it.
-fn describe(service: &dyn Dispatch, info: &MethodInfo) -> Option<MethodFile> {
-    let values = values(service, info)?;
-    Some(MethodFile {
-        name: info.method_name().to_owned(),
-        signature: info.signature().to_owned(),
-        keys: keys(info),
-        arguments: samples(&*values, values.arg_samples(), &read_args),
-        input: values.input_samples().map(|items| samples(&*values, items, &read_input)),
-        reply: samples(&*values, values.reply_samples(), &read_reply),
-    })
-}
-
-/// Returns an empty typed payload for a method.
-fn values(service: &dyn Dispatch, info: &MethodInfo) -> Option<Box<dyn TypedPayload>> {
-    match service.dispatch(info.position(), &mut Input::make_values()).0 {
-        DispatchResult::Values(values) => Some(values),
-        _ => None,
+impl<'m> MethodMessages<'m> {
+    /// `key` is the signature key of the callers, which may omit trailing arguments.
+    fn new(info: &'m MethodInfo, values: &'m dyn TypedPayload, key: [u8; 8]) -> Self {
+        let title = |part| format!("the {part} of `{}`", info.method_name());
+        let [arguments, reply] = values.sampled_types();
+        let arguments = arguments.into_iter().zip(info.arguments());
+        let arguments = Message {
+            title: title("arguments"),
+            samples: values.arg_samples(),
+            types: arguments.map(|(ty, name)| ty.within(name)).collect(),
+            is_positional: true,
+            read: Box::new(move |args| {
+                let args = complete_args(info, key, CallCodec::Cbor, Bytes::copy_from_slice(args))?;
+                values.empty().read_args(CallCodec::Cbor, &args)
+            }),
+        };
+        let input =
+            values.input_samples().map(|(items, ty)| single_value(title("stream"), items, ty));
+        let reply = Message {
+            title: title("reply"),
+            samples: values.reply_samples(),
+            types: reply,
+            is_positional: false,
+            read: Box::new(|reply| values.empty().read_reply(CallCodec::Cbor, reply)),
+        };
+        Self { arguments, input, reply }
     }
+}
+
+fn describe(service: &dyn Dispatch, incomplete: &mut BTreeSet<String>) -> ContractFile {
+    let mut file = ContractFile::new(service.info().service_name(), service.info().is_global());
+    for info in service.info().methods() {
+        let Ok(values) = service.empty_values(info.position()) else { continue };
+        let messages = MethodMessages::new(info, &*values, info.key());
+        file.methods.push(MethodFile {
+            name: info.method_name().to_owned(),
+            signature: info.signature().to_owned(),
+            keys: keys(info),
+            arguments: messages.arguments.describe(incomplete),
+            input: messages.input.as_ref().map(|input| input.describe(incomplete)),
+            reply: messages.reply.describe(incomplete),
+        });
+    }
+    file
 }
 
 fn keys(info: &MethodInfo) -> Vec<String> {
     let keys = [info.key()].into_iter().chain(info.shorter_keys());
     keys.map(|key| SignatureKey::from_bytes(key).to_string()).collect()
-}
-
-fn samples(
-    values: &dyn TypedPayload,
-    mut samples: Vec<Vec<u8>>,
-    read: &SampleReadFn<'_>,
-) -> Samples {
-    samples.sort();
-    samples.dedup();
-    let (mut needs, mut closed) = (BTreeSet::new(), BTreeSet::new());
-    for sample in &samples {
-        let Some(tree) = CborTree::take(&mut &sample[..]) else { continue };
-        tree.for_each_removed_entry(|path, without| {
-            let read = read(&mut *values.empty(), without);
-            if read.is_err_and(|error| error.is_other_type()) {
-                needs.insert(path);
-            }
-        });
-        tree.for_each_added_entry(|path, more| {
-            // Matches serde's error message. Variants and arguments reject additional entries for
-            // other reasons.
-            let refused = read(&mut *values.empty(), more).err();
-            if refused.is_some_and(|error| error.to_string().contains("unknown field")) {
-                closed.insert(path);
-            }
-        });
-    }
-    let samples = samples.iter().map(|sample| to_hex(sample)).collect();
-    let [needs, closed] = [needs, closed].map(|paths| paths.into_iter().collect());
-    Samples { needs, closed, samples }
 }
 
 /// Lists the reasons why nodes of the release `last` and current nodes cannot call each other.
@@ -175,8 +248,8 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
     for method in &last.methods {
         let name = &method.name;
         let today = info.methods().iter().find(|today| today.method_name() == name);
-        let Some((today, values)) = today.and_then(|today| Some((today, values(service, today)?)))
-        else {
+        let values = today.and_then(|today| service.empty_values(today.position()).ok());
+        let Some((today, values)) = today.zip(values) else {
             breaks.push(format!("`{name}` was removed"));
             continue;
         };
@@ -190,68 +263,13 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
             });
             continue;
         }
-        // Old callers may omit trailing arguments.
         let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
-        let read_old_args = |values: &mut dyn TypedPayload, args: &[u8]| {
-            let args = Bytes::copy_from_slice(args);
-            let args = complete_args(today, key.unwrap_or_default(), CallCodec::Cbor, args)?;
-            read_args(values, &args)
-        };
-        let mut compare = |what, last, today, read: &SampleReadFn<'_>| {
-            let reasons = compare_values(last, (&*values, today), read).into_iter();
-            breaks.extend(reasons.map(|reason| format!("{what} of `{name}`: {reason}")));
-        };
-        compare("the arguments", &method.arguments, values.arg_samples(), &read_old_args);
-        if let (Some(last), Some(today)) = (&method.input, values.input_samples()) {
-            compare("the stream", last, today, &read_input);
+        let messages = MethodMessages::new(today, &*values, key.unwrap_or_default());
+        breaks.extend(messages.arguments.compare(&method.arguments, &last.intended));
+        if let Some((input, old)) = messages.input.as_ref().zip(method.input.as_ref()) {
+            breaks.extend(input.compare(old, &last.intended));
         }
-        compare("the reply", &method.reply, values.reply_samples(), &read_reply);
+        breaks.extend(messages.reply.compare(&method.reply, &last.intended));
     }
     breaks
-}
-
-/// Lists the reasons why one release cannot decode the other's values.
-fn compare_values(
-    last: &Samples,
-    (values, today): (&dyn TypedPayload, Vec<Vec<u8>>),
-    read: &SampleReadFn<'_>,
-) -> BTreeSet<String> {
-    let (mut reasons, mut old) = (BTreeSet::new(), FieldPaths::default());
-    for sample in &last.samples {
-        let Some(sample) = from_hex(sample) else {
-            reasons.insert(format!("invalid sample `{sample}` in the file"));
-            continue;
-        };
-        old.add(&sample);
-        if let Err(why) = read(&mut *values.empty(), &sample) {
-            reasons.insert(format!("the current types cannot decode old values: {why}"));
-        }
-    }
-    for sample in today {
-        let mut new = FieldPaths::default();
-        new.add(&sample);
-        reasons.extend(new.changes_since(&old));
-        let missing = last.needs.iter().filter(|entry| new.lacks(entry));
-        reasons.extend(missing.map(|entry| {
-            let entry = entry.trim_start_matches('/');
-            format!("the old types require `{entry}`, which is no longer sent")
-        }));
-        for map in &last.closed {
-            reasons.extend(new.added(map, &old).map(|entry| {
-                let entry = entry.trim_start_matches('/');
-                format!("`{entry}` is new, and the old type rejects it (`deny_unknown_fields`)")
-            }));
-        }
-    }
-    reasons
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes().chunks(2);
-    let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    digits.map(byte).collect::<Option<_>>().filter(|_| text.len().is_multiple_of(2))
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nebula_codec::cbor::{self, ARRAY, BREAK, CborToken, MAP, SOME, put_head, put_text};
+use nebula_codec::write::OMITTED;
 
 /// A parsed CBOR value. Leaves keep their encoded bytes. Only the encoding that this process writes
 /// is supported.
@@ -34,15 +35,15 @@ impl<'b> CborTree<'b> {
     /// For each map entry in the tree, calls `see` with the entry's path and the tree encoded
     /// without that entry.
     pub(super) fn for_each_removed_entry(&self, mut see: impl FnMut(String, &[u8])) {
-        self.walk("", &mut |path, part| {
-            let Self::Map(map) = part else { return };
+        for (path, part) in &self.descendants() {
+            let Self::Map(map) = part else { continue };
             for (at, (key, _)) in map.iter().enumerate() {
                 let (mut fewer, mut bytes) = (map.clone(), Vec::new());
                 fewer.remove(at);
                 self.write_replacing(part, &Self::Map(fewer), &mut bytes);
                 see(key.entry_path(path), &bytes);
             }
-        });
+        }
     }
 
     /// For each non-empty map in the tree, calls `see` with the map's path and the tree encoded
@@ -50,29 +51,77 @@ impl<'b> CborTree<'b> {
     pub(super) fn for_each_added_entry(&self, mut see: impl FnMut(String, &[u8])) {
         let mut key = Vec::new();
         put_text(UNKNOWN_FIELD, &mut key);
-        self.walk("", &mut |path, part| {
-            let Self::Map(map) = part else { return };
-            let Some((_, value)) = map.first() else { return };
+        for (path, part) in &self.descendants() {
+            let Self::Map(map) = part else { continue };
+            let Some((_, value)) = map.first() else { continue };
             let (mut more, mut bytes) = (map.clone(), Vec::new());
             more.push((CborTree::Leaf(&key), value.clone()));
             self.write_replacing(part, &CborTree::Map(more), &mut bytes);
             see(path.to_owned(), &bytes);
-        });
-    }
-
-    /// Calls `see` for this value, which is at `path`, and for each nested value with its path.
-    fn walk(&self, path: &str, see: &mut dyn FnMut(&str, &Self)) {
-        see(path, self);
-        match self {
-            Self::Leaf(_) => {}
-            Self::Some(inner) => inner.walk(path, see),
-            Self::List(list) => list.iter().for_each(|one| one.walk(&format!("{path}/[]"), see)),
-            Self::Map(map) => map.iter().for_each(|(key, it)| it.walk(&key.entry_path(path), see)),
         }
     }
 
-    /// Appends the encoded tree to `out`, with the subtree `old` replaced by `new`.
-    fn write_replacing(&self, old: &Self, new: &Self, out: &mut Vec<u8>) {
+    /// This value and all nested values, each with its path. The elements of a list or a tuple share
+    /// one path.
+    pub(super) fn descendants(&self) -> Vec<(String, &Self)> {
+        let mut pending = vec![(String::new(), self)];
+        let mut all = Vec::new();
+        while let Some((path, value)) = pending.pop() {
+            pending.extend(value.children(&path).into_iter().rev());
+            all.push((path, value));
+        }
+        all
+    }
+
+    /// The values directly inside this value, which is at `path`.
+    pub(super) fn children(&self, path: &str) -> Vec<(String, &Self)> {
+        match self {
+            Self::Leaf(_) => Vec::new(),
+            Self::Some(inner) => vec![(path.to_owned(), inner)],
+            Self::List(list) => list.iter().map(|one| (format!("{path}/[]"), one)).collect(),
+            Self::Map(map) => map.iter().map(|(key, it)| (key.entry_path(path), it)).collect(),
+        }
+    }
+
+    /// The first value at this path.
+    pub(super) fn at(&self, path: &str) -> Option<&Self> {
+        self.descendants().into_iter().find(|(other, _)| other == path).map(|(_, value)| value)
+    }
+
+    /// The entries of a map; empty for other values.
+    pub(super) fn entries(&self) -> &[(Self, Self)] {
+        if let Self::Map(entries) = self { entries } else { &[] }
+    }
+
+    /// Identifies the struct or variant that this map at `path` stands for: by its keys, and by its
+    /// first value, which may be a tag.
+    pub(super) fn struct_id(&self, path: &str) -> Vec<String> {
+        let tag = self.entries().first().and_then(|(_, value)| value.as_text());
+        self.children(path)
+            .into_iter()
+            .map(|(path, _)| path)
+            .chain(tag.map(str::to_owned))
+            .collect()
+    }
+
+    pub(super) fn as_text(&self) -> Option<&'b str> {
+        let Self::Leaf(mut bytes) = *self else { return None };
+        if let Ok(CborToken::Text(text)) = cbor::take(&mut bytes) { Some(text) } else { None }
+    }
+
+    pub(super) fn is_omitted(&self) -> bool {
+        matches!(self, Self::Leaf(OMITTED))
+    }
+
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.write_replacing(self, self, &mut bytes);
+        bytes
+    }
+
+    /// Appends the encoded tree to `out`, with the subtree `old` replaced by `new`, and without
+    /// the fields that are marked as omitted.
+    pub(super) fn write_replacing(&self, old: &Self, new: &Self, out: &mut Vec<u8>) {
         match if std::ptr::eq(self, old) { new } else { self } {
             Self::Leaf(bytes) => out.extend_from_slice(bytes),
             Self::Some(inner) => {
@@ -84,7 +133,8 @@ impl<'b> CborTree<'b> {
                 list.iter().for_each(|one| one.write_replacing(old, new, out));
             }
             Self::Map(map) => {
-                put_head(MAP, map.len() as u64, out);
+                let map = map.iter().filter(|(_, value)| !value.is_omitted());
+                put_head(MAP, map.clone().count() as u64, out);
                 for (key, value) in map {
                     key.write_replacing(old, new, out);
                     value.write_replacing(old, new, out);
@@ -112,7 +162,7 @@ impl<'b> CborTree<'b> {
 
     /// Treats this value as a map key, and returns the path of its entry in the map at the path
     /// `map`.
-    fn entry_path(&self, map: &str) -> String {
+    pub(super) fn entry_path(&self, map: &str) -> String {
         let Self::Leaf(bytes) = self else { return format!("{map}/?") };
         match cbor::take(&mut &**bytes) {
             // Struct fields never have an empty name, so this is a sample key of a map type.
@@ -165,14 +215,14 @@ impl FieldPaths {
     /// Records the fields of this encoded sample. An invalid sample is ignored.
     pub(super) fn add(&mut self, mut value: &[u8]) {
         let Some(tree) = CborTree::take(&mut value) else { return };
-        tree.walk("", &mut |path, part| {
+        for (path, part) in &tree.descendants() {
             if let CborTree::Map(map) = part {
                 self.entries.extend(map.iter().map(|(key, _)| key.entry_path(path)));
             }
             if let Some(kind) = part.kind() {
                 self.kinds.entry(path.to_owned()).or_default().insert(kind);
             }
-        });
+        }
     }
 
     /// Whether the samples contain the parent map of the path `entry`, but not the entry itself.

@@ -1,0 +1,225 @@
+//! Detects values that are lost because a field has another name in the sender's type.
+//!
+//! serde ignores an unknown field, and gives a missing field its default. Each is harmless alone,
+//! but both in one struct are what a rename looks like.
+//!
+//! The reader cannot tell: it sees neither aliases nor the inside of `flatten`, `tag` and
+//! `untagged`. It only marks a value as suspect. That value is encoded again and compared with the
+//! input. Positional values, and structs that have only gained a field, are never suspect.
+//!
+//! Limits: a field that the sender omits with `skip_serializing_if` looks like one that it lacks.
+//! serde does not reveal such fields of a struct with `flatten`, so their rename goes unnoticed.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt;
+
+use nebula_util::probing;
+use nebula_util::text::Safe;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::cbor::{self, CborToken};
+use crate::write::{write, write_all_fields};
+use crate::{Format, read};
+
+/// How many times one input is decoded again, to tell ignored fields from aliases.
+const MAX_DECODES: usize = 16;
+/// How many unknown fields of one struct are considered.
+const MAX_UNMATCHED: usize = 1024;
+/// The comparison scans each level of nesting once. It stops after this many times the size of the
+/// input, but not before this many bytes.
+const MAX_SCANS: usize = 32;
+const MIN_SCAN_BUDGET: usize = 1 << 20;
+/// The maximum length of a reported name, in bytes.
+const MAX_NAME: usize = 64;
+
+/// A field whose value was ignored, while another field of the same struct got its default.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct DroppedField {
+    dropped: String,
+    defaulted: String,
+}
+
+impl fmt::Display for DroppedField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [dropped, defaulted] = [&self.dropped, &self.defaulted].map(|name| Safe(name));
+        write!(
+            f,
+            "the field `{dropped}` is unknown, and `{defaulted}` of the same struct is missing"
+        )
+    }
+}
+
+thread_local! {
+    /// Whether this thread is inside [`watch`], and has found nothing yet.
+    static IS_WATCHING: Cell<bool> = const { Cell::new(false) };
+    static IS_SUSPECT: Cell<bool> = const { Cell::new(false) };
+    static FOUND: RefCell<Option<DroppedField>> = const { RefCell::new(None) };
+}
+
+/// Runs `decode`, which must not panic, and returns the first field that it has dropped.
+pub fn watch<T>(decode: impl FnOnce() -> T) -> (T, Option<DroppedField>) {
+    let outer = IS_WATCHING.replace(true);
+    let decoded = decode();
+    let has_found = !IS_WATCHING.replace(outer);
+    (decoded, if has_found { FOUND.take() } else { None })
+}
+
+/// Marks the value that is being decoded as one that may have dropped a field.
+pub(crate) fn suspect() {
+    IS_SUSPECT.set(true);
+}
+
+/// Checks `value`, which was just decoded from the CBOR `sent`.
+pub(crate) fn check<T: DeserializeOwned + Serialize>(value: &T, sent: &[u8]) {
+    if IS_SUSPECT.take() && IS_WATCHING.get() {
+        let is_unchanged = || {
+            let mut kept = Vec::with_capacity(sent.len());
+            write(value, Format::Cbor, &mut kept).is_ok() && kept == sent
+        };
+        let encode = || if is_unchanged() { None } else { write_all_fields(value).ok() };
+        compare(sent, &encode, |bytes| read::take::<T>(bytes, Format::Cbor).is_ok());
+    }
+}
+
+/// Not generic, so that it is compiled once.
+fn compare(sent: &[u8], encode: &dyn Fn() -> Option<Vec<u8>>, accepts: fn(&[u8]) -> bool) {
+    let found = probing::catch(|| {
+        let kept = encode()?;
+        let budget = (sent.len() + kept.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
+        Comparison { input: sent, accepts, budget, ignored: BTreeMap::new() }.values(sent, &kept)
+    });
+    if let Some(found) = found.flatten() {
+        FOUND.set(Some(found));
+        IS_WATCHING.set(false);
+    }
+}
+
+/// The encoded key and value of a map entry.
+type Entry<'b> = (&'b [u8], &'b [u8]);
+
+/// Compares an input with what the type has kept of it.
+struct Comparison<'b> {
+    input: &'b [u8],
+    /// Whether the type can decode these bytes.
+    accepts: fn(&[u8]) -> bool,
+    /// The number of bytes that may still be scanned.
+    budget: usize,
+    /// Whether a key is ignored, by that key and a missing key, which identifies the struct.
+    ignored: BTreeMap<[&'b [u8]; 2], bool>,
+}
+
+impl<'b> Comparison<'b> {
+    /// `sent` is a part of the input.
+    fn values(&mut self, sent: &'b [u8], kept: &'b [u8]) -> Option<DroppedField> {
+        self.budget = self.budget.checked_sub(sent.len() + kept.len())?;
+        if sent == kept {
+            return None;
+        }
+        match (split_head(sent)?, split_head(kept)?) {
+            ((CborToken::Array(_), sent), (CborToken::Array(_), kept)) => {
+                items(sent).zip(items(kept)).find_map(|(sent, kept)| self.values(sent, kept))
+            }
+            ((CborToken::Map(_), _), (CborToken::Map(_), _)) => self.maps(sent, kept),
+            _ => None,
+        }
+    }
+
+    fn maps(&mut self, sent: &'b [u8], kept: &'b [u8]) -> Option<DroppedField> {
+        let mut missing = BTreeMap::from_iter(entries(kept));
+        let mut unmatched = Vec::new();
+        for (key, value) in entries(sent) {
+            if let Some(kept) = missing.remove(key) {
+                if let Some(found) = self.values(value, kept) {
+                    return Some(found);
+                }
+            } else if unmatched.len() < MAX_UNMATCHED {
+                unmatched.push((key, value));
+            }
+        }
+        let first_missing = *missing.first_key_value()?.0;
+        // A null has no value to lose, so the other entries get the limited decodes first.
+        unmatched.sort_by_key(|(_, value)| *value == [cbor::NULL]);
+        unmatched.first().filter(|(_, value)| *value != [cbor::NULL])?;
+        let mut ignored = Vec::new();
+        let mut aliased = Vec::new();
+        for entry in unmatched {
+            match self.is_ignored(sent, entry, first_missing) {
+                Some(true) => ignored.push(entry),
+                Some(false) => aliased.push(entry),
+                None => {}
+            }
+        }
+        for (_, value) in aliased {
+            // The alias belongs to the field with the most similar value.
+            let major_type = |value: &[u8]| value.first().map(|head| head >> 5);
+            let similarity = |kept: &[u8]| (kept == value, major_type(kept) == major_type(value));
+            let (&key, &kept) = missing.iter().max_by_key(|(_, kept)| similarity(kept))?;
+            missing.remove(key);
+            if let Some(found) = self.values(value, kept) {
+                return Some(found);
+            }
+        }
+        let mut values = ignored.into_iter().filter(|(_, value)| *value != [cbor::NULL]);
+        values.find_map(|(key, value)| {
+            // Nothing is lost if the value equals the default.
+            let (defaulted, _) = missing.iter().find(|(_, default)| **default != value)?;
+            Some(DroppedField { dropped: name(key)?, defaulted: name(defaulted)? })
+        })
+    }
+
+    /// Whether the type ignores this entry of `map`. It rejects a duplicate of any field it reads.
+    /// Returns `None` once the decodes are used up.
+    fn is_ignored(&mut self, map: &'b [u8], entry: Entry<'b>, missing: &'b [u8]) -> Option<bool> {
+        let key = [entry.0, missing];
+        if self.ignored.len() < MAX_DECODES && !self.ignored.contains_key(&key) {
+            let input = self.input_with(map, entry);
+            self.ignored.insert(key, input.is_some_and(|input| (self.accepts)(&input)));
+        }
+        self.ignored.get(&key).copied()
+    }
+
+    /// The input, with one more entry at the start of `map`.
+    fn input_with(&self, map: &[u8], (key, value): Entry<'_>) -> Option<Vec<u8>> {
+        let (before, rest) = self.input.split_at(self.input.element_offset(map.first()?)?);
+        let (head, after) = split_head(rest)?;
+        let mut input = before.to_vec();
+        match head {
+            CborToken::Map(Some(length)) => {
+                cbor::put_head(cbor::MAP, length as u64 + 1, &mut input)
+            }
+            _ => input.push(cbor::MAP_INDEFINITE),
+        }
+        [key, value, after].iter().for_each(|part| input.extend_from_slice(part));
+        Some(input)
+    }
+}
+
+fn split_head(mut value: &[u8]) -> Option<(CborToken<'_>, &[u8])> {
+    Some((cbor::take(&mut value).ok()?, value))
+}
+
+/// Splits the content of a list or a map into its values.
+fn items(mut content: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        content.first().filter(|head| **head != cbor::BREAK)?;
+        let (IgnoredAny, rest) = read::take(content, Format::Cbor).ok()?;
+        content.split_off(..content.len() - rest.len())
+    })
+}
+
+fn entries(map: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    let mut items = items(split_head(map).map_or(&[], |(_, content)| content));
+    std::iter::from_fn(move || Some((items.next()?, items.next()?)))
+}
+
+fn name(key: &[u8]) -> Option<String> {
+    let (CborToken::Text(name), _) = split_head(key)? else { return None };
+    name.get(..name.floor_char_boundary(MAX_NAME)).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+#![expect(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::wire::{Wire, decode};
+
+/// Decodes `sent` as a `T`, and returns the dropped field and the defaulted one.
+fn dropped<T: Wire>(sent: Value) -> Option<String> {
+    let mut bytes = Vec::new();
+    write(&sent, Format::Cbor, &mut bytes).unwrap();
+    let (decoded, found) = watch(|| decode::<T>(&bytes, Format::Cbor));
+    decoded.unwrap();
+    found.map(|found| format!("{} {}", found.dropped, found.defaulted))
+}
+
+#[derive(Deserialize, Serialize)]
+struct Query {
+    #[serde(alias = "table")]
+    index: String,
+    limit: Option<u32>,
+}
+
+#[derive(Deserialize, Serialize)]
+enum External {
+    Scan {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        limit: Option<u32>,
+    },
+}
+
+#[derive(Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    Scan {
+        #[serde(default)]
+        limit: u32,
+    },
+    Get {
+        id: Option<u32>,
+    },
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(tag = "type", content = "with")]
+enum Adjacent {
+    Scan { limit: Option<u32> },
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(untagged)]
+enum Untagged {
+    Id(u32),
+    Query(Query),
+}
+
+#[derive(Deserialize, Serialize)]
+struct Flattened {
+    #[serde(flatten)]
+    query: Query,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Batch {
+    #[serde(alias = "all")]
+    queries: Vec<BTreeMap<String, Option<Query>>>,
+    trace: Option<bool>,
+}
+
+#[test]
+fn renamed_field_is_found_in_every_representation() {
+    let query = || json!({"index": "a", "max": 5});
+    let found = [
+        dropped::<Query>(query()),
+        dropped::<Query>(json!({"table": "a", "max": 5})),
+        dropped::<External>(json!({"Scan": {"max": 5}})),
+        dropped::<Tagged>(json!({"type": "Scan", "max": 5})),
+        dropped::<Adjacent>(json!({"type": "Scan", "with": {"max": 5}})),
+        dropped::<Untagged>(query()),
+        dropped::<Flattened>(query()),
+        dropped::<Batch>(json!({"queries": [{}, {"a": null, "b": query()}]})),
+        dropped::<Batch>(json!({"all": [{"b": query()}]})),
+    ];
+    assert!(found.iter().all(|found| found.as_deref() == Some("max limit")), "{found:?}");
+}
+
+#[test]
+fn changes_that_lose_no_value_are_not_reported() {
+    let found = [
+        dropped::<Query>(json!({"index": "a"})),
+        dropped::<Query>(json!({"index": "a", "limit": 1, "new": 5})),
+        dropped::<Query>(json!({"table": "a", "limit": 1, "new": 5})),
+        dropped::<Query>(json!({"index": "a", "max": null})),
+        dropped::<Flattened>(json!({"table": "a"})),
+        dropped::<Tagged>(json!({"type": "Scan", "max": 0})),
+        dropped::<Batch>(json!({"queries": [{"a": {"index": "a", "limit": 1, "new": 5}}]})),
+        // The set reorders its elements.
+        dropped::<BTreeSet<Tagged>>(
+            json!([{"type": "Get", "id": 1}, {"type": "Scan", "limit": 2}]),
+        ),
+    ];
+    assert!(found.iter().all(Option::is_none), "{found:?}");
+}
+
+#[test]
+fn renamed_field_is_found_at_the_end_of_a_long_list() {
+    let mut queries = vec![json!({"table": "a", "max": null}); 10_000];
+    queries.push(json!({"table": "a", "max": 5}));
+    assert_eq!(dropped::<Vec<Query>>(queries.into()).as_deref(), Some("max limit"));
+}
+
+#[test]
+fn renamed_field_is_found_among_many_new_fields() {
+    let new = (0..100).map(|number| (format!("a{number}"), Value::Null));
+    let sent = new.chain([("index".into(), json!("a")), ("max".into(), json!(5))]);
+    assert_eq!(dropped::<Query>(sent.collect()).as_deref(), Some("max limit"));
+}

@@ -1,0 +1,88 @@
+//! Reports or rejects values that lose a field because it has another name in the sender's type.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use macula::sync::Mutex;
+use macula::text::Safe;
+use macula::{IncidentKind, Mesh};
+use nebula_codec::dropped_fields::{DroppedField, watch};
+
+use super::codec::CallCodec;
+use crate::contract::MethodInfo;
+
+/// The maximum number of fields that a node reports, since peers choose their names.
+const MAX_FIELDS: usize = 1024;
+
+/// The fields that a node has dropped, by method or event. The flag is set until the latest drop is
+/// recorded as an incident.
+#[derive(Debug, Default)]
+pub(crate) struct DroppedFieldLog(Mutex<BTreeMap<(String, DroppedField), bool>>);
+
+impl DroppedFieldLog {
+    /// Runs `decode`, which must not panic. If it drops a field, that is an error if `denies`, and
+    /// is otherwise logged once.
+    pub(crate) fn check<T>(
+        &self,
+        subject: &[&str],
+        denies: bool,
+        decode: impl FnOnce() -> Result<T, String>,
+    ) -> Result<T, String> {
+        match watch(decode) {
+            (Ok(_), Some(field)) if denies => Err(rejection(&field)),
+            (Ok(value), Some(field)) => {
+                self.add(subject.join("."), field);
+                Ok(value)
+            }
+            (decoded, _) => decoded,
+        }
+    }
+
+    /// Like [`check`](Self::check), for a value of a call.
+    #[inline]
+    pub(crate) fn check_call<T>(
+        log: Option<&Arc<Self>>,
+        method: Option<&MethodInfo>,
+        codec: CallCodec,
+        decode: impl FnOnce() -> Result<T, String>,
+    ) -> Result<T, String> {
+        match (codec, log, method) {
+            (CallCodec::Cbor, Some(log), Some(method)) => {
+                let subject = [method.service_name(), method.method_name()];
+                log.check(&subject, method.denies_dropped_fields(), decode)
+            }
+            _ => decode(),
+        }
+    }
+
+    #[cold]
+    fn add(&self, subject: String, field: DroppedField) {
+        let key = (subject, field);
+        let mut fields = self.0.lock();
+        let has_capacity = fields.len() < MAX_FIELDS || fields.contains_key(&key);
+        let is_new = has_capacity && fields.insert(key.clone(), true).is_none();
+        drop(fields);
+        if is_new {
+            tracing::warn!(
+                target: "nebula::service::values",
+                subject = %Safe(&key.0),
+                reason = %key.1,
+                "dropped the value of a field; if the field was renamed, add `#[serde(alias)]`"
+            );
+        }
+    }
+
+    /// Records an incident for each field that was dropped since the last call.
+    pub(crate) fn record_incidents(&self, mesh: &Mesh) {
+        for ((subject, field), is_pending) in &mut *self.0.lock() {
+            if std::mem::take(is_pending) {
+                mesh.note_incident(IncidentKind::DroppedField, subject, &field.to_string());
+            }
+        }
+    }
+}
+
+/// The error of a contract with `deny_dropped_fields`.
+pub(crate) fn rejection(field: &DroppedField) -> String {
+    format!("{field} (`deny_dropped_fields`); if the field was renamed, add `#[serde(alias)]`")
+}

@@ -1,0 +1,178 @@
+//! Finds the changes of a type after which a field does not arrive as it was sent.
+//!
+//! The current type decodes a sample of the last release and encodes it again. Both values then
+//! have the same variants, so their structs can be compared one by one.
+
+use std::collections::BTreeSet;
+
+use nebula_codec::shape::Names;
+
+use super::fields::{EntryUse, SampleMap};
+use super::file::{Field, TypeFile, from_hex};
+use super::tree::CborTree;
+use crate::payload::sampled::SampledType;
+
+#[derive(Default)]
+pub(super) struct Losses {
+    pub(super) reasons: BTreeSet<String>,
+    /// The old and the new paths of the fields that both releases read under either name.
+    pub(super) safely_renamed: BTreeSet<String>,
+}
+
+impl Losses {
+    /// Compares one type. `intended` lists the accepted pairs of fields, as `old -> new`.
+    pub(super) fn compare(&mut self, last: &TypeFile, ty: &SampledType, intended: &[String]) {
+        let names = &(ty.samples)().names;
+        let seen = &mut BTreeSet::new();
+        for text in &last.samples {
+            let sample = from_hex(text).unwrap_or_default();
+            let Some(old) = &CborTree::take(&mut &sample[..]) else {
+                self.reasons.insert(format!("invalid sample `{text}` in the file"));
+                continue;
+            };
+            match (ty.round_trip)(&old.to_bytes()) {
+                Ok(kept) => {
+                    let Some(new) = &CborTree::take(&mut &kept[..]) else { continue };
+                    Comparison { last, ty, names, seen, intended, old, new, losses: self }
+                        .values(("", old), ("", new));
+                }
+                Err(why) => {
+                    self.reasons
+                        .insert(format!("the current types cannot decode old values: {why}"));
+                }
+            }
+        }
+    }
+}
+
+/// A part of a sample, with its path.
+type Part<'p, 'a> = (&'p str, &'a CborTree<'a>);
+
+struct Comparison<'a> {
+    last: &'a TypeFile,
+    ty: &'a SampledType,
+    names: &'a Names,
+    /// The structs whose defaults were compared. Samples repeat most of them.
+    seen: &'a mut BTreeSet<Vec<String>>,
+    intended: &'a [String],
+    old: &'a CborTree<'a>,
+    new: &'a CborTree<'a>,
+    losses: &'a mut Losses,
+}
+
+impl<'a> Comparison<'a> {
+    fn values(&mut self, old: Part<'_, 'a>, new: Part<'_, 'a>) {
+        if let (CborTree::Map(_), CborTree::Map(_)) = (old.1, new.1) {
+            return self.maps(old, new);
+        }
+        for (old, new) in old.1.children(old.0).into_iter().zip(new.1.children(new.0)) {
+            self.values((&old.0, old.1), (&new.0, new.1));
+        }
+    }
+
+    fn maps(&mut self, (old_path, old): Part<'_, 'a>, (new_path, new): Part<'_, 'a>) {
+        let sent = SampleMap { ty: self.ty, sample: self.old, map: old };
+        let kept = SampleMap { ty: self.ty, sample: self.new, map: new };
+        let position = |name| new.entries().iter().position(|(key, _)| key.as_text() == name);
+        let mut added =
+            BTreeSet::from_iter(new.entries().iter().filter_map(|(key, _)| key.as_text()));
+        let is_first = self.seen.insert(old.struct_id(old_path));
+        let mut removed = Vec::new();
+        for (key, value) in old.entries() {
+            let path = key.entry_path(old_path);
+            let name = key.as_text().unwrap_or_default();
+            let successor = position(key.as_text()).or_else(|| match sent.entry_use(name) {
+                EntryUse::Field(field) => {
+                    let mut keys = new.entries().iter().map(|(key, _)| key.as_text());
+                    let successor = keys.position(|key| key == Some(&field))?;
+                    self.renamed(
+                        &path,
+                        name,
+                        &field,
+                        &new.entries()[successor].0.entry_path(new_path),
+                    );
+                    Some(successor)
+                }
+                // A variant under an alias. Old nodes reject its new name, so nothing is lost.
+                EntryUse::Other if old.entries().len() == 1 && new.entries().len() == 1 => Some(0),
+                EntryUse::Ignored | EntryUse::Other => None,
+            });
+            let Some((new_key, new_value)) = successor.map(|at| &new.entries()[at]) else {
+                removed.push((path, name));
+                continue;
+            };
+            let new_path = new_key.entry_path(new_path);
+            let new_name = new_key.as_text().unwrap_or_default();
+            added.remove(new_name);
+            if is_first && self.old_fields(&path).next().is_some() {
+                self.compare_defaults(&path, &kept.field(&new_path, new_name, self.names));
+            }
+            self.values((&path, value), (&new_path, new_value));
+        }
+        for (path, name) in removed {
+            self.removed(&path, name, &added);
+        }
+    }
+
+    /// The variants of an enum with `tag` can have several fields at one path.
+    fn old_fields(&self, path: &str) -> impl Iterator<Item = &Field> {
+        self.last.fields.iter().filter(move |field| field.path == path)
+    }
+
+    fn shown(&self, path: &str) -> String {
+        format!("{}{path}", self.last.path).trim_start_matches('/').to_owned()
+    }
+
+    fn is_intended(&self, old: &str, new: &str) -> bool {
+        let mut pairs = self.intended.iter().filter_map(|pair| pair.split_once("->"));
+        pairs.any(|pair| (pair.0.trim(), pair.1.trim()) == (old, new))
+    }
+
+    /// Checks a field that the current type reads through an alias.
+    fn renamed(&mut self, path: &str, old: &str, new: &str, new_path: &str) {
+        let has_alias = self.old_fields(path).flat_map(|field| &field.aliases).any(|it| it == new);
+        if has_alias || self.is_intended(old, new) {
+            let paths = [path, new_path].map(|path| format!("{}{path}", self.last.path));
+            self.losses.safely_renamed.extend(paths);
+        } else {
+            let path = self.shown(path);
+            self.losses.reasons.insert(format!(
+                "`{path}` is now sent as `{new}`, which old nodes do not read; first release \
+                 `#[serde(alias = \"{new}\")]` on `{old}`, or if all nodes have that alias, add \
+                 \"{old} -> {new}\" to `intended` in the file"
+            ));
+        }
+    }
+
+    fn removed(&mut self, path: &str, old: &str, added: &BTreeSet<&str>) {
+        let shown = self.shown(path);
+        if self.old_fields(path).map(|field| field.default.is_none()).min() == Some(true) {
+            let reason = format!("the old types require `{shown}`, which is no longer sent");
+            self.losses.reasons.insert(reason);
+        }
+        for new in added {
+            if !self.is_intended(old, new) {
+                self.losses.reasons.insert(format!(
+                    "`{shown}` was removed and `{new}` was added, so if that is a rename, its value \
+                     is lost; rename it in two releases, or if the fields are unrelated, add \
+                     \"{old} -> {new}\" to `intended` in the file"
+                ));
+            }
+        }
+    }
+
+    /// A release that omits its default relies on the other to have the same default.
+    fn compare_defaults(&mut self, path: &str, new: &Field) {
+        let differs = |old: &Field| (old.omitted || new.omitted) && old.default != new.default;
+        let Some(old) = self.old_fields(path).next() else { return };
+        if self.old_fields(path).all(differs) {
+            let [old, new] = [old, new].map(|it| it.default.as_deref().unwrap_or("no default"));
+            let reason = format!(
+                "`{}` is not sent while it has its default (`skip_serializing_if`), and that has \
+                 changed from {old} to {new}; change a default only while both releases send it",
+                self.shown(path)
+            );
+            self.losses.reasons.insert(reason);
+        }
+    }
+}
