@@ -2,12 +2,17 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod cause;
+mod named_enum;
+
 use std::collections::VecDeque;
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+pub use self::cause::IncidentCause;
+use self::named_enum::named_enum;
 
 /// How long an incident is retained after its last occurrence.
 const RETENTION: Duration = Duration::from_secs(24 * 3600);
@@ -29,7 +34,8 @@ pub struct Incident {
     pub kind: IncidentKind,
     /// What the incident is about. The meaning depends on the kind.
     pub subject: String,
-    /// Human-readable reason or context of the latest occurrence. May be empty.
+    /// Human-readable reason or context of the latest occurrence. May be empty. The wording may
+    /// change, so programs should match on `kind` and `cause`.
     pub detail: String,
     /// Time since the first occurrence.
     pub first: Duration,
@@ -37,6 +43,10 @@ pub struct Incident {
     pub last: Duration,
     /// The number of occurrences.
     pub count: u64,
+    /// The cause of the latest occurrence, for the kinds that [`IncidentCause`] lists. Not reported
+    /// by nodes up to 0.1.1.
+    #[serde(default)]
+    pub cause: Option<IncidentCause>,
 }
 
 impl Incident {
@@ -47,31 +57,10 @@ impl Incident {
     }
 }
 
-macro_rules! incident_kinds {
-    ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
-        /// The kind of an [incident](Incident). Serialized as its [name](Self::name).
-        #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
-        #[serde(from = "String", into = "String")]
-        #[non_exhaustive]
-        pub enum IncidentKind {
-            $($(#[$doc])* $kind,)*
-        }
+named_enum! {
+    /// The kind of an [incident](Incident). Serialized as its [name](Self::name).
+    IncidentKind;
 
-        impl IncidentKind {
-            /// All kinds.
-            pub const ALL: &[Self] = &[$(Self::$kind),*];
-
-            /// Returns the name of the kind, such as `silent_seed`.
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Self::$kind => $name,)*
-                }
-            }
-        }
-    };
-}
-
-incident_kinds! {
     /// The named node joined.
     Came = "came",
     /// The named node shut down gracefully.
@@ -161,24 +150,6 @@ impl IncidentKind {
     }
 }
 
-impl fmt::Display for IncidentKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl From<String> for IncidentKind {
-    fn from(name: String) -> Self {
-        Self::ALL.iter().copied().find(|kind| kind.name() == name).unwrap_or(Self::Other)
-    }
-}
-
-impl From<IncidentKind> for String {
-    fn from(kind: IncidentKind) -> Self {
-        kind.name().to_owned()
-    }
-}
-
 /// The incidents of a node, ordered by latest occurrence.
 #[derive(Debug, Default)]
 pub(crate) struct IncidentLog(VecDeque<LoggedIncident>);
@@ -186,6 +157,7 @@ pub(crate) struct IncidentLog(VecDeque<LoggedIncident>);
 #[derive(Debug)]
 struct LoggedIncident {
     kind: IncidentKind,
+    cause: Option<IncidentCause>,
     subject: String,
     detail: String,
     first: Instant,
@@ -198,6 +170,7 @@ impl IncidentLog {
     pub(crate) fn note(
         &mut self,
         (kind, subject, detail): (IncidentKind, &str, &str),
+        cause: Option<IncidentCause>,
         count: u64,
         now: Instant,
     ) {
@@ -215,9 +188,10 @@ impl IncidentLog {
         }
         let mut incident = known.unwrap_or_else(|| {
             let (subject, detail) = (subject.to_owned(), String::new());
-            LoggedIncident { kind, subject, detail, first: now, last: now, count: 0 }
+            LoggedIncident { kind, cause, subject, detail, first: now, last: now, count: 0 }
         });
         detail.clone_into(&mut incident.detail);
+        incident.cause = cause;
         (incident.last, incident.count) = (now, incident.count.saturating_add(count));
         self.0.push_back(incident);
     }
@@ -249,6 +223,7 @@ impl IncidentLog {
             first: now.saturating_duration_since(known.first),
             last: now.saturating_duration_since(known.last),
             count: known.count,
+            cause: known.cause,
         });
         aged.take_while(|incident| incident.last < RETENTION).collect()
     }
@@ -266,7 +241,7 @@ mod tests {
     fn incident_is_extended_when_it_recurs_within_a_minute() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, detail) in [(0, "a"), (60, "b"), (121, "c")] {
-            log.note((Overloaded, "Users.find", detail), 5, start + SECOND * second);
+            log.note((Overloaded, "Users.find", detail), None, 5, start + SECOND * second);
         }
         let read = log.read(start + SECOND * 130);
         let rows =
@@ -278,9 +253,9 @@ mod tests {
     #[test]
     fn flood_of_one_kind_evicts_no_other_kind() {
         let (mut log, now) = (IncidentLog::default(), Instant::now());
-        log.note((Lost, "db-1", ""), 1, now);
+        log.note((Lost, "db-1", ""), None, 1, now);
         for number in 0..10_000 {
-            log.note((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), 1, now);
+            log.note((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), None, 1, now);
         }
         let read = log.read(now);
         assert_eq!(
@@ -294,7 +269,7 @@ mod tests {
     fn overloads_show_as_ongoing_when_they_exceed_the_capacity() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, method) in (0..10).flat_map(|second| (0..100).map(move |at| (second, at))) {
-            log.note((Overloaded, &method.to_string(), ""), 1, start + SECOND * second);
+            log.note((Overloaded, &method.to_string(), ""), None, 1, start + SECOND * second);
         }
         let read = log.read(start + SECOND * 9);
         assert!(

@@ -43,7 +43,7 @@ mod util;
 mod wire;
 
 pub use error::{ServeError, StartError};
-pub use incidents::{Incident, IncidentKind};
+pub use incidents::{Incident, IncidentCause, IncidentKind};
 pub use io::Io;
 pub use join::{
     AddrError, DEFAULT_PORT, Joining, LocalError, SeedError, Tried, check_seed, local_realms,

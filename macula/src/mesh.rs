@@ -3,7 +3,8 @@
 
 mod builder;
 mod calls;
-pub(crate) mod connections;
+pub(crate) mod causes;
+mod connections;
 mod directory_sync;
 pub(crate) mod fact_broadcast;
 mod hidden;
@@ -58,7 +59,7 @@ use crate::directory::record::SignedRecord;
 use crate::directory::replica::DirectoryReplica;
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::{NodeId, SecretKey};
-use crate::incidents::IncidentLog;
+use crate::incidents::{IncidentCause, IncidentLog};
 use crate::io::IoThread;
 use crate::join::Joining;
 use crate::join::local_peers::OwnAddressFiles;
@@ -144,7 +145,7 @@ pub(crate) struct MeshInner {
     refreshes: RefreshRounds,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
-    refusals: Mutex<VecDeque<(Instant, Refusal)>>,
+    refusals: Mutex<VecDeque<(Instant, Refusal, IncidentCause)>>,
     incidents: Mutex<IncidentLog>,
     /// Rate-limits log lines about peers.
     log: Arc<LogThrottle>,

@@ -42,7 +42,8 @@ pub struct PeerState {
 pub struct Refusal {
     /// The address of the peer.
     pub addr: SocketAddr,
-    /// Why the peer was rejected. This is never sent to the peer.
+    /// Why the peer was rejected. This is never sent to the peer. The wording may change, so
+    /// programs should use [`Mesh::refusals_with_causes`](crate::Mesh::refusals_with_causes).
     pub reason: String,
 }
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::IncidentKind;
 use macula::directory::{MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, View};
 use macula::text::is_hidden;
+use macula::{IncidentCause, IncidentKind};
 use nebula::bridging::BRIDGE_METHOD;
 use tokio::time::Instant;
 
@@ -23,6 +23,8 @@ const MAX_LISTED: usize = 5;
 
 /// Maps a service of the outer realm and its cluster to the name in an allowlist.
 type NameOf = for<'v> fn(&'v str, &str) -> Option<&'v str>;
+/// The missing imports, each with its cause and a message.
+type MissingImports = BTreeMap<String, (IncidentCause, String)>;
 
 pub(crate) struct Diagnosis {
     bridge: Arc<BridgeState>,
@@ -30,7 +32,7 @@ pub(crate) struct Diagnosis {
     /// What was logged, and has been missing since.
     unserved: BTreeSet<String>,
     unpublished: BTreeSet<String>,
-    missing: BTreeMap<String, String>,
+    missing: MissingImports,
     /// The missing service imports in the marker of the inner node.
     announced: BTreeMap<String, String>,
 }
@@ -61,7 +63,8 @@ impl Diagnosis {
                     "exported service has no provider"
                 );
             }
-            self.bridge.note_missing(name, "exported, but no node of this cluster serves it");
+            let why = "exported, but no node of this cluster serves it";
+            self.bridge.note_missing_with_cause(name, IncidentCause::NoProvider, why);
         }
         for name in unpublished {
             if self.unpublished.insert(name.to_owned()) {
@@ -87,11 +90,11 @@ impl Diagnosis {
             return;
         }
         missing.extend(self.missing_imports(events, event_name));
-        for (import, why) in &missing {
-            if self.missing.get(import) != Some(why) {
+        for (import, (cause, why)) in &missing {
+            if self.missing.get(import).is_none_or(|(_, logged)| logged != why) {
                 tracing::warn!(target: "nebula_federation::directory", import, reason = why, "import is missing");
             }
-            self.bridge.note_missing(import, why);
+            self.bridge.note_missing_with_cause(import, *cause, why);
         }
         self.missing = missing;
     }
@@ -100,7 +103,7 @@ impl Diagnosis {
         &self,
         (list, sources): (&AllowList, &[Source<'_>]),
         name_of: NameOf,
-    ) -> BTreeMap<String, String> {
+    ) -> MissingImports {
         let found = sources.iter().filter_map(|source| list.import_of(source.name, source.cluster));
         let (found, view) = (BTreeSet::from_iter(found), self.bridge.outer.mesh().view());
         let missing = list.distinct_imports().filter(|import| !found.contains(import));
@@ -109,14 +112,15 @@ impl Diagnosis {
             .collect()
     }
 
-    fn why_missing(&self, import: &str, view: &View, name_of: NameOf) -> String {
+    fn why_missing(&self, import: &str, view: &View, name_of: NameOf) -> (IncidentCause, String) {
         let outer = self.bridge.outer.mesh();
         let tried = outer.joining().borrow().tried.first().cloned();
         if let Some(tried) = tried.filter(|_| view.nodes().len() < 2) {
-            return format!(
+            let why = format!(
                 "no other node found in the outer realm ({}: {})",
                 tried.target, tried.outcome
             );
+            return (IncidentCause::Unreachable, why);
         }
         let from = import.split_once('@').map_or("", |(_, cluster)| cluster);
         let (mut clusters, mut exports) = (BTreeSet::new(), BTreeSet::new());
@@ -133,23 +137,28 @@ impl Diagnosis {
                 exports.extend(offered.filter_map(|it| name_of(&it.name, cluster)));
             }
         }
-        if from == "*" {
+        let is_reachable = clusters.contains(from) || from == "*" && !clusters.is_empty();
+        let cause =
+            if is_reachable { IncidentCause::NotOffered } else { IncidentCause::Unreachable };
+        let why = if from == "*" {
             format!("no reachable cluster offers it{}", listed("exported", &exports))
         } else if clusters.contains(from) {
             let exports = listed("exported", &exports);
             format!("cluster `{from}` does not export it, or has no node that serves it{exports}")
         } else {
             format!("no bridge of cluster `{from}` is reachable{}", listed("reachable", &clusters))
-        }
+        };
+        (cause, why)
     }
 
     /// Puts the reasons into the inner node's record, from which callers add them to their errors.
-    fn announce(&mut self, missing: &BTreeMap<String, String>) {
+    fn announce(&mut self, missing: &MissingImports) {
         let fitting = missing.iter().filter(|(import, _)| import.len() <= MAX_METADATA_KEY_BYTES);
-        let reasons = BTreeMap::from_iter(fitting.take(MAX_METADATA - 1).map(|(import, why)| {
-            let why = &why[..why.floor_char_boundary(MAX_METADATA_VALUE_BYTES)];
-            (import.clone(), why.replace(is_hidden, " "))
-        }));
+        let reasons =
+            BTreeMap::from_iter(fitting.take(MAX_METADATA - 1).map(|(import, (_, why))| {
+                let why = &why[..why.floor_char_boundary(MAX_METADATA_VALUE_BYTES)];
+                (import.clone(), why.replace(is_hidden, " "))
+            }));
         if reasons == self.announced {
             return;
         }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use macula::IncidentKind;
 use macula::directory::NodeRecord;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+use macula::{IncidentCause, IncidentKind};
 use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
 use nebula::{Node, NodeId};
 use tokio_util::sync::CancellationToken;
@@ -69,7 +69,11 @@ impl BridgeState {
 
     /// Records an incident in this cluster that explains why an import or export is missing.
     pub(crate) fn note_missing(&self, name: &str, why: &str) {
-        self.inner.mesh().note_incident(IncidentKind::MissingImport, name, why);
+        self.note_missing_with_cause(name, IncidentCause::Other, why);
+    }
+
+    pub(crate) fn note_missing_with_cause(&self, name: &str, cause: IncidentCause, why: &str) {
+        self.inner.mesh().note_incident_with_cause(IncidentKind::MissingImport, cause, name, why);
     }
 }
 

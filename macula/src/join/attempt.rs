@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
+use crate::incidents::IncidentCause;
 
 /// Initial and maximum backoff for a seed that is not a known member.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
@@ -34,7 +35,7 @@ pub(crate) struct JoinRetries {
     retry: Instant,
     /// The time of the next attempt if a known member is at these addresses.
     recheck: Instant,
-    outcome: Option<String>,
+    outcome: Option<(IncidentCause, String)>,
     /// The failure has been logged.
     is_logged: bool,
     /// A member was known at this seed before. After a restart it usually answers the next attempt,
@@ -53,6 +54,8 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) silent: Vec<SocketAddr>,
     /// Human-readable reason for the failure.
     pub(crate) reason: Option<String>,
+    /// The cause of the first failure in dialling a seed.
+    pub(crate) cause: Option<IncidentCause>,
 }
 
 /// The live nodes among the known seeds and local nodes.
@@ -121,7 +124,7 @@ impl JoinRetries {
 
     /// Returns the reason of the last failure, unless the last attempt succeeded.
     pub(crate) fn outcome(&self) -> Option<&str> {
-        self.outcome.as_deref()
+        self.outcome.as_ref().map(|(_, reason)| reason.as_str())
     }
 
     /// Marks the seed as previously reachable, because this node has joined a cluster over an
@@ -139,8 +142,8 @@ impl JoinRetries {
 
     /// Returns the reason for the last failure, while no member is known at this seed. A member
     /// that has since dialled this node counts as known.
-    pub(crate) fn silence(&self, live_nodes: &KnownMembers) -> Option<&str> {
-        self.outcome().filter(|_| self.coverage(live_nodes) == MemberCoverage::None)
+    pub(crate) fn silence(&self, live_nodes: &KnownMembers) -> Option<&(IncidentCause, String)> {
+        self.outcome.as_ref().filter(|_| self.coverage(live_nodes) == MemberCoverage::None)
     }
 
     /// Returns whether all the addresses belong to this node.
@@ -200,7 +203,8 @@ impl JoinRetries {
         let pause = RETRY_BACKOFF.0.saturating_mul(1 << self.failures.min(8)).min(RETRY_BACKOFF.1);
         self.failures = self.failures.saturating_add(1);
         self.retry = now + pause.mul_f64(factor);
-        self.outcome = result.reason.or_else(|| Some("no node responded".into()));
+        let reason = result.reason.unwrap_or_else(|| "no node responded".into());
+        self.outcome = Some((result.cause.unwrap_or(IncidentCause::Unreachable), reason));
         let should_log = !self.was_member || self.failures > 1;
         should_log && !std::mem::replace(&mut self.is_logged, true)
     }
@@ -254,6 +258,7 @@ mod tests {
             answered: answered.iter().map(|(at, node)| (addr(*at), id(*node))).collect(),
             silent: silent.iter().map(|n| addr(*n)).collect(),
             reason: silent.first().map(|n| format!("{n} is silent")),
+            cause: None,
         }
     }
 

@@ -152,6 +152,7 @@ async fn name_is_looked_up_at_each_attempt() {
     let not_found = "cannot resolve the host name: `site` is not in the table";
     assert_eq!(tried(&b), [("site:9443".to_owned(), not_found.to_owned())]);
     tokio::time::sleep(600 * SECOND).await;
+    assert_eq!(b.incidents()[0].cause, Some(crate::IncidentCause::UnresolvedName));
     // Ten minutes of retries, with a backoff that grows to between 8 s and 15 s.
     let asked = site.names.asked("site");
     assert!((40..90).contains(&asked), "{asked}");

@@ -35,7 +35,10 @@ impl MeshInner {
     pub(crate) async fn accept_peers(self: Arc<Self>) {
         while let Some(incoming) = self.endpoint.accept().await {
             let Ok(permit) = self.admissions.clone().try_acquire_owned() else {
-                self.refused(incoming.remote_address(), "too many concurrent handshakes".into());
+                self.reject_at_limit(
+                    incoming.remote_address(),
+                    "too many concurrent handshakes".into(),
+                );
                 incoming.refuse();
                 continue;
             };

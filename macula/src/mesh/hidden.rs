@@ -179,7 +179,7 @@ impl MeshInner {
             (&self.hidden_peers, "hidden nodes")
         };
         let Ok(place) = Arc::clone(permits).try_acquire_owned() else {
-            self.refused(link.0.remote_addr(), format!("too many {kind} are connected"));
+            self.reject_at_limit(link.0.remote_addr(), format!("too many {kind} are connected"));
             self.unlink(&link.0);
             return link.0.close();
         };

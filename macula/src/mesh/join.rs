@@ -278,8 +278,8 @@ impl JoinTask {
             false => IncidentKind::SilentSeed,
         };
         let silent = others.filter_map(|seed| Some((seed.name(), seed.silence(&live_nodes)?)));
-        for (seed, reason) in silent.take(MAX_REPORTED_SEEDS) {
-            self.inner.note_incident(kind, seed, reason);
+        for (seed, (cause, reason)) in silent.take(MAX_REPORTED_SEEDS) {
+            self.inner.note_incident_with_cause(kind, *cause, seed, reason);
         }
     }
 

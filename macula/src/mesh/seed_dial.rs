@@ -68,6 +68,7 @@ pub(crate) async fn dial_seed_addrs(
         }
         Err(error) => {
             let mut result = fallback.await;
+            result.cause = Some(error.incident_cause());
             result.reason =
                 join_reasons([error.to_string()].into_iter().chain(result.reason).collect());
             result
@@ -142,6 +143,7 @@ async fn dial_addrs(
             Err(DialError::OwnAddress) => result.answered.push((addr, inner.me().id)),
             Err(error) => {
                 result.silent.push(addr);
+                result.cause.get_or_insert(error.incident_cause());
                 let one = seed.literal().is_some();
                 reasons.push(if one { error.to_string() } else { format!("{addr}: {error}") });
             }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use super::reach::needs_relay;
 use super::stalls::{Stall, StallTracker};
 use super::{Mesh, MeshInner};
-use crate::incidents::{Incident, IncidentKind};
+use crate::incidents::{Incident, IncidentCause, IncidentKind};
 use crate::reports::Refusal;
 use crate::text::Safe;
 use crate::transport::DialError;
@@ -56,17 +56,53 @@ impl Mesh {
         self.0.note_incident(kind, subject, detail);
     }
 
+    /// Like [`note_incident`](Self::note_incident), with a typed cause.
+    pub fn note_incident_with_cause(
+        &self,
+        kind: IncidentKind,
+        cause: IncidentCause,
+        subject: &str,
+        detail: &str,
+    ) {
+        self.0.note_incident_with_cause(kind, cause, subject, detail);
+    }
+
     /// Returns the peers rejected in the last five minutes: at most 64, oldest first.
     pub fn refusals(&self) -> Vec<Refusal> {
+        self.refusals_with_causes().into_iter().map(|(refusal, _)| refusal).collect()
+    }
+
+    /// Like [`refusals`](Self::refusals), with the typed cause of each rejection.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh) {
+    /// for (refusal, cause) in mesh.refusals_with_causes() {
+    ///     if cause == macula::IncidentCause::CertificateExpired {
+    ///         println!("renew the certificate of {}", refusal.addr);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn refusals_with_causes(&self) -> Vec<(Refusal, IncidentCause)> {
         let refusals = self.0.refusals.lock();
-        let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REJECTION_RETENTION);
-        recent.map(|(_, refusal)| refusal.clone()).collect()
+        let recent = refusals.iter().filter(|(at, ..)| at.elapsed() < REJECTION_RETENTION);
+        recent.map(|(_, refusal, cause)| (refusal.clone(), *cause)).collect()
     }
 }
 
 impl MeshInner {
     pub(crate) fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
-        self.incidents.lock().note((kind, subject, detail), 1, Instant::now());
+        self.incidents.lock().note((kind, subject, detail), None, 1, Instant::now());
+    }
+
+    pub(super) fn note_incident_with_cause(
+        &self,
+        kind: IncidentKind,
+        cause: IncidentCause,
+        subject: &str,
+        detail: &str,
+    ) {
+        self.incidents.lock().note((kind, subject, detail), Some(cause), 1, Instant::now());
     }
 
     /// Records a peer that failed admission. `is_tool` marks a hidden node, such as the CLI, which
@@ -74,6 +110,9 @@ impl MeshInner {
     pub(super) fn not_admitted(&self, addr: SocketAddr, error: &AdmissionError, is_tool: bool) {
         use AdmissionError::{Certificate, IdMismatch, OtherRealm, OwnKey, Version, WrongCookie};
         let reason = error.to_string();
+        let cause = error.incident_cause();
+        let note =
+            |kind, subject: &str| self.note_incident_with_cause(kind, cause, subject, &reason);
         match error {
             OwnKey(at) => {
                 self.report_shared_key(*at);
@@ -85,27 +124,33 @@ impl MeshInner {
             }
             _ if is_tool => {
                 let tool = format!("a CLI or other hidden node at {}", self.host_at(addr));
-                self.note_incident(IncidentKind::NotAdmitted, &tool, &reason);
+                note(IncidentKind::NotAdmitted, &tool);
             }
             OtherRealm | WrongCookie | Version(..) | IdMismatch(_) => {
-                self.note_incident(IncidentKind::Refused, &self.host_at(addr), &reason);
+                note(IncidentKind::Refused, &self.host_at(addr));
             }
             // A revoked node is expected to keep trying.
             Certificate(error) if !matches!(error, CertificateError::Revoked { .. }) => {
-                self.note_incident(IncidentKind::CertificateRejected, &self.host_at(addr), &reason);
+                note(IncidentKind::CertificateRejected, &self.host_at(addr));
             }
-            _ => return self.refused(addr, reason),
+            _ => note(IncidentKind::NotAdmitted, &self.host_at(addr)),
         }
-        self.record_rejection(addr, reason);
+        self.record_rejection(addr, cause, reason);
     }
 
-    /// Records a peer that was rejected for a possibly transient reason.
-    pub(super) fn refused(&self, addr: SocketAddr, reason: String) {
-        self.note_incident(IncidentKind::NotAdmitted, &self.host_at(addr), &reason);
-        self.record_rejection(addr, reason);
+    /// Records a peer that was rejected because this node has too many connections.
+    pub(super) fn reject_at_limit(&self, addr: SocketAddr, reason: String) {
+        let cause = IncidentCause::TooManyConnections;
+        self.note_incident_with_cause(
+            IncidentKind::NotAdmitted,
+            cause,
+            &self.host_at(addr),
+            &reason,
+        );
+        self.record_rejection(addr, cause, reason);
     }
 
-    fn record_rejection(&self, addr: SocketAddr, reason: String) {
+    fn record_rejection(&self, addr: SocketAddr, cause: IncidentCause, reason: String) {
         let addr = self.endpoint.origin(addr);
         if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::Address(addr.ip())) {
             tracing::warn!(
@@ -120,7 +165,7 @@ impl MeshInner {
         if refusals.len() == MAX_REJECTIONS {
             refusals.pop_front();
         }
-        refusals.push_back((Instant::now(), Refusal { addr, reason }));
+        refusals.push_back((Instant::now(), Refusal { addr, reason }, cause));
     }
 
     /// Returns the IP address, or the node's name if the address is only a placeholder for a node.
@@ -240,7 +285,7 @@ impl MeshInner {
                 let name = || format!("{}.{}", service.name, method.name);
                 if let refused @ 1.. = method.counters.take_overloads() {
                     let overload = (IncidentKind::Overloaded, &*name(), "");
-                    self.incidents.lock().note(overload, refused, Instant::now());
+                    self.incidents.lock().note(overload, None, refused, Instant::now());
                 }
                 if let millis @ 1.. = method.polls.take_longest_hold() {
                     self.note_incident(IncidentKind::HeldThread, &name(), &format!("{millis} ms"));

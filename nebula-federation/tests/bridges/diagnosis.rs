@@ -1,6 +1,6 @@
 //! What callers and operators are told when nothing crosses.
 
-use macula::IncidentKind;
+use macula::{IncidentCause, IncidentKind};
 use nebula::event;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,10 @@ async fn misspelled_event_names_are_reported_on_their_side() {
              (exported: Order, Order:2, Orders)"
         ]
     );
+    let incidents = shop.inner().mesh().incidents();
+    let cause = |import: &str| incidents.iter().find(|it| it.subject == import)?.cause;
+    assert_eq!(cause("Order@hp"), Some(IncidentCause::Unreachable));
+    assert_eq!(cause("order@hq"), Some(IncidentCause::NotOffered));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::stream::Stream;
-use macula::Incident;
 use macula::identity::NodeId;
 use macula::trust::TrustStatus;
+use macula::{Incident, IncidentCause};
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
@@ -149,8 +149,8 @@ pub struct ServiceReport {
     pub name: String,
     /// Whether the service accepts calls.
     pub takes_calls: bool,
-    /// Human-readable status: the name of the [state](crate::ServiceState), `stands by`, `draining`
-    /// or `not ready`.
+    /// The name of the [state](crate::ServiceState), `stands by`, `draining` or `not ready`. These
+    /// values are stable, and later releases may add others.
     pub state: String,
     /// Human-readable reason for the state.
     pub reason: String,
@@ -210,8 +210,11 @@ pub struct MethodReport {
 pub struct RefusedPeer {
     /// The peer's address.
     pub addr: String,
-    /// The reason.
+    /// Human-readable reason, whose wording may change.
     pub reason: String,
+    /// The typed cause. Not reported by nodes up to 0.1.1.
+    #[serde(default)]
+    pub cause: Option<IncidentCause>,
 }
 
 /// An event type that a node has published.

@@ -32,7 +32,7 @@ mod node;
 mod recorder;
 mod service;
 
-pub use macula::{Incident, IncidentKind};
+pub use macula::{Incident, IncidentCause, IncidentKind};
 
 pub use crate::client::calling_node::FailedCall;
 pub use crate::client::route_view::{RouteCandidate, RouteView};

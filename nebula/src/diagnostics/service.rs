@@ -166,7 +166,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
     let ((window, methods), (outgoing_window, outgoing)) =
         (served_calls(node), outgoing_calls(node));
     let refused_calls = node.mesh().refused_calls().into_iter().filter(|(_, count)| *count > 0);
-    let refused_peers = node.mesh().refusals().into_iter().rev();
+    let refused_peers = node.mesh().refusals_with_causes().into_iter().rev();
     let events = published_events(node).into_iter();
     let mut incidents = node.mesh().incidents();
     incidents.retain(|incident| !incident.kind.is_about_members());
@@ -180,7 +180,11 @@ pub(super) fn report(node: &Node) -> NodeReport {
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
         failed_calls: node.calls().failed_calls.read(),
         refused_peers: refused_peers
-            .map(|refused| RefusedPeer { addr: refused.addr.to_string(), reason: refused.reason })
+            .map(|(refused, cause)| RefusedPeer {
+                addr: refused.addr.to_string(),
+                reason: refused.reason,
+                cause: Some(cause),
+            })
             .collect(),
         events: events
             .map(|(name, version, published)| PublishedEvents {

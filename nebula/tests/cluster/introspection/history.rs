@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::{Departure, Incident, IncidentKind, PastFigures};
+use nebula::diagnostics::{Departure, Incident, IncidentCause, IncidentKind, PastFigures};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, run};
 use test_support::CapturedLog;
@@ -272,6 +272,13 @@ fn rejection_expires_some_minutes_after_the_foreign_node_has_gone() {
         cluster.kill(&stranger);
         let [refused] = &incidents(&node, IncidentKind::Refused)[..] else { panic!("one") };
         assert!(refused.detail.contains("cluster secret") && refused.count > 1, "{refused:?}");
+        assert_eq!(refused.cause, Some(IncidentCause::WrongCookie));
+        let report = node.cluster().report(node.id()).await.unwrap();
+        assert_eq!(report.refused_peers[0].cause, refused.cause);
+        assert_eq!(
+            incidents(&stranger, IncidentKind::NoSeed)[0].cause,
+            Some(IncidentCause::RejectedByPeer)
+        );
         assert!(!node.mesh().refusals().is_empty());
         sleep(6 * MINUTE).await;
         assert!(node.mesh().refusals().is_empty());

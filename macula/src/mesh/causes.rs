@@ -1,0 +1,71 @@
+//! Maps the errors of dials, admissions and lookups to their public causes.
+
+use crate::incidents::IncidentCause as Cause;
+use crate::join::resolve::SeedLookupError;
+use crate::transport::DialError;
+use crate::transport::admission::AdmissionError;
+use crate::trust::CertificateError;
+
+impl AdmissionError {
+    pub(super) fn incident_cause(&self) -> Cause {
+        match self {
+            Self::Connection(_) => Cause::ConnectionFailed,
+            Self::ClosedByPeer | Self::Leaving | Self::Distrusted(_) => Cause::RejectedByPeer,
+            Self::Ending => Cause::ShuttingDown,
+            Self::PeerTimedOut | Self::AuthenticationTimeout | Self::HandshakeTimeout => {
+                Cause::Timeout
+            }
+            Self::WantsOtherKey | Self::NoIdentity | Self::IdMismatch(_) => Cause::IdentityMismatch,
+            Self::OwnKey(_) => Cause::SameKey,
+            Self::NoHiddenNodes | Self::Version(..) => Cause::IncompatibleVersion,
+            Self::OtherRealm => Cause::OtherRealm,
+            Self::WrongCookie => Cause::WrongCookie,
+            Self::Certificate(error) => error.incident_cause(),
+            Self::Wire(_) | Self::StalePacket => Cause::InvalidHandshake,
+        }
+    }
+}
+
+impl CertificateError {
+    fn incident_cause(&self) -> Cause {
+        match self {
+            Self::Missing => Cause::CertificateMissing,
+            Self::UnknownIssuer => Cause::CertificateUntrusted,
+            Self::OtherRealm(_) | Self::OtherDomain(_) => Cause::OtherRealm,
+            Self::Expired { .. } => Cause::CertificateExpired,
+            Self::Revoked { .. } => Cause::CertificateRevoked,
+            Self::Name { .. } | Self::Tags { .. } | Self::Role { .. } => Cause::CertificateMismatch,
+            Self::TooLarge
+            | Self::Invalid(_)
+            | Self::UriCount(_)
+            | Self::Id(_)
+            | Self::Signature => Cause::CertificateInvalid,
+        }
+    }
+}
+
+impl DialError {
+    pub(super) fn incident_cause(&self) -> Cause {
+        match self {
+            Self::Timeout(_) => Cause::Timeout,
+            Self::NotListening => Cause::NotListening,
+            Self::Refused(error) => error.incident_cause(),
+            Self::NeitherUdpNorTcp { udp, .. } => udp.incident_cause(),
+            Self::Address(_)
+            | Self::Backoff
+            | Self::NoRelay
+            | Self::NotAtRelay
+            | Self::OwnAddress => Cause::Unreachable,
+            Self::Closed => Cause::ShuttingDown,
+        }
+    }
+}
+
+impl SeedLookupError {
+    pub(super) fn incident_cause(&self) -> Cause {
+        match self {
+            Self::Failed(_) | Self::NoAddress | Self::NoService => Cause::UnresolvedName,
+            Self::Slow | Self::Queued => Cause::DnsTimeout,
+        }
+    }
+}
