@@ -106,7 +106,18 @@ impl Node {
                     "timed out waiting for a service's plugins to stop"
                 );
             }
-            let actors_left: usize = actors.iter().map(|actors| actors.count()).sum();
+            let mut actors_left = 0;
+            for actors in &actors {
+                match actors.count() {
+                    count @ 1.. if actors.is_best_effort_at_shutdown() => tracing::warn!(
+                        target: "nebula::node::shutdown",
+                        node = self.name(),
+                        count,
+                        "actors were not deactivated within the grace period"
+                    ),
+                    count => actors_left += count,
+                }
+            }
             let left = over.saturating_duration_since(Instant::now());
             mesh.shutdown(left.max(MIN_REPLY_FLUSH_TIME)).await;
             calls.stopped.store(true, Ordering::SeqCst);

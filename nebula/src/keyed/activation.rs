@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::IncidentKind;
 use macula::rpc::Headers;
 use macula::text::Safe;
+use macula::{IncidentCause, IncidentKind};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
@@ -121,13 +121,14 @@ impl<T: Send + 'static> Activation<T> {
             }
             // Calls that arrived later still have time for another attempt.
             Ok(Err(Refusal::Expired)) | Err(_) => {
-                objects.report_failure(&key, &activation_failed("timed out"));
+                objects.report_failure(
+                    &key,
+                    IncidentCause::Timeout,
+                    &activation_failed("timed out"),
+                );
                 None
             }
-            Ok(Err(refusal)) => {
-                objects.report_failure(&key, &refusal);
-                Some(refusal)
-            }
+            Ok(Err(refusal)) => Some(refusal),
         };
         match &self.rejection {
             Some(Refusal::Overloaded { .. }) => true,
@@ -150,12 +151,18 @@ async fn load<T: Send + 'static>(
     let (scope, own) = (objects.scope(text, deadline, headers), key.0.clone());
     let make = async { (objects.make)(own).await };
     match supervise(scope, (deadline, lock.clone()), make).await {
-        Ok(made) => {
-            Ok(ActiveActor { value: made?, is_single_use: key.0.is_discarded(), key, lock })
+        Ok(Ok(value)) => Ok(ActiveActor { value, is_single_use: key.0.is_discarded(), key, lock }),
+        Ok(Err(refusal)) => {
+            objects.report_failure(text, IncidentCause::LoaderFailed, &refusal);
+            Err(refusal)
         }
         Err(Interruption::TimedOut) => Err(Refusal::Expired),
         Err(Interruption::LostLock) => Err(not_hosted_here()),
-        Err(panicked) => Err(activation_failed(format_args!("the loader {panicked}"))),
+        Err(panicked) => {
+            let refusal = activation_failed(format_args!("the loader {panicked}"));
+            objects.report_failure(text, IncidentCause::LoaderPanicked, &refusal);
+            Err(refusal)
+        }
     }
 }
 
@@ -167,6 +174,11 @@ pub(super) fn activation_failed(cause: impl std::fmt::Display) -> Refusal {
 impl<T: Send + 'static> Drop for Activation<T> {
     fn drop(&mut self) {
         let Some(refusal) = &self.rejection else { return };
+        let denies = self.objects.table.lock().settings().denies_on_loader_failure;
+        let refusal = match refusal.activation_failure() {
+            Some(reason) if denies => Refusal::Failed(reason.to_owned()),
+            _ => refusal.clone(),
+        };
         let id = self.turn.id;
         let waiters =
             self.objects.with_table(|table| Some(table.entry(id)?.mailbox.take()?.take_all()));
@@ -177,13 +189,13 @@ impl<T: Send + 'static> Drop for Activation<T> {
 }
 
 impl<T: Send + 'static> Actors<T> {
-    /// Logs and records a failure of the loader. A lost claim or a `Status` is none.
-    fn report_failure(&self, key: &str, refusal: &Refusal) {
+    /// Logs and records a failure of the loader. A `Status` is none.
+    fn report_failure(&self, key: &str, cause: IncidentCause, refusal: &Refusal) {
         let (Some(site), Some(reason)) = (self.site(), refusal.activation_failure()) else {
             return;
         };
         let (service, now) = (site.host.service(), Instant::now());
-        site.mesh.note_incident(IncidentKind::ActivationFailed, service, reason);
+        site.mesh.note_incident_with_cause(IncidentKind::ActivationFailed, cause, service, reason);
         let mut logged = site.failure_logged.lock();
         if logged.is_none_or(|at| now >= at + LOG_INTERVAL) {
             *logged = Some(now);

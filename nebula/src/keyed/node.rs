@@ -179,6 +179,30 @@ impl Service {
         self.set_keyed("cancel_with_caller", |settings| settings.cancels_with_caller = true)
     }
 
+    /// Treats an error or a panic of a [keyed](Self::keyed) service's loader as an internal error,
+    /// as 0.1.0 did: the waiting calls fail with [`CallError::Denied`](crate::CallError::Denied),
+    /// which is HTTP 500. By default they fail with the retryable `NoProvider`, which is HTTP 503.
+    ///
+    /// Any other service fails to start with this setting.
+    #[inline]
+    pub fn deny_on_loader_failure(self) -> Self {
+        self.set_keyed("deny_on_loader_failure", |settings| {
+            settings.denies_on_loader_failure = true
+        })
+    }
+
+    /// Lets [`Node::shutdown`](crate::Node::shutdown) succeed even if actors of this
+    /// [keyed](Self::keyed) service remain after the grace period, as 0.1.0 did. Their `on_leave`
+    /// has not finished, so the node logs a warning. Use it if `on_leave` saves nothing essential.
+    ///
+    /// Any other service fails to start with this setting.
+    #[inline]
+    pub fn best_effort_shutdown(self) -> Self {
+        self.set_keyed("best_effort_shutdown", |settings| {
+            settings.is_best_effort_at_shutdown = true
+        })
+    }
+
     /// Activates an actor of a [keyed](Self::keyed) service on its new node after a planned move,
     /// without waiting for a call, so that its [timers](Key::every) continue.
     ///

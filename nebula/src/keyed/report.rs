@@ -59,6 +59,9 @@ pub(crate) trait ErasedActors: Send + Sync {
     /// The number of actors, including those that are activating or deactivating.
     fn count(&self) -> usize;
 
+    /// Whether a shutdown succeeds although some of these actors remain.
+    fn is_best_effort_at_shutdown(&self) -> bool;
+
     /// Starts to deactivate an actor as if its idle timeout had expired. Returns whether the actor
     /// exists.
     #[allow(dead_code, reason = "only the feature `testing` uses it")]
@@ -91,6 +94,10 @@ impl<T: Send + 'static> ErasedActors for Actors<T> {
 
     fn count(&self) -> usize {
         self.table.lock().len()
+    }
+
+    fn is_best_effort_at_shutdown(&self) -> bool {
+        self.table.lock().settings().is_best_effort_at_shutdown
     }
 
     fn end(&self, key: &str) -> bool {

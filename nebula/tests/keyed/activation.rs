@@ -1,6 +1,7 @@
 //! An actor's activation and its running method do not depend on the caller.
 
 use futures_util::future::join_all;
+use nebula::diagnostics::{IncidentCause, IncidentKind};
 use nebula::keyed::Key;
 use nebula::testing::ms;
 use nebula::{CallError, Executed, Service, Status};
@@ -84,6 +85,32 @@ fn loader_error_is_retryable_and_reaches_the_caller() {
         }
         tokio::time::sleep_until(recovery).await;
         assert_eq!(CounterClient::new(&shop).key("ada").note().await, Ok(1));
+    });
+}
+
+#[test]
+fn loader_failure_is_denied_on_request_and_recorded_with_its_cause() {
+    run(3, async |mut cluster, _| {
+        let make = async |key: String| {
+            assert_ne!(key, "panics");
+            Err::<CounterActor, _>("connection refused")
+        };
+        let service = move || Service::keyed(make).deny_on_loader_failure();
+        let node = cluster.node("a").serve_fresh(service).start().await;
+        let shop = cluster.node("shop").start().await;
+        cluster.settle().await;
+        for (key, cause) in
+            [("fails", IncidentCause::LoaderFailed), ("panics", IncidentCause::LoaderPanicked)]
+        {
+            for caller in [&node, &shop] {
+                let error = CounterClient::new(caller).key(key).note().await.unwrap_err();
+                assert!(matches!(error, CallError::Denied(_)), "{error:?}");
+                assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1));
+            }
+            let incidents = shop.cluster().report(node.id()).await.unwrap().incidents.unwrap();
+            let failed = incidents.iter().find(|it| it.kind == IncidentKind::ActivationFailed);
+            assert_eq!(failed.unwrap().cause, Some(cause));
+        }
     });
 }
 

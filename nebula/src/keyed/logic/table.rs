@@ -64,6 +64,8 @@ pub(crate) struct Settings {
     pub(crate) activation_timeout: Option<Duration>,
     pub(crate) cancels_with_caller: bool,
     pub(crate) reactivates: bool,
+    pub(crate) denies_on_loader_failure: bool,
+    pub(crate) is_best_effort_at_shutdown: bool,
 }
 
 impl Settings {
@@ -75,6 +77,8 @@ impl Settings {
         activation_timeout: None,
         cancels_with_caller: false,
         reactivates: false,
+        denies_on_loader_failure: false,
+        is_best_effort_at_shutdown: false,
     };
 }
 
