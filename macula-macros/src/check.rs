@@ -316,12 +316,14 @@ pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
     let (name, reply) = (&method.ident, &method.reply);
     let spelling = syntax::readable(&reply.spelling);
     if reply.copy.is_some() {
-        errors.at(
+        errors.with_cause(
+            "transparent: borrowed reply",
             &reply.declared,
             format!("a `transparent` method cannot return borrowed data; return `{spelling}`"),
         );
     } else if reply.is_plain() {
-        errors.at(
+        errors.with_cause(
+            "transparent: no Result",
             &reply.declared,
             format!(
                 "a `transparent` method must return a `Result`, because a call can fail in \
@@ -329,7 +331,8 @@ pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
             ),
         );
     } else if reply.style == Style::Stream && result_arguments(&reply.declared).is_some() {
-        errors.at(
+        errors.with_cause(
+            "transparent: not async",
             name,
             format!(
                 "a `transparent` method that returns a `Result` must be `async`; \
@@ -338,7 +341,8 @@ pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
         );
     }
     if method.context.is_some() {
-        errors.at(
+        errors.with_cause(
+            "transparent: context",
             name,
             format!(
                 "a `transparent` method cannot take `&Context`, because a client has none \

@@ -38,8 +38,8 @@ pub(crate) fn read_service(
             let position = Position { index, marker, cfgs: cfgs.clone() };
             let method = method(&sig, &function.attrs, api.options, position, &args, &mut own);
             if own.count() > 0 {
+                errors.extend_from_method(&sig.ident, own);
                 rejected.push(RejectedMethod { sig, cfgs });
-                errors.extend(own);
             } else if let Some(method) = method {
                 check::idle_stream(&method, errors);
                 if check::distinct_wire_name(&method, &methods, errors) {

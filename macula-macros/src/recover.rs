@@ -1,6 +1,6 @@
 //! Error recovery: collects compile errors, and still emits the user's item.
 
-use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::{Error, ImplItem, Item, Path};
 
@@ -9,8 +9,36 @@ use crate::attributes::remove_api;
 /// All errors found so far, which are reported together.
 #[derive(Debug, Default)]
 pub(crate) struct CompileErrors {
-    all: Option<Error>,
-    count: usize,
+    all: Vec<CompileError>,
+}
+
+#[derive(Debug)]
+struct CompileError {
+    error: Error,
+    /// The errors of several methods are merged if they have the same cause.
+    cause: String,
+    /// The methods that have this error. It is reported at the first.
+    methods: Vec<Ident>,
+}
+
+impl CompileError {
+    fn into_error(self) -> Error {
+        let [_, others @ ..] = &self.methods[..] else { return self.error };
+        let (first, last) = ends(&self.error.to_compile_error());
+        between(first, last, format!("{}{}", self.error, also_in(others)))
+    }
+}
+
+/// The end of a message that also applies to these methods.
+pub(crate) fn also_in(methods: &[Ident]) -> String {
+    const MAX_NAMED: usize = 8;
+    let names =
+        Vec::from_iter(methods.iter().take(MAX_NAMED).map(|name| format!("`{name}`"))).join(", ");
+    match methods.len() {
+        0 => String::new(),
+        1..=MAX_NAMED => format!("\nthe same applies to {names}"),
+        count => format!("\nthe same applies to {names} and {} more", count - MAX_NAMED),
+    }
 }
 
 impl CompileErrors {
@@ -26,22 +54,31 @@ impl CompileErrors {
 
     /// Adds an error from another parser.
     pub(crate) fn push(&mut self, error: Error) {
-        self.count += 1;
-        match &mut self.all {
-            Some(all) => all.combine(error),
-            None => self.all = Some(error),
-        }
+        self.all.push(CompileError { cause: error.to_string(), error, methods: Vec::new() });
     }
 
-    /// Adds the errors of another collection.
-    pub(crate) fn extend(&mut self, other: Self) {
-        other.all.into_iter().flatten().for_each(|error| self.push(error));
+    /// Adds an error whose message differs between the methods that share its `cause`.
+    pub(crate) fn with_cause(&mut self, cause: &str, tokens: impl ToTokens, message: String) {
+        let error = Error::new_spanned(tokens, message);
+        self.all.push(CompileError { error, cause: cause.to_owned(), methods: Vec::new() });
+    }
+
+    /// Adds the errors of a method, and merges them with those of earlier methods.
+    pub(crate) fn extend_from_method(&mut self, method: &Ident, other: Self) {
+        for new in other.all {
+            match self.all.iter_mut().find(|known| known.cause == new.cause) {
+                Some(known) if known.methods.contains(method) => {}
+                Some(known) => known.methods.push(method.clone()),
+                None => self.all.push(CompileError { methods: vec![method.clone()], ..new }),
+            }
+        }
     }
 
     /// Removes the first error and embeds it in the definition of the type `__Error`. The compiler
     /// suppresses errors in code that uses this type.
     pub(crate) fn take_error_type(&mut self) -> Option<TokenStream> {
-        let mut errors = std::mem::take(self).all.into_iter().flatten();
+        let first = (!self.all.is_empty()).then(|| self.all.remove(0))?;
+        let mut errors = first.into_error().into_iter();
         let first = errors.next()?.to_compile_error();
         errors.for_each(|error| self.push(error));
         Some(quote!(type __Error = [(); #first];))
@@ -49,17 +86,20 @@ impl CompileErrors {
 
     /// The number of errors, to check whether a step added one.
     pub(crate) fn count(&self) -> usize {
-        self.count
+        self.all.len()
     }
 
     /// The errors, if there are any.
     pub(crate) fn into_result(self) -> syn::Result<()> {
-        self.all.map_or(Ok(()), Err)
+        let mut errors = self.all.into_iter().map(CompileError::into_error);
+        let Some(mut first) = errors.next() else { return Ok(()) };
+        first.extend(errors);
+        Err(first)
     }
 
     /// The errors as items.
     pub(crate) fn into_tokens(self) -> TokenStream {
-        self.all.map(|error| error.to_compile_error()).unwrap_or_default()
+        self.into_result().err().map(|error| error.to_compile_error()).unwrap_or_default()
     }
 }
 

@@ -28,6 +28,7 @@ use crate::{Format, dropped_fields, shared_body, vectored};
     message = "`{Self}` cannot be sent to another node",
     label = "not serializable",
     note = "consider deriving `Serialize` and `Deserialize` for the type",
+    note = "if it is tonic's `Request<T>` or `Response<T>`, write `T` instead",
     note = "nebula's `&Context` and `Incoming<T>` are recognized only under these names, as the whole type of an argument"
 )]
 pub trait Wire: Serialize + DeserializeOwned + Send + 'static {}

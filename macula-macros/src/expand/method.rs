@@ -1,20 +1,21 @@
 //! Generates the description of the service and of each method: its types and its constants.
 
 use proc_macro2::{Literal, TokenStream};
-use quote::{quote, quote_spanned};
+use quote::{format_ident, quote, quote_spanned};
+use syn::Type;
 use syn::spanned::Spanned as _;
 
+use super::bounds::{self, BoundChecks, TONIC_WRAPPER};
 use super::info::{method_info, service_info};
 use crate::attributes::is_doc_hidden;
 use crate::check::IDLE_NEEDS_STREAM;
 use crate::model::{ApiMethod, ServiceTrait};
 use crate::recover::{at, ends};
-use crate::syntax::{self, is_primitive};
 
 /// Generates the descriptions, for use in a block where `__nebula` is nebula's private module.
-pub(super) fn descriptions(service: &ServiceTrait) -> TokenStream {
+pub(super) fn descriptions(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenStream {
     let client = &service.client;
-    let impls = service.methods.iter().map(|method| method_impl(service, method));
+    let impls = service.methods.iter().map(|method| method_impl(service, method, checks));
     let info = service_info(service);
     let service = quote_spanned! {at(client.span())=>
         impl __nebula::Service for #client {
@@ -24,15 +25,17 @@ pub(super) fn descriptions(service: &ServiceTrait) -> TokenStream {
     quote!(#(#impls)* #service)
 }
 
-fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
+fn method_impl(
+    service: &ServiceTrait,
+    method: &ApiMethod,
+    checks: &mut BoundChecks,
+) -> TokenStream {
     let (krate, client, module) = (&service.krate, &service.client, &service.module);
     let ApiMethod { marker, cfgs, .. } = method;
-    let (args, assertions) = arguments(method);
-    let (info, reply, form) = (method_info(service, method), reply(method), form(method));
-    let input = match method.input().map(|input| &input.sent) {
-        Some(item) => quote_spanned!(at(item.span())=> __nebula::Incoming<#item>),
-        None => quote!(()),
-    };
+    let args = arguments(method, checks);
+    let info = method_info(service, method);
+    let reply = reply(method, checks);
+    let form = form(method, checks);
     let name = marker.span();
     let idempotent = method.options.idempotent.then(|| {
         let idempotent = quote_spanned!(name=> impl #krate::Idempotent for #module::#marker {});
@@ -47,7 +50,6 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         impl __nebula::Method for #module::#marker {
             type Api = #client;
             #args
-            type Input = #input;
             #reply
             const INFO: &'static __nebula::MethodInfo = &#info;
             #schemas
@@ -58,17 +60,17 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         #(#cfgs)*
         #described
         #idempotent
-        #assertions
     }
 }
 
 /// The types `Reply` and `Shape`. Their tokens carry the span of the return type, so that an
 /// unsendable type is reported at its declaration.
-fn reply(method: &ApiMethod) -> TokenStream {
+fn reply(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let sent = &method.reply.sent;
     let (first, last) = ends(&method.reply.declared);
     let (first, last) = (at(first), at(last));
     let Some(form) = method.form() else {
+        let sent = checked_value(method, &method.reply.spelling, sent, checks);
         let close = quote_spanned!(last=> >);
         return quote_spanned!(first=> type Reply = #sent; type Shape = __nebula::Shape<false #close;);
     };
@@ -81,7 +83,7 @@ fn reply(method: &ApiMethod) -> TokenStream {
 
 /// Lets the compiler infer whether the reply is a `Result` or a stream, and how its errors are
 /// sent.
-fn form(method: &ApiMethod) -> Option<TokenStream> {
+fn form(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
     let (form, ApiMethod { cfgs, reply, .. }) = (method.form()?, method);
     let (sent, is_result) = (&reply.sent, reply.is_result());
     let code = quote!({ __nebula::code(|| <__nebula::Probe<#sent>>::NEW.nebula_code()) });
@@ -95,30 +97,42 @@ fn form(method: &ApiMethod) -> Option<TokenStream> {
         };
         quote!(#(#cfgs)* #assertion)
     });
-    Some(quote!(#(#cfgs)* type #form = __nebula::ReplyForm<#is_result, #code, #items>; #idle))
+    let keys = bounds::keys(&reply.spelling);
+    let span = at(reply.declared.span());
+    let probed = format_ident!("__Probed{}", method.index, span = span);
+    let unchecked = checks.guard(method, &keys, &probed, span);
+    checks.add(method, &keys, quote_spanned!(span=> __nebula::check_reply::<#unchecked, #sent>()));
+    let checked = checks.guard(method, &keys, &probed, span);
+    Some(quote! {
+        #(#cfgs)* type #probed = __nebula::ReplyForm<#is_result, #code, #items>;
+        #(#cfgs)* type #form = #checked;
+        #idle
+    })
 }
 
-/// Returns the tuple type of the arguments, and assertions that report an unsendable argument at
-/// its declaration. A single argument needs no assertion, because the tuple carries its span.
-/// Primitive types need no assertion either.
-fn arguments(method: &ApiMethod) -> (TokenStream, TokenStream) {
-    let values = method.values().collect::<Vec<_>>();
-    let place = match values[..] {
-        [only] => only.declared.span(),
-        _ => method.ident.span(),
-    };
-    let types = values.iter().map(|argument| &argument.sent);
-    let tuple = quote_spanned!(at(place)=> type Args = (#(#types,)*););
-    let mut seen = Vec::new();
-    let mut assertions = TokenStream::new();
-    for argument in values.iter().filter(|it| values.len() > 1 && !is_primitive(&it.spelling)) {
-        let (ty, text) = (&argument.sent, syntax::readable(&argument.spelling));
-        if !seen.contains(&text) {
-            let cfgs = &method.cfgs;
-            let assertion = quote_spanned!(at(ty.span())=> assert_wire::<#ty>());
-            assertions.extend(quote!(#(#cfgs)* __nebula::#assertion;));
-            seen.push(text);
-        }
-    }
-    (tuple, assertions)
+/// The types `Args` and `Input`.
+fn arguments(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
+    let types = Vec::from_iter(
+        method.values().map(|it| checked_value(method, &it.spelling, &it.sent, checks)),
+    );
+    let input = method.input().map(|it| checked_value(method, &it.sent, &it.sent, checks));
+    let span = at(method.ident.span());
+    let input =
+        input.map_or_else(|| quote!(()), |item| quote_spanned!(span=> __nebula::Incoming<#item>));
+    quote_spanned!(span=> type Args = (#(#types,)*); type Input = #input;)
+}
+
+/// The type `sent` of a plain value, with the check that it is serializable.
+fn checked_value(
+    method: &ApiMethod,
+    spelling: &Type,
+    sent: &Type,
+    checks: &mut BoundChecks,
+) -> TokenStream {
+    let keys = bounds::keys(spelling);
+    let span = sent.span();
+    let check = if keys == [TONIC_WRAPPER] { quote!(check_request) } else { quote!(check_value) };
+    let ty = checks.guard(method, &keys, sent, span);
+    checks.add(method, &keys, quote_spanned!(at(span)=> __nebula::#check::<#ty>()));
+    checks.guard(method, &keys, sent, span)
 }

@@ -1,6 +1,7 @@
 //! Generates the code of a service. The user's trait is emitted first, with its original tokens.
 //! The rest is small, since generics in nebula do the work.
 
+mod bounds;
 mod client;
 mod contract;
 mod dispatch;
@@ -14,6 +15,7 @@ use quote::quote;
 use syn::spanned::Spanned as _;
 use syn::{Item, Path, TraitItem};
 
+use self::bounds::BoundChecks;
 use crate::model::ServiceTrait;
 use crate::read::read_service;
 use crate::recover::{CompileErrors, moved_to};
@@ -34,9 +36,12 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
         let (krate, lints) = (&service.krate, allowed_lints(&service));
         let client = client::expand(&service, &lints);
         let methods = client::methods(&service);
-        let descriptions = method::descriptions(&service);
+        let mut checks = BoundChecks::default();
+        let descriptions = method::descriptions(&service, &mut checks);
         let dispatch = dispatch::expand(&service);
-        let transparent = service.args.is_transparent().then(|| transparent::expand(&service));
+        let transparent =
+            service.args.is_transparent().then(|| transparent::expand(&service, &mut checks));
+        let checks = checks.into_tokens();
         let error_type = (!service.rejected.is_empty()).then(|| errors.take_error_type());
         quote! {
             #client
@@ -45,6 +50,7 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
                 use #krate::__private as __nebula;
                 #error_type
                 #methods
+                #checks
                 #descriptions
                 #dispatch
                 #transparent

@@ -4,21 +4,23 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned as _;
-use syn::{Error, FnArg, Pat, ReturnType, Signature, TraitItem};
+use syn::{Error, FnArg, Pat, ReturnType, Signature, TraitItem, TraitItemFn};
 
+use super::bounds::{BoundChecks, error_key};
 use super::client::{call_function, sent_arguments};
 use crate::attributes;
 use crate::model::{ApiMethod, RejectedMethod, ServiceTrait};
-use crate::recover::{at, error_body};
+use crate::recover::{also_in, at, error_body, moved_to};
 use crate::signature::concrete::Binding;
 use crate::signature::reply::Style;
-use crate::signature::streams::with_send;
+use crate::signature::streams::{reply_item, with_send};
+use crate::syntax::readable;
 
-pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
+pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenStream {
     let (path, client, async_trait) = (service.path(), &service.client, &service.async_trait);
-    let types = service.concrete.associated.iter();
-    let types = types.map(|Binding { name, ty }| quote!(type #name = #ty;));
-    let methods = service.methods.iter().map(|method| forward(service, method));
+    let types = service.concrete.associated.iter().filter(|it| it.is_declared_in(&service.item));
+    let types = types.map(|Binding { name, ty, .. }| quote!(type #name = #ty;));
+    let methods = service.methods.iter().map(|method| forward(service, method, checks));
     let missing = service.item.items.iter().filter_map(|member| missing(service, member));
     let rejected = service.rejected.iter().map(|RejectedMethod { sig, cfgs }| {
         let (sig, body) = (signature(sig), error_body());
@@ -34,30 +36,31 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
 /// If the client cannot implement a required trait item, generates a definition of that item that
 /// emits the compile error.
 fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
-    let is_api = |name: &Ident| {
-        let rejected = service.rejected.iter().map(|method| &method.sig.ident);
-        service.methods.iter().map(|method| &method.ident).chain(rejected).any(|it| it == name)
-    };
     let is_fixed = |name: &Ident| service.concrete.associated.iter().any(|it| it.name == *name);
-    let error = |name: &Ident, advice: &str| {
-        let message =
-            format!("the client cannot implement `{name}`; {advice}, or remove `transparent`");
+    let error = |name: &Ident, advice: &str, others: &[Ident]| {
+        let others = also_in(others);
+        let message = format!(
+            "the client cannot implement `{name}`; {advice}, or remove `transparent`{others}"
+        );
         Error::new(name.span(), message).to_compile_error()
     };
     let (attrs, definition) = match member {
-        TraitItem::Fn(it) if it.default.is_none() && !is_api(&it.sig.ident) => {
+        TraitItem::Fn(it) if is_required(service, it) => {
             let sig = signature(&service.concrete.signature(&it.sig));
-            let error = error(&sig.ident, "give it a default body, mark it `#[api]`");
+            // All these methods get an identical error, which the compiler prints once.
+            let names = required_like(service, it);
+            let (first, others) = names.split_first()?;
+            let error = error(first, "give it a default body, mark it `#[api]`", others);
             (&it.attrs, quote!(#sig { #error }))
         }
         TraitItem::Const(it) if it.default.is_none() => {
             let (name, ty, error) =
-                (&it.ident, &it.ty, error(&it.ident, "give it a default value"));
+                (&it.ident, &it.ty, error(&it.ident, "give it a default value", &[]));
             (&it.attrs, quote!(const #name: #ty = #error;))
         }
         TraitItem::Type(it) if !is_fixed(&it.ident) => {
             let (name, generics) = (&it.ident, &it.generics);
-            let error = error(name, &format!("specify it with `types = \"{name} = ()\"`"));
+            let error = error(name, &format!("specify it with `types = \"{name} = ()\"`"), &[]);
             (&it.attrs, quote!(type #name #generics = [(); #error];))
         }
         _ => return None,
@@ -66,7 +69,29 @@ fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
     Some(quote!(#(#cfgs)* #definition))
 }
 
-fn forward(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
+/// Whether the method has neither `#[api]` nor a default body.
+fn is_required(service: &ServiceTrait, function: &TraitItemFn) -> bool {
+    let rejected = service.rejected.iter().map(|method| &method.sig.ident);
+    let mut apis = service.methods.iter().map(|method| &method.ident).chain(rejected);
+    function.default.is_none() && apis.all(|name| *name != function.sig.ident)
+}
+
+/// The names of the required methods that have the same `#[cfg]`s as `function`.
+fn required_like(service: &ServiceTrait, function: &TraitItemFn) -> Vec<Ident> {
+    let cfgs = |it: &TraitItemFn| {
+        let cfgs = attributes::select(&it.attrs, "cfg");
+        quote!(#(#cfgs)*).to_string()
+    };
+    let names = service.item.items.iter().filter_map(|member| match member {
+        TraitItem::Fn(it) if is_required(service, it) && cfgs(it) == cfgs(function) => {
+            Some(it.sig.ident.clone())
+        }
+        _ => None,
+    });
+    names.collect()
+}
+
+fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let (module, ApiMethod { cfgs, marker, reply, .. }) = (&service.module, method);
     let (sig, function, sent) = (signature(&method.sig), call_function(method), &reply.sent);
     let [handle, values, input] =
@@ -75,10 +100,20 @@ fn forward(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let names = &[values, input][..args.len()];
     // If the error type cannot represent a failed call, this span reports that at the return type.
     let span = at(reply.declared.span());
+    let error = error_key(&reply.spelling).or_else(|| error_key(reply_item(&reply.spelling)?));
+    let keys = [format!("transparent {}", error.unwrap_or_else(|| readable(&reply.spelling)))];
+    let form = method.form();
+    let located = moved_to(span, quote!(#module::#marker));
+    checks.add(
+        method,
+        &keys,
+        quote_spanned!(span=> __nebula::check_declared::<#located, #sent, #form>()),
+    );
+    let form = checks.guard(method, &keys, form, span);
     let variable = Ident::new("__result", span);
     let result = quote_spanned! {span=>
         let #variable = #function::<#module::#marker>(&#handle, #(#names),*).await;
-        __nebula::IntoDeclared::<#sent>::into_declared(#variable)
+        __nebula::IntoDeclared::<#sent, #form>::into_declared(#variable)
     };
     // Only an `async fn` is guaranteed to borrow `self` and the arguments until it completes.
     let cloned = quote!(::core::clone::Clone::clone(&self.0));
@@ -87,6 +122,10 @@ fn forward(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         Style::AsyncFn => (quote!(&self.0), result),
         Style::Future => (cloned, future),
         Style::BoxedFuture => (cloned, quote!(::std::boxed::Box::pin(#future))),
+        // The stream may be a type of the user's.
+        Style::Stream if reply_item(&reply.declared).is_none() => {
+            (cloned, quote!(::core::convert::From::from(__nebula::deferred(#future))))
+        }
         Style::Stream => (cloned, quote!(__nebula::deferred(#future))),
     };
     quote! {

@@ -1,29 +1,44 @@
 //! The option `types`, which specifies the concrete types for a service trait's type parameters and
-//! associated types.
+//! associated types, including those of supertraits, and for aliases that take `Self`.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
 use syn::parse::{Parse, ParseStream};
 use syn::{
     FnArg, GenericParam, ItemTrait, ReturnType, Signature, Token, TraitItem, Type, TypeParamBound,
-    WherePredicate, parse_quote,
+    TypePath, WherePredicate, parse_quote,
 };
 
 use super::walk::rewrite;
 use crate::recover::CompileErrors;
-use crate::syntax::kind_of;
+use crate::syntax::{bare, kind_of, type_arguments};
 
-/// `Key = u64`.
+/// `Key = u64`, or `KeyOf<Self> = u64`.
 pub(crate) struct Binding {
     pub(crate) name: Ident,
     pub(crate) ty: Type,
+    is_alias: bool,
+}
+
+impl Binding {
+    /// Whether the trait itself, rather than a supertrait, declares this associated type.
+    pub(crate) fn is_declared_in(&self, item: &ItemTrait) -> bool {
+        item.items
+            .iter()
+            .any(|member| matches!(member, TraitItem::Type(it) if it.ident == self.name))
+    }
 }
 
 impl Parse for Binding {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
         let name = input.parse()?;
+        let is_alias = input.parse::<Option<Token![<]>>()?.is_some();
+        if is_alias {
+            input.parse::<Token![Self]>()?;
+            input.parse::<Token![>]>()?;
+        }
         input.parse::<Token![=]>()?;
-        Ok(Self { name, ty: input.parse()? })
+        Ok(Self { name, ty: input.parse()?, is_alias })
     }
 }
 
@@ -33,6 +48,8 @@ pub(crate) struct Concrete {
     /// The type parameters in declaration order, each with its first bound.
     parameters: Vec<(Binding, Option<syn::Path>)>,
     pub(crate) associated: Vec<Binding>,
+    /// A macro cannot resolve an alias. The compiler verifies these types in the dispatcher.
+    aliases: Vec<Binding>,
 }
 
 impl Concrete {
@@ -42,6 +59,7 @@ impl Concrete {
         mut bindings: Vec<Binding>,
         errors: &mut CompileErrors,
     ) -> Option<Self> {
+        let aliases = bindings.extract_if(.., |binding| binding.is_alias).collect();
         let mut parameters = Vec::new();
         for parameter in &item.generics.params {
             let GenericParam::Type(parameter) = parameter else {
@@ -62,9 +80,11 @@ impl Concrete {
             };
             parameters.push((bindings.remove(index), first_bound(item, name)));
         }
-        bindings.retain(|Binding { name, .. }| {
-            let is_it = |member: &_| matches!(member, TraitItem::Type(it) if it.ident == *name);
-            let is_known = item.items.iter().any(is_it);
+        // Only the compiler knows the associated types of supertraits.
+        let may_inherit = !item.supertraits.is_empty() || item.generics.where_clause.is_some();
+        bindings.retain(|binding| {
+            let name = &binding.name;
+            let is_known = may_inherit || binding.is_declared_in(item);
             if !is_known {
                 errors.at(
                     name,
@@ -76,7 +96,7 @@ impl Concrete {
             }
             is_known
         });
-        Some(Self { parameters, associated: bindings })
+        Some(Self { parameters, associated: bindings, aliases })
     }
 
     /// The trait with its type arguments: `Store::<u64>`.
@@ -94,7 +114,7 @@ impl Concrete {
             return quote!(#name);
         }
         let parameters = self.parameters.iter().map(|(binding, _)| &binding.ty);
-        let associated = associated.iter().map(|Binding { name, ty }| quote!(#name = #ty));
+        let associated = associated.iter().map(|Binding { name, ty, .. }| quote!(#name = #ty));
         quote!(#name::<#(#parameters,)* #(#associated,)*>)
     }
 
@@ -120,14 +140,20 @@ impl Concrete {
 
     fn substitute(&self, ty: &Type) -> Option<Type> {
         let Type::Path(path) = ty else { return None };
+        let find = |bindings: &[Binding], name: &Ident| {
+            bindings.iter().find(|it| it.name == *name).map(|it| it.ty.clone())
+        };
+        if let Some(name) = associated_name(path) {
+            return find(&self.associated, name);
+        }
+        if let Some(name) = alias_name(path) {
+            return find(&self.aliases, name);
+        }
         let segments = path.path.segments.iter().collect::<Vec<_>>();
         let parameter = |name: &Ident| self.parameters.iter().find(|(it, _)| it.name == *name);
         match segments[..] {
             _ if path.qself.is_some() || path.path.leading_colon.is_some() => None,
             [only] => Some(parameter(&only.ident)?.0.ty.clone()),
-            [first, second] if first.ident == "Self" => {
-                Some(self.associated.iter().find(|it| it.name == second.ident)?.ty.clone())
-            }
             [first, second] => {
                 let (Binding { ty, .. }, bound) = parameter(&first.ident)?;
                 bound.as_ref().map(|bound| parse_quote!(<#ty as #bound>::#second))
@@ -135,6 +161,26 @@ impl Concrete {
             _ => None,
         }
     }
+}
+
+fn is_self(ty: &Type) -> bool {
+    matches!(bare(ty), Type::Path(it) if it.path.is_ident("Self"))
+}
+
+/// The `Name` of `Self::Name` or `<Self as Trait>::Name`.
+pub(super) fn associated_name(path: &TypePath) -> Option<&Ident> {
+    let segments = &path.path.segments;
+    let is_associated = match &path.qself {
+        Some(qself) => is_self(&qself.ty),
+        None => segments.len() == 2 && segments[0].ident == "Self",
+    };
+    segments.last().filter(|_| is_associated).map(|last| &last.ident)
+}
+
+/// The `Name` of `Name<Self>`.
+pub(super) fn alias_name(path: &TypePath) -> Option<&Ident> {
+    let last = path.path.segments.last()?;
+    matches!(type_arguments(last)[..], [only] if is_self(only)).then_some(&last.ident)
 }
 
 /// The trait that `T::Name` is assumed to refer to: the first bound of `T` that is not a common

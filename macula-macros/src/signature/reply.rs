@@ -115,7 +115,8 @@ fn style(sig: &Signature, errors: &mut CompileErrors) -> (Style, Type) {
     }
     if streams::reply_item(&returned).is_none() && !streams::is_named_stream(&returned) {
         let name = &sig.ident;
-        errors.at(
+        errors.with_cause(
+            "not async",
             sig.fn_token,
             format!(
                 "an `#[api]` method must be `async`, because a call may cross the network; \

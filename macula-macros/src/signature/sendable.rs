@@ -1,8 +1,9 @@
 //! Rejects types that are syntactically known to be unsendable. The compiler checks the rest.
 
-use syn::{GenericArgument, PathArguments, Type, TypeImplTrait, TypePath};
+use syn::{GenericArgument, Ident, PathArguments, Type, TypeImplTrait, TypePath};
 
 use super::borrowed;
+use super::concrete::{alias_name, associated_name};
 use super::walk::{associated_type, bound};
 use crate::recover::CompileErrors;
 use crate::syntax::{self, bare};
@@ -74,19 +75,30 @@ fn opaque_type(opaque: &TypeImplTrait, what: &str, errors: &mut CompileErrors) {
     }
 }
 
-/// Rejects `Self` and `Self::Name`. Returns whether the path is one of them.
+/// Rejects `Self`, `Self::Name` and `Alias<Self>`. Returns whether the path is one of them.
 pub(super) fn rejects_self(path: &TypePath, what: &str, errors: &mut CompileErrors) -> bool {
-    let mut segments = path.path.segments.iter();
-    if segments.next().is_none_or(|first| first.ident != "Self") {
+    const REPLACE: &str = "replace `Self` with a concrete type";
+    let is_container =
+        |name: &Ident| ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|it| name == it);
+    let advice = if let Some(name) = associated_name(path) {
+        let is_stream = name.to_string().ends_with("Stream");
+        let example = if is_stream { "BoxStream<'static, Result<T, E>>" } else { "String" };
+        format!("specify `{name}` with `#[service(types = \"{name} = {example}\")]`")
+    } else if let Some(name) = alias_name(path).filter(|name| !is_container(name)) {
+        format!(
+            "if `{name}` is an alias, specify it with \
+             `#[service(types = \"{name}<Self> = String\")]`; otherwise {REPLACE}"
+        )
+    } else if path.path.segments.first().is_some_and(|first| first.ident == "Self") {
+        REPLACE.to_owned()
+    } else {
         return false;
-    }
-    let advice = match segments.next().map(|segment| &segment.ident) {
-        Some(name) => {
-            format!("specify `{name}` with `#[service(types = \"{name} = String\")]`")
-        }
-        None => "replace `Self` with a concrete type".to_owned(),
     };
-    errors.at(path, format!("{what} must have a type known to both nodes; {advice}"));
+    errors.with_cause(
+        &advice,
+        path,
+        format!("{what} must have a type known to both nodes; {advice}"),
+    );
     true
 }
 

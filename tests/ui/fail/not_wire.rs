@@ -1,6 +1,7 @@
 use nebula::prelude::*;
 
 pub struct Opaque;
+pub struct Handle;
 
 #[derive(Debug)]
 pub struct Failure;
@@ -10,7 +11,7 @@ pub trait Users {
     #[api]
     async fn argument(&self, id: u64, opaque: Opaque) -> u64;
     #[api]
-    async fn reply(&self) -> Option<Opaque>;
+    async fn reply(&self) -> Option<Handle>;
     #[api]
     async fn error(&self) -> Result<u64, Failure>;
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod arguments;
 pub(crate) mod borrowed;
+pub(crate) mod checked;
 pub(crate) mod probe;
 pub(crate) mod reply;
 #[cfg(feature = "schemars")]

@@ -3,17 +3,21 @@
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
+use super::probe::{Code, IsErrorCode, IsItemCode, VALUE};
+use super::reply::ReplyForm;
 use crate::client::error::CallError;
 use crate::client::streams::streaming::Streaming;
 
-/// A call result that can be converted into the declared return type `R`.
+/// A call result that can be converted into the declared return type `R`, whose [`ReplyForm`] is
+/// `Form`.
 #[diagnostic::on_unimplemented(
     message = "a `transparent` client cannot return `{R}`",
     label = "cannot represent a failed call",
     note = "a call and each stream item can fail in transport, so return a `Result` or a boxed \
-     stream of `Result`s"
+     stream of `Result`s",
+    note = "a stream type of your own must implement `From<BoxStream<'static, Item>>`"
 )]
-pub trait IntoDeclared<R> {
+pub trait IntoDeclared<R, Form> {
     /// Converts the result.
     fn into_declared(self) -> R;
 }
@@ -39,36 +43,63 @@ impl<E, F: From<E> + From<CallError>> FromCallError<E> for F {
     }
 }
 
-impl<T, E, F: FromCallError<E>> IntoDeclared<Result<T, F>> for Result<T, CallError<E>> {
+/// A stream type that can represent the items of a call, which are `T`s or errors `E`.
+pub trait FromItems<T, E> {
+    /// Converts the stream.
+    fn from_items(items: impl Stream<Item = Result<T, CallError<E>>> + Send + 'static) -> Self;
+}
+
+/// The form of a `Result` that contains no stream. Its error code does not matter here.
+type UnaryForm = ReplyForm<true, 0>;
+
+impl<S, T: 'static, E: 'static> FromItems<T, E> for S
+where
+    S: Stream + From<BoxStream<'static, S::Item>> + 'static,
+    Result<T, CallError<E>>: IntoDeclared<S::Item, UnaryForm>,
+{
+    fn from_items(items: impl Stream<Item = Result<T, CallError<E>>> + Send + 'static) -> S {
+        S::from(items.map(IntoDeclared::<S::Item, UnaryForm>::into_declared).boxed())
+    }
+}
+
+impl<T, E, F, const IS_RESULT: bool, const CODE: u8>
+    IntoDeclared<Result<T, F>, ReplyForm<IS_RESULT, CODE>> for Result<T, CallError<E>>
+where
+    F: FromCallError<E>,
+{
     fn into_declared(self) -> Result<T, F> {
         self.map_err(F::from_error)
     }
 }
 
 #[diagnostic::do_not_recommend]
-impl<'a, T, E, F> IntoDeclared<BoxStream<'a, Result<T, F>>> for Result<Streaming<T, E>, CallError>
+impl<S, T, E, const ITEMS: u8> IntoDeclared<S, ReplyForm<false, VALUE, ITEMS>>
+    for Result<Streaming<T, E>, CallError>
 where
+    Code<ITEMS>: IsItemCode,
+    S: FromItems<T, E>,
     T: Send + 'static,
     E: Send + 'static,
-    F: FromCallError<E> + 'static,
 {
-    fn into_declared(self) -> BoxStream<'a, Result<T, F>> {
-        let items = stream::iter([self.map_err(CallError::widen)]).try_flatten();
-        Box::pin(items.map_err(F::from_error))
+    fn into_declared(self) -> S {
+        S::from_items(stream::iter([self.map_err(CallError::widen)]).try_flatten())
     }
 }
 
 #[diagnostic::do_not_recommend]
-impl<'a, T, E, F, ItemE, ItemF> IntoDeclared<Result<BoxStream<'a, Result<T, ItemF>>, F>>
+impl<S, T, E, F, ItemE, const IS_RESULT: bool, const CODE: u8, const ITEMS: u8>
+    IntoDeclared<Result<S, F>, ReplyForm<IS_RESULT, CODE, ITEMS>>
     for Result<Streaming<T, ItemE>, CallError<E>>
 where
+    Code<CODE>: IsErrorCode,
+    Code<ITEMS>: IsItemCode,
+    S: FromItems<T, ItemE>,
     T: 'static,
     ItemE: 'static,
     F: FromCallError<E>,
-    ItemF: FromCallError<ItemE> + 'static,
 {
-    fn into_declared(self) -> Result<BoxStream<'a, Result<T, ItemF>>, F> {
-        Ok(Box::pin(self.map_err(F::from_error)?.map_err(ItemF::from_error)))
+    fn into_declared(self) -> Result<S, F> {
+        self.map(S::from_items).map_err(F::from_error)
     }
 }
 

@@ -1,0 +1,98 @@
+//! Makes the compiler report an unsuitable type once, instead of once per method.
+//!
+//! The first use of a type defines an alias `__OkN<T>`, which is `T` if that use satisfies its
+//! bounds. Otherwise the alias reports the error, and silences all uses that are wrapped in it. A
+//! check requires only what its method requires anyway, so grouping types by their spelling can
+//! postpone an error, but never rejects a valid trait.
+
+use std::collections::BTreeMap;
+
+use proc_macro2::{Span, TokenStream};
+use quote::{ToTokens, format_ident, quote, quote_spanned};
+use syn::Type;
+
+use crate::model::ApiMethod;
+use crate::recover::at;
+use crate::signature::streams;
+use crate::signature::walk::{only_argument, result_arguments};
+use crate::syntax::{is_primitive, readable};
+
+/// The key of all `Request<T>` and `Response<T>`, which are probably tonic's.
+pub(super) const TONIC_WRAPPER: &str = "Request<_>";
+
+/// The checks of one service.
+#[derive(Default)]
+pub(super) struct BoundChecks {
+    /// The index of the alias for each key, under each set of `#[cfg]`s.
+    indices: BTreeMap<(String, String), usize>,
+    aliases: Vec<TokenStream>,
+}
+
+impl BoundChecks {
+    /// Makes the expression `check` responsible for those `keys` that have no check yet.
+    pub(super) fn add(&mut self, method: &ApiMethod, keys: &[String], check: TokenStream) {
+        let index = self.aliases.len();
+        let known = self.indices.len();
+        for key in keys {
+            self.indices.entry(scoped(method, key)).or_insert(index);
+        }
+        if self.indices.len() > known {
+            let alias = format_ident!("__Ok{index}");
+            let cfgs = &method.cfgs;
+            self.aliases
+                .push(quote!(#(#cfgs)* type #alias<__T> = __nebula::IfOk<__T, { #check }>;));
+        }
+    }
+
+    /// Wraps `ty` in the aliases that `keys` have so far. Remaining errors appear at `place`.
+    pub(super) fn guard(
+        &self,
+        method: &ApiMethod,
+        keys: &[String],
+        ty: impl ToTokens,
+        place: Span,
+    ) -> TokenStream {
+        let mut indices =
+            Vec::from_iter(keys.iter().filter_map(|key| self.indices.get(&scoped(method, key))));
+        indices.dedup();
+        indices.into_iter().fold(ty.into_token_stream(), |ty, index| {
+            let alias = format_ident!("__Ok{index}", span = at(place));
+            quote_spanned!(at(place)=> #alias<#ty>)
+        })
+    }
+
+    /// The definitions of the aliases.
+    pub(super) fn into_tokens(self) -> TokenStream {
+        self.aliases.into_iter().collect()
+    }
+}
+
+fn scoped(method: &ApiMethod, key: &str) -> (String, String) {
+    let cfgs = &method.cfgs;
+    (quote!(#(#cfgs)*).to_string(), key.to_owned())
+}
+
+/// The spellings of the types that could make `ty` unsendable: `User` and `DbError` for
+/// `Result<Vec<User>, DbError>`.
+pub(super) fn keys(ty: &Type) -> Vec<String> {
+    let inside = |names: &[&str]| names.iter().find_map(|name| only_argument(ty, name));
+    if is_primitive(ty) {
+        Vec::new()
+    } else if inside(&["Request", "Response"]).is_some() {
+        vec![TONIC_WRAPPER.to_owned()]
+    } else if let Some(inner) = streams::item(ty).or(inside(&["Option", "Vec", "Box"])) {
+        keys(inner)
+    } else if let Some((value, _)) = result_arguments(ty) {
+        keys(value).into_iter().chain(error_key(ty)).collect()
+    } else {
+        vec![readable(ty)]
+    }
+}
+
+/// The spelling of a `Result`'s error type, or else of the alias that fixes it.
+pub(super) fn error_key(ty: &Type) -> Option<String> {
+    match result_arguments(ty)? {
+        (_, Some(error)) => (!is_primitive(error)).then(|| readable(error)),
+        (_, None) => readable(ty).split('<').next().map(str::to_owned),
+    }
+}
