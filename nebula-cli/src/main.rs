@@ -73,7 +73,7 @@ async fn run(cli: &Cli) -> CommandResult {
             return locate::context::run(command.as_ref(), &cli.cluster, output);
         }
         CliCommand::Jobs(command) if command.is_migration() => return jobs::print_migration(),
-        CliCommand::Doctor => return doctor::doctor(&cli.cluster, output).await,
+        CliCommand::Doctor { ignore } => return doctor::doctor(&cli.cluster, ignore, output).await,
         CliCommand::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
         CliCommand::Bridge(options) => return bridge::run(&cli.cluster, options).await,
         CliCommand::Gateway(gateway) => return serve::gateway(&cli.cluster, gateway).await,
@@ -158,7 +158,7 @@ async fn dispatch(
             dashboard::dashboard(node, &target.realm, dashboard).await
         }
         // Already handled by the caller.
-        CliCommand::Doctor
+        CliCommand::Doctor { .. }
         | CliCommand::Lock(_)
         | CliCommand::Context { .. }
         | CliCommand::Relay(_)

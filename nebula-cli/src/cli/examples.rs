@@ -93,6 +93,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         "nebula doctor" => &[
             ("Check the cluster", "nebula doctor"),
             ("Check the cluster of a saved context", "nebula doctor --context production"),
+            ("Accept a backlog of jobs", "nebula doctor --ignore job-overdue"),
         ],
         "nebula history" => &[
             ("List the incidents of the last day", "nebula history"),

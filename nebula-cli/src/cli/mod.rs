@@ -167,7 +167,15 @@ pub(crate) enum CliCommand {
     /// shows the node's busiest methods and actors, and its latest failed calls.
     Top,
     /// Diagnose cluster problems and suggest remedies
-    Doctor,
+    Doctor {
+        /// Findings that do not affect the exit status, separated by commas
+        ///
+        /// Ignored findings are still listed. The output shows each id in brackets. The name of a
+        /// check, such as `jobs` or `stuck-calls`, ignores all its findings.
+        #[arg(long, env = "NEBULA_DOCTOR_IGNORE", value_name = "ID", value_delimiter = ',')]
+        #[arg(value_parser = crate::doctor::id_parser())]
+        ignore: Vec<String>,
+    },
     /// List running and recently failed calls
     ///
     /// Running calls are grouped by method and node. Failed calls are each caller's latest 64,

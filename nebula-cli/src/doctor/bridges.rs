@@ -8,6 +8,7 @@ use nebula::bridging::{CLUSTERS_METADATA, IMPORTS_PREFIX, in_cluster};
 use nebula::diagnostics::is_internal_service;
 
 use super::finding::{Finding, notice, passed};
+use super::ids::FindingId;
 use crate::output::join_limited;
 
 pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
@@ -27,7 +28,7 @@ pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
             (join_limited(&names, 4), join_limited(&Vec::from_iter(services), 8));
         let text = format!("cluster `{cluster}` is reachable through {through}: {services}");
         match names.len() {
-            1 => notice("bridges", text, "start a second bridge for redundancy"),
+            1 => notice(FindingId::SingleBridge, text, "start a second bridge for redundancy"),
             _ => passed("bridges", text),
         }
     });

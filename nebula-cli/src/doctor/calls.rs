@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nebula::diagnostics::{FailureCause, IncidentKind, MethodReport, Symptom, is_internal_service};
 
 use super::finding::{Finding, notice, passed};
+use super::ids::FindingId;
 use crate::output::{age, join_limited, truncate};
 use crate::rows::{Edge, ServiceHealth, edges};
 use crate::survey::{Survey, reports};
@@ -135,7 +136,7 @@ fn describe(
     }
     text += &last_error(name, last);
     let only = nodes.first().filter(|_| !healthy.is_empty());
-    let finding = notice("calls", text, remedy(method, callers[0], only.copied()));
+    let finding = notice(FindingId::CallsFailing, text, remedy(method, callers[0], only.copied()));
     // A denied call is the fault of its client, such as a user without permission.
     Finding { is_problem: failed > 0 && *cause != FailureCause::Denied, ..finding }
 }
@@ -259,7 +260,10 @@ fn error_prone_nodes(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
                  connection. Meanwhile, run `nebula drain {node}`"
             );
             // Without an ejection, the errors may belong to the keys that this node gets.
-            findings.push(Finding { is_problem: is_ejected, ..notice("calls", text, remedy) });
+            findings.push(Finding {
+                is_problem: is_ejected,
+                ..notice(FindingId::ErrorOutlier, text, remedy)
+            });
         }
     }
     findings
@@ -285,7 +289,7 @@ fn failing_for_unknown_callers(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding
                     method.calls
                 );
                 let remedy = "see that node's log, and `nebula calls` for the running calls";
-                findings.push(notice("calls", text, remedy));
+                findings.push(notice(FindingId::CallsFailing, text, remedy));
             }
         }
     }

@@ -2,33 +2,54 @@
 
 use serde::Serialize;
 
+use super::ids::{FindingId, check_id};
+
 /// The result of one check.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub(crate) struct Finding {
     pub(super) check: &'static str,
+    /// The id of the finding, or of the check if it passed.
+    pub(super) id: &'static str,
     pub(crate) is_problem: bool,
+    /// Whether `--ignore` applies. An ignored finding is never a problem.
+    pub(super) is_ignored: bool,
     pub(super) text: String,
     /// Advice for the operator. `None` if the check passed.
     pub(crate) remedy: Option<String>,
 }
 
+impl Finding {
+    /// Marks the finding as ignored if its id, or the id of its check, is among `ids`.
+    pub(super) fn ignore_if_among(&mut self, ids: &[String]) {
+        let is_listed = ids.iter().any(|id| id == self.id || id == check_id(self.check));
+        if is_listed && self.remedy.is_some() {
+            self.is_ignored = true;
+            self.is_problem = false;
+        }
+    }
+}
+
 pub(super) fn passed(check: &'static str, text: impl Into<String>) -> Finding {
-    Finding { check, is_problem: false, text: text.into(), remedy: None }
+    Finding {
+        check,
+        id: check_id(check),
+        is_problem: false,
+        is_ignored: false,
+        text: text.into(),
+        remedy: None,
+    }
 }
 
 /// A finding that is not a problem: the condition may be intended or transient.
-pub(super) fn notice(
-    check: &'static str,
-    text: impl Into<String>,
-    remedy: impl Into<String>,
-) -> Finding {
-    Finding { remedy: Some(remedy.into()), ..passed(check, text) }
+pub(super) fn notice(id: FindingId, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    let (check, id) = id.names();
+    Finding { id, remedy: Some(remedy.into()), ..passed(check, text) }
 }
 
 pub(super) fn problem(
-    check: &'static str,
+    id: FindingId,
     text: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Finding {
-    Finding { is_problem: true, ..notice(check, text, remedy) }
+    Finding { is_problem: true, ..notice(id, text, remedy) }
 }

@@ -8,6 +8,7 @@ use nebula::Node;
 use nebula_jobs::admin::{self, JobCount, JobFilter, JobState, KnownQueue, MAX_ROWS};
 
 use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
 use crate::jobs::{counts_of, paused_methods};
 use crate::output::{age, count_of, join_limited};
 
@@ -25,7 +26,7 @@ pub(super) async fn check_jobs(node: &Node) -> Vec<Finding> {
             let runners = join_limited(&queue.runners, 4);
             let remedy =
                 format!("check that its database is running, and read the logs of {runners}");
-            vec![problem("jobs", text, remedy)]
+            vec![problem(FindingId::QueueUnreadable, text, remedy)]
         });
         findings.extend(runners);
         findings
@@ -42,7 +43,7 @@ async fn check_runners(node: &Node, queue: &KnownQueue) -> Option<Finding> {
     }));
     let text = format!("in queue `{}`, {}", queue.name, join_limited(&errors, 2));
     let remedy = "check the database's log, its connection limits and the role's grants";
-    (!errors.is_empty()).then(|| problem("jobs", text, remedy))
+    (!errors.is_empty()).then(|| problem(FindingId::RunnerErrors, text, remedy))
 }
 
 async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, String> {
@@ -62,7 +63,7 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
              raise their limits",
             oldest.method
         );
-        findings.push(problem("jobs", format!("in queue `{name}`, {wait}"), remedy));
+        findings.push(problem(FindingId::JobOverdue, format!("in queue `{name}`, {wait}"), remedy));
     }
 
     let failing = counts.iter().filter(|count| count.failing > 0);
@@ -72,13 +73,13 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
         let text = format!("recurring jobs in queue `{name}` keep failing: {methods}");
         let remedy =
             format!("see the errors with `nebula jobs list --method {first} --queue {name}`");
-        findings.push(problem("jobs", text, remedy));
+        findings.push(problem(FindingId::RecurringJobFailing, text, remedy));
     }
     if let Some(first) = paused.first() {
         let text = format!("paused methods in queue `{name}`: {}", join_limited(&paused, 4));
         let remedy =
             format!("run their jobs again with `nebula jobs resume {first} --queue {name}`");
-        findings.push(notice("jobs", text, remedy));
+        findings.push(notice(FindingId::JobsPaused, text, remedy));
     }
     if findings.is_empty() {
         let wait = wait.map(|wait| format!("; {wait}")).unwrap_or_default();
@@ -115,11 +116,11 @@ async fn check_failed(
         keys.extend(failed.intersection(&blocked).map(|key| format!("`{key}`")));
     }
     if keys.is_empty() {
-        return Ok(Some(notice("jobs", text, remedy)));
+        return Ok(Some(notice(FindingId::JobsFailed, text, remedy)));
     }
     let text =
         format!("{text}, so later jobs with these keys are blocked: {}", join_limited(&keys, 4));
-    Ok(Some(problem("jobs", text, remedy)))
+    Ok(Some(problem(FindingId::JobsBlocked, text, remedy)))
 }
 
 /// The keys of the oldest jobs in this state.

@@ -3,6 +3,7 @@
 mod bridges;
 mod calls;
 mod finding;
+mod ids;
 mod jobs;
 mod nodes;
 mod setup;
@@ -19,6 +20,8 @@ use nebula::Node;
 use serde_json::json;
 
 use self::finding::{Finding, notice, passed, problem};
+use self::ids::FindingId;
+pub(crate) use self::ids::id_parser;
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
 use crate::error::{CommandError, CommandResult};
@@ -27,10 +30,14 @@ use crate::output::{self, Output, count_of, join_limited, truncate};
 use crate::rows::{NodeRow, wait_for_metrics};
 use crate::survey::{Attempts, Survey};
 
-/// Maximum number of lines per check. Further findings are only counted.
+/// Maximum number of findings that a check lists. Further findings are only counted, per id.
 const MAX_LINES: usize = 6;
 
-pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandResult {
+pub(crate) async fn doctor(
+    options: &ClusterOptions,
+    ignored: &[String],
+    output: Output,
+) -> CommandResult {
     let target = TargetCluster::find(options)?;
     let mut findings = vec![check_udp()];
     match connect(&target, "nebula-cli").await {
@@ -40,18 +47,23 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
                 tokio::join!(Survey::take(&node, Attempts::Two), jobs::check_jobs(&node));
             findings.push(passed("cluster", describe_cluster(&target, &survey)));
             findings.extend(check_own_seeds(&node));
-            findings.extend(shorten(bridges::check_bridges(&node)));
-            findings.extend(examine(&survey));
-            findings.extend(shorten(jobs));
+            findings.extend(bridges::check_bridges(&node));
+            findings.extend(run_checks(&survey));
+            findings.extend(jobs);
             let _ = node.shutdown().await;
         }
         Err(error) => {
             let text = error.text().unwrap_or_default().to_owned();
-            findings.push(problem("cluster", text, remedy_for_no_node(&target)));
+            findings.push(problem(
+                FindingId::ClusterUnreachable,
+                text,
+                remedy_for_no_node(&target),
+            ));
         }
     }
+    let mut findings = summarize(findings, ignored);
     // Print the most important findings last, at the bottom of the screen.
-    findings.sort_by_key(|finding| (finding.is_problem, finding.remedy.is_some()));
+    findings.sort_by_key(|it| (it.is_problem, it.remedy.is_some(), !it.is_ignored));
     match output {
         Output::Json => output::json(&json!(findings), output)?,
         Output::Table => print(&findings)?,
@@ -63,8 +75,13 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
     }
 }
 
-/// Runs all cluster checks. Causes are listed before their symptoms.
+/// Runs all cluster checks, and truncates their findings.
 pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
+    summarize(run_checks(survey), &[])
+}
+
+/// Runs all cluster checks. Causes are listed before their symptoms.
+fn run_checks(survey: &Survey) -> Vec<Finding> {
     let checks = [
         nodes::check_responses(survey),
         nodes::check_departures(survey),
@@ -85,22 +102,33 @@ pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
         nodes::check_services(survey),
         calls::check_calls(survey),
     ];
-    let mut findings = Vec::new();
-    for same_check in checks.concat().chunk_by(|a, b| a.check == b.check) {
-        findings.extend(shorten(same_check.to_vec()));
-    }
-    findings
+    checks.concat()
 }
 
-/// Truncates the findings of one check and counts the rest. Problems take priority.
+/// Applies `--ignore`, and truncates each check. Ignored findings are truncated separately, so that
+/// they neither displace the others nor are displaced.
+fn summarize(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
+    findings.iter_mut().for_each(|finding| finding.ignore_if_among(ignored));
+    findings.sort_by_key(|finding| finding.is_ignored);
+    let groups = findings.chunk_by(|a, b| (a.check, a.is_ignored) == (b.check, b.is_ignored));
+    groups.flat_map(|group| shorten(group.to_vec())).collect()
+}
+
+/// Truncates the findings of one check, and counts the rest per id. Problems take priority.
 fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
+    const REMEDY: &str = "see `nebula history`, `nodes`, `services` and `calls` for the full list";
     if findings.len() > MAX_LINES {
         findings.sort_by_key(|finding| !finding.is_problem);
-        let more = findings.split_off(MAX_LINES - 1);
-        let remedy = "see `nebula history`, `nodes`, `services` and `calls` for the full list";
-        let rest =
-            notice(more[0].check, format!("{} more findings of this kind", more.len()), remedy);
-        findings.push(Finding { is_problem: more[0].is_problem, ..rest });
+        let mut rest = findings.split_off(MAX_LINES - 1);
+        rest.sort_by_key(|finding| finding.id);
+        findings.extend(rest.chunk_by(|a, b| a.id == b.id).map(|more| match more {
+            [only] => only.clone(),
+            _ => Finding {
+                text: format!("{} more findings of this kind", more.len()),
+                remedy: more[0].remedy.is_some().then(|| REMEDY.to_owned()),
+                ..more[0]
+            },
+        }));
     }
     findings
 }
@@ -108,14 +136,18 @@ fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
 /// Prints each finding, followed by its remedy unless the next finding has the same remedy.
 pub(crate) fn print(findings: &[Finding]) -> CommandResult {
     for (at, finding) in findings.iter().enumerate() {
-        let mark = match (finding.is_problem, &finding.remedy) {
-            (true, _) => '✗',
-            (false, Some(_)) => '!',
-            (false, None) => '✓',
-        };
-        output::line(&format!("{mark} {}: {}", finding.check, truncate(&finding.text, 1000)))?;
+        let Finding { check, id, .. } = finding;
+        let text = truncate(&finding.text, 1000);
+        output::line(&match finding.remedy {
+            None => format!("✓ {check}: {text}"),
+            Some(_) if finding.is_ignored => format!("- {check}: {text} [{id}, ignored]"),
+            Some(_) if finding.is_problem => format!("✗ {check}: {text} [{id}]"),
+            Some(_) => format!("! {check}: {text} [{id}]"),
+        })?;
         let is_repeated = findings.get(at + 1).is_some_and(|next| next.remedy == finding.remedy);
-        if let Some(remedy) = finding.remedy.as_ref().filter(|_| !is_repeated) {
+        if let Some(remedy) =
+            finding.remedy.as_ref().filter(|_| !is_repeated && !finding.is_ignored)
+        {
             output::line(&format!("    → {}", truncate(remedy, 1000)))?;
         }
     }
@@ -168,7 +200,7 @@ fn check_udp() -> Finding {
     match send() {
         Ok(()) => passed("UDP", "loopback datagrams are delivered"),
         Err(error) => problem(
-            "UDP",
+            FindingId::UdpBlocked,
             format!("cannot send a datagram over loopback: {error}"),
             "allow UDP on the loopback interface in the firewall or sandbox",
         ),
@@ -185,7 +217,11 @@ fn check_own_seeds(node: &Node) -> Option<Finding> {
         seeds.map(|tried| format!("{}: {}", tried.target, tried.outcome)).collect();
     let remedy = "open its UDP port in the firewall, correct the address, or remove the seed";
     (!silent.is_empty()).then(|| {
-        notice("seeds", format!("the CLI cannot join via {}", join_limited(&silent, 3)), remedy)
+        notice(
+            FindingId::CliSeedUnresponsive,
+            format!("the CLI cannot join via {}", join_limited(&silent, 3)),
+            remedy,
+        )
     })
 }
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use nebula::diagnostics::Departure;
 
 use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
 use super::warnings::is_displaced;
 use crate::output::{age, join_limited};
-use crate::rows::{MemberState, NodeRow, ServiceHealth};
+use crate::rows::{MemberState, NodeRow, ServiceCause, ServiceHealth};
 use crate::survey::{Survey, reports};
 
 /// How long a lost node is still mentioned if it needs no attention (see `Departure::is_missed`).
@@ -44,7 +45,7 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
             remedy += ". If the node runs 0.1.0-alpha, which never responds to the CLI, upgrade it";
         }
         problem(
-            "reach",
+            FindingId::NodeUnresponsive,
             format!("no response from {} on {host}: {error}", join_limited(&names, 8)),
             remedy,
         )
@@ -52,7 +53,7 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
     if !behind_nat.is_empty() {
         let text =
             format!("no relay is running for nodes behind a NAT: {}", join_limited(&behind_nat, 8));
-        findings.push(problem("reach", text, super::warnings::RELAY_REMEDY));
+        findings.push(problem(FindingId::NodeNeedsRelay, text, super::warnings::RELAY_REMEDY));
     }
     let reports = reports(&survey.responses);
     let forwarded = reports.iter().filter(|(_, report)| report.through.is_some());
@@ -61,11 +62,11 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
         let text =
             format!("other nodes can reach {}, but the CLI cannot", join_limited(&forwarded, 8));
         let remedy = "to call them from here, open their UDP ports or run a relay";
-        findings.push(notice("reach", text, remedy));
+        findings.push(notice(FindingId::NodeIndirect, text, remedy));
     }
     if survey.responses.is_empty() {
         findings.push(problem(
-            "reach",
+            FindingId::NoResponse,
             "no node responds",
             "check that the nodes are running, and that this machine is not partitioned \
              from them",
@@ -111,11 +112,15 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     if !exited.is_empty() {
         let text = format!("{} exited without a graceful shutdown", join_limited(&exited, 4));
         let remedy = "unless it was a crash, call `node.shutdown().await` before the program exits";
-        findings.push(notice("lost", text, remedy));
+        findings.push(notice(FindingId::NodeExited, text, remedy));
     }
     if !survey.knows_departures {
         let remedy = "try again, or upgrade: nodes of 0.1.0-beta do not track lost nodes";
-        findings.push(notice("lost", "no node has reported whether any nodes are lost", remedy));
+        findings.push(notice(
+            FindingId::DeparturesUnknown,
+            "no node has reported whether any nodes are lost",
+            remedy,
+        ));
     } else if findings.is_empty() {
         findings.push(passed("lost", "no node is missing"));
     }
@@ -124,7 +129,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     if let Some(first) = drained.first() {
         let remedy = format!("run `nebula resume {first}` to return it to service");
         findings.push(notice(
-            "drained",
+            FindingId::NodeDrained,
             format!("out of service: {}", join_limited(&drained, 8)),
             remedy,
         ));
@@ -157,7 +162,7 @@ fn lost_on(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {
     };
     let names = Vec::from_iter(names.iter().take(8).map(|name| name.as_str())).join(" ");
     problem(
-        "lost",
+        FindingId::NodeLost,
         text,
         format!("{advice}. If the loss is permanent, run `nebula forget {names}`"),
     )
@@ -168,21 +173,26 @@ pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
     let mut by_reason = BTreeMap::<_, Vec<String>>::new();
     for row in survey.services.iter().filter(|row| row.state == ServiceHealth::NoNode) {
         if !row.is_retired {
-            let key = (!row.is_missed, row.problem.as_deref().unwrap_or_default());
+            let is_on_standby = row.causes.contains(&ServiceCause::Standby);
+            let key = (!row.is_missed, row.problem.as_deref().unwrap_or_default(), is_on_standby);
             by_reason.entry(key).or_default().push(format!("`{}`", row.service));
         }
     }
     if by_reason.is_empty() {
         return vec![passed("services", "every service has a provider")];
     }
-    let findings = by_reason.into_iter().map(|((is_intended, reason), names)| {
+    let findings = by_reason.into_iter().map(|((is_intended, reason, is_on_standby), names)| {
         let verb = if names.len() == 1 { "has" } else { "have" };
-        let remedy = match reason.contains("on standby") {
-            true => "a singleton runs only while the voters grant locks; see `nebula voters`",
-            false => "start or resume a node that serves it",
+        let remedy = if is_on_standby {
+            "a singleton runs only while the voters grant locks; see `nebula voters`"
+        } else {
+            "start or resume a node that serves it"
         };
-        let finding =
-            notice("services", format!("{} {verb} {reason}", join_limited(&names, 6)), remedy);
+        let finding = notice(
+            FindingId::NoProvider,
+            format!("{} {verb} {reason}", join_limited(&names, 6)),
+            remedy,
+        );
         Finding { is_problem: !is_intended, ..finding }
     });
     findings.collect()
@@ -198,12 +208,19 @@ pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
     }
     let find_work = "find the busy process on that machine or the busy methods with `nebula top`, or \
         add machines";
-    let kinds =
-        [(cpu, "CPU", find_work), (memory, "memory", "add memory, or move work to other machines")];
+    let kinds = [
+        (cpu, FindingId::CpuSaturated, "CPU", find_work),
+        (
+            memory,
+            FindingId::MemorySaturated,
+            "memory",
+            "add memory, or move work to other machines",
+        ),
+    ];
     let full = kinds.into_iter().filter(|(hosts, ..)| !hosts.is_empty());
-    let findings = full.map(|(hosts, what, remedy)| {
+    let findings = full.map(|(hosts, id, what, remedy)| {
         let hosts = join_limited(&Vec::from_iter(hosts), 4);
-        notice("load", format!("{what} utilization is at least 95 % on {hosts}"), remedy)
+        notice(id, format!("{what} utilization is at least 95 % on {hosts}"), remedy)
     });
     findings.collect()
 }

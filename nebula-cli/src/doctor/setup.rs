@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use nebula::diagnostics::ContractConflict;
 
 use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
 use super::warnings::warns_of_loopback;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
@@ -19,7 +20,11 @@ pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
     let findings = same_names.map(|same| {
         let places = join_limited(&Vec::from_iter(same.iter().map(NodeRow::place)), 4);
         let text = format!("{} nodes are named {}: {places}", same.len(), same[0].name);
-        problem("names", text, "give each node a unique name, because a vote counts each name once")
+        problem(
+            FindingId::DuplicateName,
+            text,
+            "give each node a unique name, because a vote counts each name once",
+        )
     });
     findings.collect()
 }
@@ -39,7 +44,7 @@ pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
     let text = format!("other machines cannot reach the loopback address of {names}");
     let remedy = "set `listen` to an address that other machines can dial, or listen on \
         `[::]:9443` and set `advertise` to such an address";
-    vec![notice("addresses", text, remedy)]
+    vec![notice(FindingId::LoopbackAddress, text, remedy)]
 }
 
 /// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.
@@ -99,7 +104,7 @@ pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
     if wrong.len() > 1 && wrong.len() == reports(&survey.responses).len() {
         remedy += ". Every node differs, so check the local clock first";
     }
-    vec![problem("clocks", format!("the clock of {}", join_limited(&wrong, 4)), remedy)]
+    vec![problem(FindingId::ClockSkew, format!("the clock of {}", join_limited(&wrong, 4)), remedy)]
 }
 
 /// Reports different traits with the same name. Many nodes may report the same pair.
@@ -119,7 +124,11 @@ pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
     }
     let findings = pairs.into_values().map(|(node, conflict)| {
         // A client may have a newer copy of the trait.
-        let finding = notice("contracts", format!("{node}: {conflict}"), ContractConflict::REMEDY);
+        let finding = notice(
+            FindingId::ContractConflict,
+            format!("{node}: {conflict}"),
+            ContractConflict::REMEDY,
+        );
         Finding { is_problem: conflict.is_served, ..finding }
     });
     findings.collect()
@@ -129,7 +138,7 @@ pub(super) fn check_topology(survey: &Survey) -> Vec<Finding> {
     vec![match survey.topologies {
         0 | 1 => passed("topology", "no nodes have conflicting topologies"),
         count => problem(
-            "topology",
+            FindingId::TopologyConflict,
             format!("the nodes have {count} different topologies, so majority calls are rejected"),
             "give all nodes the same topology; `Node::reload_topology` changes it at \
              runtime",

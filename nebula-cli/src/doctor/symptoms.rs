@@ -8,6 +8,7 @@ use nebula::diagnostics::{FailureCause, MethodReport};
 
 use super::calls::{live_edges, served_methods};
 use super::finding::{Finding, notice};
+use super::ids::FindingId;
 use crate::output::{age, join_limited, latency};
 use crate::rows::{Edge, edges};
 use crate::survey::{Survey, reports};
@@ -47,7 +48,7 @@ pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
             "look for a panic, an OOM kill or a failing liveness probe in the logs of {name} and \
              of its supervisor"
         );
-        Finding { is_problem: !failing.is_empty(), ..notice("restarts", text, remedy) }
+        Finding { is_problem: !failing.is_empty(), ..notice(FindingId::CrashLoop, text, remedy) }
     });
     findings.collect()
 }
@@ -82,7 +83,7 @@ pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
             directions. A node that has just started or stalled can also cause this briefly";
         findings.push(Finding {
             is_problem: all.iter().any(is_lost_call),
-            ..notice("links", text, remedy)
+            ..notice(FindingId::PartialPartition, text, remedy)
         });
     }
     findings
@@ -106,7 +107,7 @@ pub(super) fn check_signatures(survey: &Survey) -> Vec<Finding> {
         );
         let remedy = "callers use only the nodes with a compatible signature: finish or roll back \
             the deployment, and update the callers before the last old node stops";
-        notice("signatures", text, remedy)
+        notice(FindingId::MixedSignatures, text, remedy)
     });
     findings.collect()
 }
@@ -141,7 +142,10 @@ pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
             method a shorter `timeout`. A `max_concurrent` of its own protects the other methods";
         let starves_others = worst.running >= limit - limit / 10
             && service.is_some_and(|service| service.queued > 0);
-        Some(Finding { is_problem: starves_others, ..notice("stuck calls", text, remedy) })
+        Some(Finding {
+            is_problem: starves_others,
+            ..notice(FindingId::CallsNotFinishing, text, remedy)
+        })
     });
     findings.collect()
 }

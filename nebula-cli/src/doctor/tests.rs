@@ -66,6 +66,7 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("unpublished_export", (60, 0), Some("! bridges: a exports the event `X`…`nebula events`")),
         ("abandoned_writer_ids", (60, 10), Some("! storage: crashed nodes…`nebula reclaim`")),
         ("abandoned_writer_ids", (60, 20), None),
+        ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),
         ("storage", (1, 1), Some("✗ storage")),
         ("service_failed", (1, 1), Some("✗ failures")),
         ("of_a_later_release", (1, 1), Some("! nodes")),
@@ -161,6 +162,35 @@ fn service_without_a_node_is_a_problem_when_it_is_called_or_should_run() {
     ] {
         assert_found(&survey(fields, Vec::new()), expected.as_slice());
     }
+}
+
+#[test]
+fn ignored_findings_neither_hide_others_nor_are_hidden() {
+    let mut findings = vec![problem(FindingId::JobOverdue, "late", "wait"); 9];
+    findings.push(problem(FindingId::JobsBlocked, "blocked", "retry"));
+    for (ignored, problems) in [("", 7), ("job-overdue", 1), ("jobs-blocked", 6), ("jobs", 0)] {
+        let shown = summarize(findings.clone(), &[ignored.to_owned()]);
+        assert_eq!(shown.iter().filter(|it| it.is_problem).count(), problems, "{shown:#?}");
+        assert_eq!(shown.iter().filter(|it| it.is_ignored).count(), 7 - problems, "{shown:#?}");
+        assert!(shown.iter().any(|it| it.text == "blocked"), "{shown:#?}");
+    }
+}
+
+#[test]
+fn rows_have_typed_causes() {
+    for (sent, shown, finding) in [
+        (json!("unresolved_name"), json!("unresolved_name"), "✗ seeds"),
+        (json!("of_a_later_release"), json!("other"), "! seeds"),
+        (Value::Null, Value::Null, "! seeds"),
+    ] {
+        let mut no_seed = incident("no_seed", "h2", (30, 1));
+        no_seed["cause"] = sent;
+        let survey = survey(json!({ "incidents": [no_seed] }), Vec::new());
+        assert_eq!(json!(survey.incidents)[0]["cause"], shown);
+        assert_found(&survey, &[finding]);
+    }
+    let lost = survey(json!({}), vec![departure("c", json!({ "services": ["Orders"] }))]);
+    assert_eq!(json!(lost.services)[0]["causes"], json!(["node_lost"]));
 }
 
 #[test]

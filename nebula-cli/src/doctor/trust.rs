@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use nebula::trust::TrustStatus;
 
 use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
 use crate::output::{count_of, join_limited};
 use crate::survey::Survey;
 
@@ -44,7 +45,6 @@ pub(super) fn check_trust(survey: &Survey) -> Vec<Finding> {
 }
 
 fn check_rotation(members: &Members<'_>) -> Option<Finding> {
-    const CHECK: &str = "rotation";
     let accepted = members.statuses().find_map(|status| status.accepted_cookie.as_ref())?;
     let used = BTreeSet::from_iter(members.statuses().filter_map(|status| status.cookie.as_ref()));
     let lacking = |secret: &String| {
@@ -57,31 +57,35 @@ fn check_rotation(members: &Members<'_>) -> Option<Finding> {
         let text = format!("the secret {secret} is in use, but not accepted by {names}");
         let remedy =
             "make these nodes accept it; until then, they reject connections from its users";
-        return Some(problem(CHECK, text, remedy));
+        return Some(problem(FindingId::SecretNotAccepted, text, remedy));
     }
     if let Some(names) = members.names_or_unknown(|status| status.is_none()) {
         let text = format!("a rotation is in progress, but the secrets of {names} are unknown");
         let remedy =
             "do not start the next phase until these nodes respond and run a release after 0.1.0";
-        return Some(notice(CHECK, text, remedy));
+        return Some(notice(FindingId::SecretRotating, text, remedy));
     }
     let first = *used.first()?;
     if let Some(second) = used.iter().nth(1) {
         let users = |secret: &String| members.names(|it| it.cookie.as_ref() == Some(secret));
         let text =
             format!("{first} is used by {}, and {second} by {}", users(first)?, users(second)?);
-        return Some(notice(CHECK, text, "finish the swap before you drop the old secret"));
+        return Some(notice(
+            FindingId::SecretRotating,
+            text,
+            "finish the swap before you drop the old secret",
+        ));
     }
     Some(match lacking(accepted) {
         Some(names) => notice(
-            CHECK,
+            FindingId::SecretRotating,
             format!("all nodes use the secret {first}; {accepted} is not accepted by {names}"),
             format!(
                 "do not swap yet: add {accepted} there if it is new, or drop it on the others if it is old"
             ),
         ),
         None => notice(
-            CHECK,
+            FindingId::SecretRotating,
             format!("all nodes use the secret {first} and accept {accepted}"),
             format!(
                 "the next phase is safe: swap the two if {accepted} is new, or drop it if it is old"
@@ -97,12 +101,12 @@ fn check_migration(members: &Members<'_>) -> Finding {
     };
     match members.names_or_unknown(|status| status.is_none_or(|it| it.certificate.is_none())) {
         Some(names) => notice(
-            CHECK,
+            FindingId::CertificateMigration,
             format!("no certificate is reported by {names}"),
             "restart these nodes with MACULA_CERTS and MACULA_ALLOW_COOKIE=1 before you remove the cluster secret",
         ),
         None => notice(
-            CHECK,
+            FindingId::CertificateMigration,
             format!(
                 "all nodes have certificates, but the cluster secret is still accepted by {with_cookie}"
             ),
@@ -123,19 +127,19 @@ fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
         });
         match (holders, lacking) {
             (Some(holders), Some(lacking)) => problem(
-                CHECK,
+                FindingId::CaUntrusted,
                 format!(
                     "CA {short} has certified {holders}, but is not known to be trusted by {lacking}"
                 ),
                 "add the CA to `ca.crt` on these nodes",
             ),
             (None, Some(lacking)) => notice(
-                CHECK,
+                FindingId::CaUnused,
                 format!("CA {short} is not known to be trusted by {lacking}"),
                 "issue nothing from it yet: add it there if it is new, or remove it on the others if it is old",
             ),
             (None, None) => notice(
-                CHECK,
+                FindingId::CaUnused,
                 format!("all nodes trust CA {short}, which has certified none of them"),
                 "the next phase is safe: issue certificates from it if it is new, or remove it if it is old and no leaf or admin depends on it",
             ),
@@ -158,19 +162,23 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
     let is_stored = |it: &TrustStatus| it.revocations > 0 && it.has_stored_revocations;
     Some(if members.names(is_stored).is_none() {
         problem(
-            CHECK,
+            FindingId::RevocationsVolatile,
             format!("no node has stored the {names}, so a restart of all nodes readmits them"),
             export,
         )
     } else if let Some(nodes) = members.names(differs) {
         let text = format!("the set of {names} differs on {nodes}");
         notice(
-            CHECK,
+            FindingId::RevocationsDiffer,
             text,
             "if this persists, check that these nodes trust the CA of the admin who revoked",
         )
     } else if let Some(nodes) = members.names(|it| !it.has_stored_revocations) {
-        notice(CHECK, format!("the {names} cannot be stored by {nodes}"), export)
+        notice(
+            FindingId::RevocationsNotStored,
+            format!("the {names} cannot be stored by {nodes}"),
+            export,
+        )
     } else {
         passed(CHECK, format!("all nodes have stored {names}"))
     })

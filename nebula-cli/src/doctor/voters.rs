@@ -3,6 +3,7 @@
 use nebula_voter::VoterState;
 
 use super::finding::{Finding, notice, passed, problem};
+use super::ids::FindingId;
 use super::warnings::is_displaced;
 use crate::output::{join_limited, size};
 use crate::rows::{IncidentRow, VoterRow};
@@ -27,7 +28,7 @@ pub(crate) fn check_voters<T>(
         let text =
             format!("{none}: {}", reason.unwrap_or("the Raft group has not been bootstrapped"));
         let remedy = "to bootstrap the group, start all voters with the same list of voter names";
-        return vec![problem("voters", text, remedy)];
+        return vec![problem(FindingId::LocksUnavailable, text, remedy)];
     }
     // Without a majority, no voter can be replaced or added, so the final finding covers all such
     // voters.
@@ -54,7 +55,7 @@ pub(crate) fn check_voters<T>(
     let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
     findings.push(match (lacking_majority, locks) {
         (Some(reason), _) if !displaced.is_empty() => problem(
-            "voters",
+            FindingId::LocksUnavailable,
             format!("{none}: {reason}"),
             format!(
                 "{}. Then check whether a voter is still missing",
@@ -62,19 +63,19 @@ pub(crate) fn check_voters<T>(
             ),
         ),
         (Some(reason), _) if voting == 0 => problem(
-            "voters",
+            FindingId::LocksUnavailable,
             format!("{none}: {reason}"),
             "restart the voters with their data directories. If all directories are lost, \
              bootstrap a new group",
         ),
         (Some(reason), _) => problem(
-            "voters",
+            FindingId::LocksUnavailable,
             format!("{none}: {reason}"),
             "restart the missing voters with their data directories. Only if they are \
              permanently lost, run `nebula voters recover`",
         ),
         (None, Err(reason)) => problem(
-            "voters",
+            FindingId::LocksUnavailable,
             format!("{none}: {reason}"),
             "check that the voters can reach each other, and that their disks and machines \
              are not overloaded",
@@ -123,17 +124,20 @@ fn check_voter(voter: &VoterRow, all: &[VoterRow], displaced: &[&str]) -> Option
                     format!("run `nebula voters add {name}`, or start the node without a voter")
                 }
             };
-            return Some(notice("voters", text, remedy));
+            return Some(notice(FindingId::VoterNotMember, text, remedy));
         }
         _ if voter.problem.is_some() => "follow the advice in the message".to_owned(),
         _ => {
             let free = voter.free_bytes.filter(|free| *free < LOW_FREE_BYTES)?;
             let state = if free < MIN_FREE_BYTES { "is full" } else { "is nearly full" };
             let text = format!("the disk of {name} {state}: {} free", size(free));
-            let finding =
-                notice("voters", text, "free disk space: a voter stops when it cannot write");
+            let finding = notice(
+                FindingId::VoterDiskLow,
+                text,
+                "free disk space: a voter stops when it cannot write",
+            );
             return Some(Finding { is_problem: free < MIN_FREE_BYTES, ..finding });
         }
     };
-    Some(problem("voters", text, remedy))
+    Some(problem(FindingId::VoterUnhealthy, text, remedy))
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use macula::DEFAULT_PORT;
-use nebula::diagnostics::IncidentKind;
+use nebula::diagnostics::{IncidentCause, IncidentKind};
 
 use super::finding::{Finding, notice, passed};
+use super::ids::FindingId;
 use crate::output::{age, join_limited};
 use crate::rows::{Edge, IncidentRow, MemberState, edges};
 use crate::survey::{Survey, reports};
@@ -34,7 +35,7 @@ const SAME_KEY_SECONDS: u64 = 70;
 
 /// How warnings of one kind are classified.
 struct WarningRule {
-    check: &'static str,
+    id: FindingId,
     /// How long after its last occurrence the warning counts as a problem (`None` for never), and
     /// how long it is shown, in seconds.
     problem_for: Option<u64>,
@@ -47,39 +48,43 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
     let correct_seed = "correct or remove the seed, start the node at that address, or open its \
         UDP port. Until then, a restarted node may not find the cluster, or may form a separate \
         cluster";
-    let (check, problem_for, shown_for, remedy) = match kind {
+    let (id, problem_for, shown_for, remedy) = match kind {
         // A rejected node retries within 18 s.
-        IncidentKind::Refused => ("cookies", Some(40), RETENTION_SECONDS, SECRET_REMEDY),
+        IncidentKind::Refused => {
+            (FindingId::NodeRejected, Some(40), RETENTION_SECONDS, SECRET_REMEDY)
+        }
         IncidentKind::NotAdmitted => (
-            "refusals",
+            FindingId::PeerNotAdmitted,
             None,
             RETENTION_SECONDS,
             "if this persists, check what connects from that address, and the load on both \
              machines",
         ),
         IncidentKind::NoSeed => {
-            ("seeds", Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, correct_seed)
+            (FindingId::NoSeed, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, correct_seed)
         }
-        IncidentKind::SilentSeed => ("seeds", None, ONGOING_SECONDS, correct_seed),
+        IncidentKind::SilentSeed => {
+            (FindingId::SeedUnresponsive, None, ONGOING_SECONDS, correct_seed)
+        }
         IncidentKind::NoRelay => {
-            ("relays", Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
+            (FindingId::NoRelay, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
         }
         // A node that cannot connect at all is reported for its seeds or relays.
         IncidentKind::ProxyFailed => (
-            "proxies",
+            FindingId::ProxyFailed,
             None,
             RETENTION_SECONDS,
             "correct `https_proxy` or `all_proxy` on that node, or add the relay to `no_proxy`",
         ),
         IncidentKind::SameKey => (
-            "keys",
+            FindingId::DuplicateKey,
             Some(SAME_KEY_SECONDS),
             RETENTION_SECONDS,
             "only one of the nodes receives calls: stop one, delete its key file or give it \
              a unique key, and restart it",
         ),
         IncidentKind::Overloaded => (
-            "overload",
+            FindingId::MethodOverloaded,
             Some(ONGOING_SECONDS),
             RETENTION_SECONDS,
             "serve it on more nodes, raise its `max_concurrent` or `queue`, or reduce the \
@@ -87,35 +92,35 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         ),
         // On a busy machine, any handler may appear to block its thread.
         IncidentKind::HeldThread => (
-            "handlers",
+            FindingId::ThreadBlocked,
             None,
             RETENTION_SECONDS,
             "unless the machine is overloaded, mark the method `#[api(spawn)]` or move the \
              blocking code into `spawn_blocking`",
         ),
         IncidentKind::Storage => (
-            "storage",
+            FindingId::WriteFailed,
             Some(ONGOING_SECONDS),
             RETENTION_SECONDS,
             "free disk space or repair the disk",
         ),
         // Recorded every 10 s.
         IncidentKind::AbandonedWriterIds => (
-            "storage",
+            FindingId::AbandonedWriterIds,
             None,
             15,
             "run `nebula reclaim` while no node is partitioned or frozen, so that new nodes reuse \
              them instead of adding more. This notice clears within 15 s",
         ),
         IncidentKind::ServiceFailed => (
-            "failures",
+            FindingId::ServiceFailed,
             Some(ONGOING_SECONDS),
             RETENTION_SECONDS,
             "fix the cause, which the node's log describes; the node restarts the service \
              automatically",
         ),
         IncidentKind::MissingImport => (
-            "bridges",
+            FindingId::MissingImport,
             Some(ONGOING_SECONDS),
             RETENTION_SECONDS,
             "check the name, and that a node serves it. For an import, check that a bridge \
@@ -124,74 +129,76 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         ),
         // A rare event may simply not have occurred yet.
         IncidentKind::UnpublishedExport => (
-            "bridges",
+            FindingId::UnpublishedExport,
             None,
             ONGOING_SECONDS,
             "unless the event is rare, compare its name and version with the output of \
              `nebula events`",
         ),
         IncidentKind::LoopbackAddress => (
-            "addresses",
+            FindingId::LoopbackAddress,
             None,
             ONGOING_SECONDS,
             "if other machines should reach the node, set `advertise` to an address that they can \
              dial; otherwise listen on loopback",
         ),
         IncidentKind::Stalled => (
-            "handlers",
+            FindingId::NodeStalled,
             None,
             RETENTION_SECONDS,
             "unless the process was frozen, move the blocking code into `spawn_blocking`, or mark \
              the method `#[api(spawn)]` and start the node with `Io::Thread`",
         ),
         IncidentKind::ActivationFailed => (
-            "actors",
+            FindingId::ActivationFailed,
             None,
             RETENTION_SECONDS,
             "check what the service's loader depends on, such as its database",
         ),
         IncidentKind::NoTcpLink => (
-            "links",
+            FindingId::NoTcpLink,
             None,
             RETENTION_SECONDS,
             "calls work, but take more CPU time: open the node's port number for TCP as well as \
              UDP, or set `tcp_links = false`",
         ),
         IncidentKind::CertificateRejected => (
-            "certificates",
+            FindingId::CertificateRejected,
             Some(40),
             RETENTION_SECONDS,
             "check that node's files with `nebula cert show`, or stop it",
         ),
         IncidentKind::CertificateExpiring => (
-            "certificates",
+            FindingId::CertificateExpiring,
             Some(ONGOING_SECONDS),
             ONGOING_SECONDS,
             "run `nebula cert renew`, or check the issuer that should have renewed it",
         ),
         IncidentKind::Distrusted => (
-            "certificates",
+            FindingId::NodeDistrusted,
             None,
             RETENTION_SECONDS,
             "compare the certificates, CAs, secrets and clocks of the two nodes",
         ),
         IncidentKind::ReloadFailed => (
-            "files",
+            FindingId::ReloadFailed,
             Some(ONGOING_SECONDS),
             ONGOING_SECONDS,
             "correct the file; the node works with its previous content, but may not restart",
         ),
         IncidentKind::DroppedField => (
-            "contracts",
+            FindingId::DroppedField,
             None,
             DATA_LOSS_SECONDS,
             "if the field was renamed, roll back or add `#[serde(alias)]`; see \"Changing a \
              contract\" in the manual",
         ),
-        IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
+        IncidentKind::Other => {
+            (FindingId::UnknownIncident, None, RETENTION_SECONDS, "upgrade the CLI for details")
+        }
         _ => return None,
     };
-    Some(WarningRule { check, problem_for, shown_for, remedy })
+    Some(WarningRule { id, problem_for, shown_for, remedy })
 }
 
 pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {
@@ -239,6 +246,14 @@ fn is_seed_of(seed: &str, address: Option<SocketAddr>, machine: &str) -> bool {
     port == Some(address.port()) && (is_same_host || host == address.ip().to_string())
 }
 
+fn is_unresolved(seed: &IncidentRow) -> bool {
+    match seed.cause {
+        Some(cause) => cause == IncidentCause::UnresolvedName,
+        // Nodes up to 0.1.1 report only a message.
+        None => seed.detail.starts_with("cannot resolve"),
+    }
+}
+
 fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let (first, last) = (incident.first_ms / 1000, incident.last_ms / 1000);
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
@@ -250,7 +265,7 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
             let seed = &incident.subject;
             // After an outage, a node retries its seeds only when its backoff has passed. A name
             // that does not resolve is a problem even while the seed's node is up.
-            let is_up = !incident.detail.starts_with("cannot resolve")
+            let is_up = !is_unresolved(incident)
                 && up_nodes().any(|node| {
                     is_seed_of(seed, node.address, node.machine.as_deref().unwrap_or_default())
                 });
@@ -274,7 +289,7 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
         IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
         _ => rule.remedy,
     };
-    let finding = notice(rule.check, format!("{} ({when})", incident.text), remedy);
+    let finding = notice(rule.id, format!("{} ({when})", incident.text), remedy);
     let is_problem = !is_excused && rule.problem_for.is_some_and(|seconds| last <= seconds);
     Some(Finding { is_problem, ..finding })
 }
@@ -307,5 +322,5 @@ fn undated_rejections(survey: &Survey) -> Option<Finding> {
         "nodes of an older release rejected these peers at an unknown time: {}",
         join_limited(&refusals, 3)
     );
-    (!refusals.is_empty()).then(|| notice("cookies", text, SECRET_REMEDY))
+    (!refusals.is_empty()).then(|| notice(FindingId::NodeRejected, text, SECRET_REMEDY))
 }

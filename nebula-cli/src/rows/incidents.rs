@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::diagnostics::{ClusterHistory, Incident, IncidentKind};
+use nebula::diagnostics::{ClusterHistory, Incident, IncidentCause, IncidentKind};
 use serde::Serialize;
 
 use super::{NamedReport, millis};
@@ -18,6 +18,8 @@ const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct IncidentRow {
     pub(crate) kind: IncidentKind,
+    /// The cause of the latest occurrence.
+    pub(crate) cause: Option<IncidentCause>,
     pub(crate) subject: String,
     /// A complete sentence.
     pub(crate) text: String,
@@ -141,6 +143,7 @@ impl IncidentRow {
     fn once(kind: IncidentKind, subject: &str, detail: String, ago: u64) -> Self {
         Self {
             kind,
+            cause: None,
             subject: subject.to_owned(),
             text: String::new(),
             nodes: Vec::new(),
@@ -157,7 +160,13 @@ impl IncidentRow {
         let Incident { kind, subject, detail, first, last, count, .. } = incident;
         let once = Self::once(*kind, subject, detail.clone(), millis(*last));
         let count = if is_ongoing(*kind) { 1 } else { *count };
-        Self { first_ms: millis(*first), count, is_crash_loop: incident.is_crash_loop(), ..once }
+        Self {
+            cause: incident.cause,
+            first_ms: millis(*first),
+            count,
+            is_crash_loop: incident.is_crash_loop(),
+            ..once
+        }
     }
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.

@@ -20,7 +20,7 @@ pub(crate) use self::nodes::{ClusterRole, NodeMetrics};
 pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_metrics};
 pub(crate) use self::objects::{ActorRow, actor_rows, sort_actors};
 pub(crate) use self::services::{
-    ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
+    ServiceCause, ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
 
 /// A node's name and report.

@@ -1,6 +1,6 @@
 //! Rows for the services of the cluster, including services without a provider.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use nebula::Node;
@@ -28,6 +28,8 @@ pub(crate) struct ServiceRow {
     pub(crate) state: ServiceHealth,
     /// What is wrong with the service.
     pub(crate) problem: Option<String>,
+    /// The content of `problem`, for programs.
+    pub(crate) causes: BTreeSet<ServiceCause>,
     /// Across all versions, over the last minute.
     pub(crate) calls_per_second: f64,
     pub(crate) failed_per_second: f64,
@@ -52,6 +54,40 @@ pub(crate) enum ServiceHealth {
     Failing,
     #[default]
     Ok,
+}
+
+/// Why a service is unhealthy. Scripts match on the serialized names.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ServiceCause {
+    NodeLost,
+    NodeLeft,
+    Standby,
+    Draining,
+    NotReady,
+    Paused,
+    Failed,
+    /// An instance is in any other state in which it accepts no calls.
+    NotRunning,
+    Overloaded,
+    CallsFail,
+}
+
+impl ServiceCause {
+    fn from_instance(instance: &ServiceReport) -> Self {
+        match &*instance.state {
+            "stands by" => Self::Standby,
+            "draining" => Self::Draining,
+            "not ready" => Self::NotReady,
+            "paused" => Self::Paused,
+            "failed" => Self::Failed,
+            _ => Self::NotRunning,
+        }
+    }
+
+    fn from_departure(gone: &Departure) -> Self {
+        if gone.has_left { Self::NodeLeft } else { Self::NodeLost }
+    }
 }
 
 /// A service on one node.
@@ -143,10 +179,12 @@ pub(crate) fn service_rows(
         (row.calls_per_second, row.failed_per_second) = (known.calls, known.failed);
         if !known.overloaded.is_empty() {
             row.state = ServiceHealth::Overloaded;
+            row.causes.insert(ServiceCause::Overloaded);
             row.problem = Some(format!("overloaded on {}", join_limited(&known.overloaded, 4)));
         } else if known.failed > known.calls * FAILING_ERROR_RATE {
             let percent = 100.0 * known.failed / known.calls;
             row.state = ServiceHealth::Failing;
+            row.causes.insert(ServiceCause::CallsFail);
             row.problem = Some(format!("{percent:.0} % of recent calls failed"));
         }
     }
@@ -222,8 +260,11 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
         let how = if gone.has_left { "left" } else { "was lost" };
         format!("{} {how} {} ago", gone.name, age(gone.ago.as_secs()))
     }));
+    let mut causes =
+        BTreeSet::from_iter(gone.iter().map(|gone| ServiceCause::from_departure(gone)));
     let mut by_state = BTreeMap::<&str, Vec<String>>::new();
     for (node, instance) in &known.instances {
+        causes.insert(ServiceCause::from_instance(instance));
         by_state.entry(&instance.state).or_default().push((*node).to_owned());
     }
     reasons.extend(by_state.iter().map(|(state, nodes)| {
@@ -231,20 +272,20 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
         format!("{state} on {}", join_limited(nodes, 4))
     }));
     if !known.callers.is_empty() {
+        causes.insert(ServiceCause::CallsFail);
         reasons.push(format!("calls from {} fail", join_limited(&known.callers, 4)));
     }
-    let should_run = |(_, instance): &(_, &ServiceReport)| {
-        matches!(&*instance.state, "stands by" | "failed" | "not ready")
-    };
+    let should_run = [ServiceCause::Standby, ServiceCause::Failed, ServiceCause::NotReady];
     let has_settled =
         known.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
     let is_missed = !known.callers.is_empty()
         || gone.first().is_some_and(|last| !last.has_left)
-        || has_settled && known.instances.iter().any(should_run);
+        || has_settled && should_run.iter().any(|cause| causes.contains(cause));
     (!reasons.is_empty()).then(|| ServiceRow {
         service: name.to_owned(),
         state: ServiceHealth::NoNode,
         problem: Some(format!("no node: {}", reasons.join("; "))),
+        causes,
         is_missed,
         is_retired: !is_missed && known.instances.is_empty(),
         ..ServiceRow::default()

@@ -137,7 +137,7 @@ mod forum {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_a_contract_name_conflict_once() {
+async fn doctor_reports_a_contract_name_conflict_once_and_can_ignore_it() {
     let cluster = TestCluster::start(&format!("cli-contracts-{}", std::process::id())).await;
     let other = cluster.join("forum-1").await;
     other.serve(forum::Forum).await.unwrap();
@@ -149,6 +149,20 @@ async fn doctor_reports_a_contract_name_conflict_once() {
         assert!(line.contains(part), "{part} is not in {line}");
     }
     assert_eq!(doctor.status.code(), Some(1));
+    assert!(line.ends_with(" [contract-conflict]"), "{line}");
+
+    let flags = ["doctor", "--table", "--ignore=jobs,contract-conflict", "--ignore=no-seed"];
+    assert_output(&run(&cluster, &flags).await, 0, "[contract-conflict, ignored]");
+    assert_output(&run(&cluster, &["doctor", "--ignore=job-overdu"]).await, 2, "'job-overdue'");
+    for (ignored, status) in [("no-seed,contract-conflict", 0), ("", 1)] {
+        let mut nebula = cluster.nebula();
+        nebula.env("NEBULA_DOCTOR_IGNORE", ignored);
+        let doctor = output(nebula, &["doctor", "--json"]).await;
+        assert_eq!(doctor.status.code(), Some(status), "{doctor:?}");
+        let findings: Vec<serde_json::Value> = serde_json::from_slice(&doctor.stdout).unwrap();
+        let conflict = findings.iter().find(|it| it["id"] == "contract-conflict").unwrap();
+        assert_eq!(conflict["is_ignored"], status == 0);
+    }
     other.shutdown().await.unwrap();
     cluster.node.shutdown().await.unwrap();
 }

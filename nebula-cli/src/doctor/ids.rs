@@ -1,0 +1,231 @@
+//! The ids of checks and of their findings. Scripts depend on them, so none is renamed or removed.
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+
+macro_rules! finding_ids {
+    ($($check:literal { $($variant:ident = $id:literal: $help:literal,)* })*) => {
+        /// A condition that a check can report.
+        #[derive(Clone, Copy, Debug)]
+        pub(super) enum FindingId {
+            $($($variant,)*)*
+        }
+
+        impl FindingId {
+            /// The name of the check, and the id.
+            pub(super) fn names(self) -> (&'static str, &'static str) {
+                match self {
+                    $($(Self::$variant => ($check, $id),)*)*
+                }
+            }
+        }
+
+        /// The ids of the findings, with their descriptions.
+        const FINDINGS: &[(&str, &str)] = &[$($(($id, $help),)*)*];
+        const CHECKS: &[&str] = &[$($check),*];
+    };
+}
+
+finding_ids! {
+    "UDP" {
+        UdpBlocked = "udp-blocked": "Loopback datagrams are not delivered",
+    }
+    "cluster" {
+        ClusterUnreachable = "cluster-unreachable": "The CLI cannot join the cluster",
+    }
+    "seeds" {
+        CliSeedUnresponsive = "cli-seed-unresponsive": "A seed of the CLI does not respond",
+        SeedUnresponsive = "seed-unresponsive": "One seed of a node does not respond",
+        NoSeed = "no-seed": "No seed of a node responds",
+    }
+    "reach" {
+        NodeUnresponsive = "node-unresponsive": "A node does not respond",
+        NodeNeedsRelay = "node-needs-relay": "Nodes behind a NAT cannot be queried without a relay",
+        NodeIndirect = "node-indirect": "Only other nodes can reach a node",
+        NoResponse = "no-response": "No node responds",
+    }
+    "lost" {
+        NodeLost = "node-lost": "A node was lost and is expected back",
+        NodeExited = "node-exited": "A short-lived or replaced node did not shut down",
+        DeparturesUnknown = "departures-unknown": "No node has reported whether nodes are lost",
+    }
+    "drained" {
+        NodeDrained = "node-drained": "A node is out of service",
+    }
+    "restarts" {
+        CrashLoop = "crash-loop": "A node keeps restarting or losing contact",
+    }
+    "links" {
+        PartialPartition = "partial-partition": "Some nodes cannot reach a live node",
+        NoTcpLink = "no-tcp-link": "Calls stay on QUIC",
+    }
+    "load" {
+        CpuSaturated = "cpu-saturated": "A machine's CPU is saturated",
+        MemorySaturated = "memory-saturated": "A machine's memory is nearly full",
+    }
+    "names" {
+        DuplicateName = "duplicate-name": "Several nodes have the same name",
+    }
+    "keys" {
+        DuplicateKey = "duplicate-key": "Several nodes have the same node key",
+    }
+    "addresses" {
+        LoopbackAddress = "loopback-address": "A node advertises a loopback address",
+    }
+    "versions" {}
+    "clocks" {
+        ClockSkew = "clock-skew": "A node's clock differs from the local clock",
+    }
+    "contracts" {
+        ContractConflict = "contract-conflict": "Different traits have the same name",
+        DroppedField = "dropped-field": "A field was dropped while another got its default",
+    }
+    "signatures" {
+        MixedSignatures = "mixed-signatures": "A method is served with several signatures",
+    }
+    "topology" {
+        TopologyConflict = "topology-conflict": "Nodes have different topologies",
+    }
+    "cookies" {
+        NodeRejected = "node-rejected": "A node has another realm, cluster secret or protocol",
+    }
+    "refusals" {
+        PeerNotAdmitted = "peer-not-admitted": "A peer was not admitted for another reason",
+    }
+    "rotation" {
+        SecretNotAccepted = "secret-not-accepted": "A node does not accept a secret that is in use",
+        SecretRotating = "secret-rotating": "A rotation of the cluster secret is in progress",
+    }
+    "certificates" {
+        CertificateMigration = "certificate-migration":
+            "The cluster secret is accepted besides certificates",
+        CertificateRejected = "certificate-rejected": "A node's certificate was rejected",
+        CertificateExpiring = "certificate-expiring": "A certificate is due for renewal",
+        NodeDistrusted = "node-distrusted": "A peer no longer trusts a node",
+    }
+    "CAs" {
+        CaUntrusted = "ca-untrusted": "A node does not trust a CA that is in use",
+        CaUnused = "ca-unused": "A CA has certified no node",
+    }
+    "revocations" {
+        RevocationsVolatile = "revocations-volatile": "No node has stored the revocations",
+        RevocationsDiffer = "revocations-differ": "Nodes have different revocations",
+        RevocationsNotStored = "revocations-not-stored": "Some nodes cannot store the revocations",
+    }
+    "files" {
+        ReloadFailed = "reload-failed": "A changed secret or certificate file is invalid",
+    }
+    "relays" {
+        NoRelay = "no-relay": "No relay responds to a node behind a NAT",
+    }
+    "proxies" {
+        ProxyFailed = "proxy-failed": "An HTTP proxy cannot be used",
+    }
+    "storage" {
+        WriteFailed = "write-failed": "A node cannot write a file",
+        AbandonedWriterIds = "abandoned-writer-ids": "Crashed nodes have left many writer ids",
+    }
+    "voters" {
+        LocksUnavailable = "locks-unavailable": "The voters grant no locks",
+        VoterUnhealthy = "voter-unhealthy": "A voter is missing, has stopped or is blocked",
+        VoterNotMember = "voter-not-member": "A running voter is not in the Raft group",
+        VoterDiskLow = "voter-disk-low": "A voter's disk is full or nearly full",
+    }
+    "services" {
+        NoProvider = "no-provider": "A service has no provider",
+    }
+    "failures" {
+        ServiceFailed = "service-failed": "A service has failed on a node",
+    }
+    "actors" {
+        ActivationFailed = "activation-failed": "The loader of a keyed service has failed",
+    }
+    "overload" {
+        MethodOverloaded = "method-overloaded": "A method sheds load",
+    }
+    "handlers" {
+        ThreadBlocked = "thread-blocked": "A handler has blocked its thread",
+        NodeStalled = "node-stalled": "A node was declared dead because it stalled",
+    }
+    "stuck calls" {
+        CallsNotFinishing = "calls-not-finishing": "Calls run far longer than usual",
+    }
+    "calls" {
+        CallsFailing = "calls-failing": "Calls of a method keep failing",
+        ErrorOutlier = "error-outlier": "One node returns far more errors than its peers",
+    }
+    "bridges" {
+        SingleBridge = "single-bridge": "Only one bridge leads to a cluster",
+        MissingImport = "missing-import": "A bridge cannot offer an import or export",
+        UnpublishedExport = "unpublished-export": "No node has published an exported event",
+    }
+    "jobs" {
+        QueueUnreadable = "queue-unreadable": "The jobs of a queue cannot be read",
+        RunnerErrors = "runner-errors": "A runner has database errors",
+        JobOverdue = "job-overdue": "A job has been due for 5 minutes",
+        RecurringJobFailing = "recurring-job-failing": "A recurring job keeps failing",
+        JobsPaused = "jobs-paused": "The jobs of a method are paused",
+        JobsFailed = "jobs-failed": "Jobs have failed permanently",
+        JobsBlocked = "jobs-blocked": "A failed job blocks later jobs with its key",
+        JobsWithoutRunner = "jobs-without-runner": "A jobs table has no runner in this cluster",
+        JobsMigrating = "jobs-migrating": "The migration of a jobs table is unfinished",
+    }
+    "nodes" {
+        UnknownIncident = "unknown-incident": "A node reports an incident of a later release",
+    }
+}
+
+/// The id of a whole check, which is its name in kebab case.
+pub(super) fn check_id(check: &'static str) -> &'static str {
+    debug_assert!(CHECKS.contains(&check), "the check `{check}` is missing from the table");
+    match check {
+        "UDP" => "udp",
+        "CAs" => "cas",
+        "stuck calls" => "stuck-calls",
+        name => name,
+    }
+}
+
+/// Parses a value of `--ignore`.
+pub(crate) fn id_parser() -> PossibleValuesParser {
+    let findings = FINDINGS.iter().map(|(id, help)| PossibleValue::new(id).help(help));
+    // An empty environment variable ignores nothing.
+    let checks = CHECKS.iter().map(|check| check_id(check)).chain([""]);
+    PossibleValuesParser::new(findings.chain(checks.map(|id| PossibleValue::new(id).hide(true))))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn ids_are_stable_and_distinct() {
+        let checks = "udp cluster seeds reach lost drained restarts links load names keys \
+            addresses versions clocks contracts signatures topology cookies refusals \
+            rotation certificates cas revocations files relays proxies storage voters \
+            services failures actors overload handlers stuck-calls calls bridges jobs \
+            nodes";
+        let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
+            no-seed node-unresponsive node-needs-relay node-indirect no-response \
+            node-lost node-exited departures-unknown node-drained crash-loop \
+            partial-partition no-tcp-link cpu-saturated memory-saturated duplicate-name \
+            duplicate-key loopback-address clock-skew contract-conflict dropped-field \
+            mixed-signatures topology-conflict node-rejected peer-not-admitted \
+            secret-not-accepted secret-rotating certificate-migration \
+            certificate-rejected certificate-expiring node-distrusted ca-untrusted \
+            ca-unused revocations-volatile revocations-differ revocations-not-stored \
+            reload-failed no-relay proxy-failed write-failed abandoned-writer-ids \
+            locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
+            no-provider service-failed activation-failed method-overloaded \
+            thread-blocked node-stalled calls-not-finishing calls-failing error-outlier \
+            single-bridge missing-import unpublished-export queue-unreadable \
+            runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \
+            jobs-blocked unknown-incident \
+            jobs-without-runner jobs-migrating";
+        let ids = CHECKS.iter().map(|check| check_id(check));
+        let ids = BTreeSet::from_iter(ids.chain(FINDINGS.iter().map(|(id, _)| *id)));
+        assert_eq!(ids, checks.split(' ').chain(findings.split(' ')).collect());
+        assert_eq!(ids.len(), CHECKS.len() + FINDINGS.len());
+    }
+}
