@@ -15,8 +15,8 @@ pub(crate) struct MulticastOptions {
     pub(crate) first: bool,
     /// Call all eligible nodes concurrently, and succeed as soon as N of them have succeeded
     ///
-    /// N is a number, `majority` (more than half of the known providers, including those that are
-    /// down) or `available-majority` (more than half of the live providers).
+    /// N is a number, `majority` (more than half of the providers that this command has seen, so
+    /// give a number for writes) or `available-majority` (more than half of the live providers).
     #[arg(long, value_name = "N", value_parser = quorum, conflicts_with_all = ["key", "batch"])]
     pub(crate) quorum: Option<QuorumSize>,
     /// Call all eligible nodes, at most N at a time, as in a rolling update
