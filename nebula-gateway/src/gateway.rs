@@ -226,6 +226,8 @@ impl Gateway {
     /// one actor. The OpenAPI document lists that header as a parameter of keyed methods, which is
     /// required only without a hook. No header filters [events](Self::expose_events).
     ///
+    /// Only the hook can set `nebula-priority`, so that a client cannot raise its own priority.
+    ///
     /// ```
     /// use axum::http::request::Parts;
     /// use nebula::{Headers, Node, Status};

@@ -4,6 +4,9 @@
 //! sent packet, and it reads until `WouldBlock`. Each of these costs a system call per message.
 //! This socket registers for write readiness only while it is full, and treats a read that does not
 //! fill all buffers as having drained the socket.
+//!
+//! The trade-off is that downloads are about a fifth faster with quinn's registration if both
+//! processes run two worker threads on the same two cores. With one thread each, they are not.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};

@@ -52,6 +52,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
     let returns = method.map_or_else(unknown, result);
     let mut responses = error_responses(method);
     let result = match method {
+        // OpenAPI 3.1 cannot describe a sequence of items.
         Some(method) if method.returns_stream => response(
             "One line per stream item. The schema describes one line",
             "application/x-ndjson",

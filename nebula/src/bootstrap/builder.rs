@@ -92,6 +92,9 @@ impl NodeBuilder {
     }
 
     /// Listens on this UDP address. Port 0 picks a free port.
+    ///
+    /// By default, a node listens on a free port of the loopback interface. It listens on all
+    /// interfaces if it has a seed on another machine or a seed file, uses `lan`, or is hidden.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.settings.listen = Some(address);
         self
@@ -315,6 +318,8 @@ impl NodeBuilder {
     /// `false` restores the behaviour of 0.1.0: services have only their fixed limits and FIFO
     /// queues, calls never spill over from the local node, load balancing ignores panics, method
     /// errors and rejections, and all services share one retry budget.
+    ///
+    /// The mailbox of an actor sheds load either way.
     ///
     /// ```
     /// let builder = nebula::Node::builder("web").overload_protection(false);

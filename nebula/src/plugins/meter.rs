@@ -24,6 +24,9 @@ use crate::service::plugin::{Around, Finished, Host, Plugin, Refusal};
 /// `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked` and
 /// `cancelled`. So each method has eleven series, independent of callers and arguments.
 ///
+/// `expired` means that a plugin timed the call out. A call that reaches its own deadline counts as
+/// `cancelled`, like one that its caller drops.
+///
 /// All calls that reach the plugins are counted, including those that another plugin rejects or
 /// answers. The duration is measured from the first plugin to the end, excluding time spent in
 /// queues. Calls in flight are those that have reached this plugin. Calls rejected at admission are

@@ -116,7 +116,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         }))
     }
 
-    /// Subscribes to events with any of these keys.
+    /// Subscribes to events with any of these keys. An empty list matches no event.
     pub fn keys<K: IntoKey<E::Key>>(
         self,
         keys: impl IntoIterator<Item = K>,

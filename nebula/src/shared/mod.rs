@@ -19,6 +19,7 @@
 //!
 //! A node sends its changes directly to all other nodes, in batches of 10 ms, or of 10 ms per 32
 //! nodes in a large cluster. Idle nodes compare their replicas every five seconds (anti-entropy).
+//! Writes to different objects are not ordered, so another node may see the later write first.
 //!
 //! Clocks only break ties between writes whose nodes had not seen each other's write. A node that
 //! has seen a value can always overwrite it, even if its clock is behind.

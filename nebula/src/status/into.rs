@@ -62,6 +62,8 @@ pub trait IntoStatus {
     ///
     /// Withheld details are logged as a one-line warning with the reference, the type of the error,
     /// and the name of the service if this runs in one of its handlers or plugins.
+    ///
+    /// The result is public, so redacting it again keeps its reference and logs nothing.
     fn public(&self) -> Status {
         self.shown().unwrap_or_else(|| withheld::withhold(&self.status(), type_name::<Self>()))
     }
