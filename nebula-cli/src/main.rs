@@ -72,7 +72,9 @@ async fn run(cli: &Cli) -> CommandResult {
         CliCommand::Context { command } => {
             return locate::context::run(command.as_ref(), &cli.cluster, output);
         }
-        CliCommand::Jobs(command) if command.is_migration() => return jobs::print_migration(),
+        CliCommand::Jobs(command) if command.is_migration() => {
+            return jobs::print_migration(command);
+        }
         CliCommand::Doctor { ignore } => return doctor::doctor(&cli.cluster, ignore, output).await,
         CliCommand::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
         CliCommand::Bridge(options) => return bridge::run(&cli.cluster, options).await,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula::call::{StoreError, StoredCall};
 use nebula::codec::{self, Format};
@@ -303,6 +304,11 @@ async fn insert(
 ) -> Result<Vec<JobId>, JobsError> {
     if jobs.is_empty() {
         return Ok(Vec::new());
+    }
+    if let Some(store) = queue.store.postgres()
+        && jobs.iter().any(|job| job.unique_key.is_some())
+    {
+        store.require_functions().boxed().await?;
     }
     let jobs: Arc<[NewJob]> = jobs.into();
     let inserted = match within {

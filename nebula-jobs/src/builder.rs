@@ -14,7 +14,7 @@ use crate::error::JobsError;
 use crate::health::Health;
 use crate::jobs::{Jobs, Queue};
 use crate::postgres::connection::{Database, Transport};
-use crate::postgres::{PasswordSource, PostgresStore};
+use crate::postgres::{PasswordSource, PostgresStore, report};
 use crate::runner::logic::Settings;
 use crate::store::Store;
 use crate::writer::Writer;
@@ -34,7 +34,8 @@ pub(crate) enum Source {
 ///
 /// # Cancel safety
 ///
-/// Dropping the future closes the connections. A migration is applied completely or not at all.
+/// Dropping the future closes the connections. The next node that connects resumes an interrupted
+/// migration.
 #[must_use = "the builder does not connect until it is awaited"]
 pub struct JobsBuilder {
     node: Node,
@@ -135,6 +136,13 @@ impl JobsBuilder {
 
     /// Sets the timeout of the jobs that this node enqueues, if neither their call, their client nor
     /// their contract sets one: by default 30 minutes, and capped at 24 hours.
+    ///
+    /// A runner of release 0.1.0 keeps a lease for the whole timeout. So it gets 15 s instead of the
+    /// 30 minutes, until an attempt has timed out or is the last. Any other value is not shortened.
+    ///
+    /// The node's default timeout does not apply. If the runner serves or calls the service, its
+    /// own version of the contract counts, so a new release can lengthen the timeout of stored jobs.
+    /// A handler can extend its deadline, but no attempt runs for longer than 24 hours.
     pub fn default_timeout(mut self, timeout: Duration) -> Self {
         self.settings.default_timeout = timeout;
         self
@@ -145,6 +153,16 @@ impl JobsBuilder {
     ///
     /// A short lease recovers sooner from a crash. A long lease lets calls survive a longer outage
     /// of the database.
+    ///
+    /// By default, the runner renews a lease every 3 s, and cancels the call once the database has
+    /// been unreachable for about 11 s. A frozen runner cancels its calls when it resumes, and
+    /// their results are ignored.
+    ///
+    /// Attempts do not overlap if the clocks of the database and the nodes run at the same rate,
+    /// except with a handler that blocks its thread or is frozen, with tasks that it has spawned,
+    /// and with a handler on another node than its runner. That node may take more than 12 s to
+    /// notice that the runner is lost, or be partitioned from a runner that then stops. It notices
+    /// within the connection's `idle_timeout` of 30 s, so a lease of 35 s rules out the former.
     pub fn lease(mut self, time: Duration) -> Self {
         self.settings.lease = storable(time);
         self
@@ -215,7 +233,11 @@ impl JobsBuilder {
         let name = name.unwrap_or_else(|| database.replace(|c| !is_allowed(c), "_"));
         let store = Arc::new(store);
         let writer = Writer::start(&node, &name, Arc::clone(&store));
-        Ok(Jobs(Arc::new(Queue { node, name, identity, settings, store, health, writer })))
+        let queue = Arc::new(Queue { node, name, identity, settings, store, health, writer });
+        if queue.store.postgres().is_some() {
+            report::register(&queue).await;
+        }
+        Ok(Jobs(queue))
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use nebula::call::{StoreError, StoredCall};
 use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
 
@@ -59,6 +60,9 @@ impl Jobs {
     /// Any number of nodes may do so concurrently. `url` is a connection string of libpq, as a URL
     /// or as `key=value` pairs. Connections that are lost later are reopened.
     ///
+    /// A migration that must wait for a long transaction or index a large table continues in the
+    /// background for as long as the queue exists. Meanwhile, jobs are added and run.
+    ///
     /// # Errors
     ///
     /// Fails if the URL or an option is invalid, the database is unreachable or not encoded in
@@ -88,6 +92,10 @@ impl Jobs {
     ///     let _ = jobs.add(bank.pay(100));
     /// }
     /// ```
+    ///
+    /// The call's load-balancing policy is not stored, and a call that uses `to`, `pick` or a
+    /// required version is rejected. A stored job whose method was removed, or has an incompatible
+    /// signature, fails permanently after [`give_up_after`](crate::JobsBuilder::give_up_after).
     ///
     /// # Errors
     ///
@@ -130,6 +138,9 @@ impl Jobs {
     /// There is one job per `name`, which is 1 to 256 bytes long. Every node may call this at
     /// startup: the last call determines the arguments, the period and the options.
     ///
+    /// A failed run is retried like any job, but no later than the next scheduled run. A recurring
+    /// job never fails permanently: `nebula doctor` reports it while it keeps failing.
+    ///
     /// # Errors
     ///
     /// As for [`add`](Self::add).
@@ -154,6 +165,8 @@ impl Jobs {
     /// an alias such as `@daily`. A fixed time that a daylight-saving change skips runs when the
     /// gap ends, and one that it repeats runs once.
     ///
+    /// While a long transaction blocks the migration of a table of release 0.1.0, this waits.
+    ///
     /// ```no_run
     /// # use nebula::prelude::*;
     /// # #[service(global)]
@@ -163,6 +176,10 @@ impl Jobs {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// An interval such as `*/30 * * * *` does not run in a skipped hour, and runs in both passes
+    /// of a repeated one. `L` is the last day of the month. Time zones come from the system's
+    /// database, or from a built-in copy if there is none.
     ///
     /// # Errors
     ///
@@ -207,15 +224,46 @@ impl Jobs {
     /// results. Shortly before the node's grace period ends, it cancels the remaining calls and
     /// releases their jobs, which uses no attempt.
     ///
+    /// # Scheduling
+    ///
+    /// An event notifies the runners of a committed job. A job is claimed only when it can start,
+    /// so waiting uses neither its timeout nor an attempt. The method's result is not sent back.
+    ///
+    /// - `max_concurrent` is respected. Jobs for a local service use what ordinary calls leave, but
+    ///   one job queues after a second. For a remote service, the runners share the limit times the
+    ///   number of providers, and do not see ordinary calls. The timeout of a job that queues there
+    ///   restarts when it is admitted.
+    /// - An overloaded service gets no jobs for the delay that it asks for, or for a second.
+    /// - A method that no node serves is probed with one job per second, and its other jobs stay
+    ///   due. If a provider rejects calls, for example because of a selector, each job is tried
+    ///   separately, so a backlog of such jobs delays the method's later jobs.
+    /// - A rejected job is retried within a minute. A released job runs again after a second, or
+    ///   when its lease expires if its handler may not have been notified.
+    ///
+    /// # Crashes
+    ///
+    /// A crash loses all jobs in flight, so runners isolate the cause. Of the jobs that were lost
+    /// twice in a row, only 16 run together, and after a third loss only one. The second and third
+    /// loss use no attempt. The job that keeps crashing is retried with backoff until it fails
+    /// permanently; a recurring job is then held until `nebula jobs retry`.
+    ///
+    /// A job completes twice if its runner is killed before it has stored the result. In a backlog
+    /// of very short jobs, that can affect all jobs in flight. So does a remote call that finishes
+    /// before its node detects the loss of the runner.
+    ///
     /// # Errors
     ///
-    /// Fails if the node has stopped or already has a runner for this queue.
+    /// Fails if the node has stopped or already has a runner for this queue, or if the table is of
+    /// release 0.1.0 and this role may not migrate it.
     ///
     /// # Cancel safety
     ///
     /// Once the future has been polled, the start continues even if the future is dropped, and
     /// [`Node::local_services`](nebula::Node::local_services) lists the service.
     pub async fn run(&self) -> Result<ServiceHandle, JobsError> {
+        if let Some(store) = self.0.store.postgres() {
+            store.require_functions().boxed().await?;
+        }
         Ok(self.0.node.serve(self.runner()).await?)
     }
 

@@ -40,6 +40,8 @@ mod runner;
 mod schedule;
 #[cfg(feature = "postgres")]
 mod store;
+#[doc(hidden)]
+pub mod tables;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(feature = "postgres")]
@@ -56,7 +58,10 @@ pub use self::{
     recurring::AddRecurring,
     transaction::Transaction,
 };
-pub use self::{current::CurrentJob, migration::migration_sql};
+pub use self::{
+    current::CurrentJob,
+    migration::{migration_sql, online_migration_sql},
+};
 
 /// The id of a job within its queue.
 pub type JobId = i64;

@@ -73,6 +73,9 @@ impl<'a> IntoFuture for AddRecurring<'a> {
                 Rule::Cron { expression, .. } => check_name("cron expression", expression)?,
             }
             let job = draft.encode(queue)?;
+            if let (Rule::Cron { .. }, Some(store)) = (&rule, queue.store.postgres()) {
+                store.require_columns().await?;
+            }
             let (now, stored_origin) = queue.store.origin(&name).await?;
             let schedule = Schedule::replace(rule, job.at, stored_origin, now);
             let id =

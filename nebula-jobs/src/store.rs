@@ -130,6 +130,16 @@ pub(crate) enum Store {
     Memory(MemoryStore),
 }
 
+impl Store {
+    pub(crate) fn postgres(&self) -> Option<&PostgresStore> {
+        match self {
+            Self::Postgres(store) => Some(store),
+            #[cfg(feature = "testing")]
+            Self::Memory(_) => None,
+        }
+    }
+}
+
 /// Declares methods that each store implements under the same name.
 macro_rules! operations {
     ($($(#[$doc:meta])* fn $name:ident($($arg:ident: $type:ty),*) -> $output:ty;)*) => {

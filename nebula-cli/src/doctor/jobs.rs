@@ -1,11 +1,13 @@
-//! Queries the background job runners for database health, and for late and failed jobs.
+//! Checks background jobs: database health, migrations, tables without a runner, and late and
+//! failed jobs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use nebula::Node;
 use nebula_jobs::admin::{self, JobCount, JobFilter, JobState, KnownQueue, MAX_ROWS};
+use nebula_jobs::tables::{self, JobTablesClient, TableReport};
 
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
@@ -19,6 +21,8 @@ const RUNNER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn check_jobs(node: &Node) -> Vec<Finding> {
     let queues = admin::queues(node);
+    // First, because counting the jobs of a large table occupies a runner's connection.
+    let tables = check_tables(node, &queues).await;
     let checks = queues.iter().map(async |queue| {
         let (jobs, runners) = tokio::join!(check_queue(node, queue), check_runners(node, queue));
         let mut findings = jobs.unwrap_or_else(|error| {
@@ -31,7 +35,89 @@ pub(super) async fn check_jobs(node: &Node) -> Vec<Finding> {
         findings.extend(runners);
         findings
     });
-    join_all(checks).await.into_iter().flatten().collect()
+    tables.into_iter().chain(join_all(checks).await.into_iter().flatten()).collect()
+}
+
+/// Nodes before release 0.1.2 do not report their tables.
+async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
+    let client = JobTablesClient::new(node);
+    let Ok(replies) = client.tables().no_wait().timeout(RUNNER_TIMEOUT).all().await else {
+        return Vec::new();
+    };
+    let mut by_table = BTreeMap::<_, Vec<_>>::new();
+    let mut used = BTreeMap::<_, Vec<_>>::new();
+    for entry in replies.iter() {
+        for report in entry.result.iter().flatten() {
+            let table = (&report.location, &report.identity);
+            by_table.entry(table).or_default().push((&*entry.node.name, report));
+            used.entry((entry.node.id, report.queue.as_ref())).or_default().push(table);
+        }
+    }
+    let mut findings = Vec::new();
+    for (table @ (location, identity), reports) in by_table {
+        // A copy of a table has the same identity, so the location counts if the runner reports it.
+        let has_runner = queues.iter().any(|queue| {
+            tables::runners(node, &queue.name).iter().any(|(runner, its_identity)| {
+                let reported = used.get(&(*runner, Some(&queue.name)));
+                its_identity == identity && reported.is_none_or(|all| all.contains(&table))
+            })
+        });
+        if !has_runner {
+            findings.extend(check_table_without_runner(location, &reports, queues));
+        }
+        let statuses = BTreeSet::from_iter(reports.iter().filter_map(|it| it.1.migration.as_ref()));
+        if !statuses.is_empty() {
+            let statuses = join_limited(&Vec::from_iter(statuses), 3);
+            let text = format!(
+                "the migration of the jobs table in `{location}` is unfinished: {statuses}"
+            );
+            let remedy = "the queue works meanwhile; end a transaction that was left open with \
+                          `select pg_terminate_backend(PROCESS)`";
+            findings.push(notice(FindingId::JobsMigrating, text, remedy));
+        }
+    }
+    findings
+}
+
+/// The runners may be scaled to zero or in another cluster. So this is a problem only if the queue's
+/// name stands for two tables, which is never valid.
+fn check_table_without_runner(
+    location: &str,
+    reports: &[(&str, &TableReport)],
+    queues: &[KnownQueue],
+) -> Option<Finding> {
+    if !reports.iter().any(|(_, report)| report.has_jobs == Ok(true)) {
+        let (node, error) =
+            reports.iter().find_map(|it| Some((it.0, it.1.has_jobs.as_ref().err()?)))?;
+        let text = format!(
+            "{node} cannot read the jobs table in `{location}`, which has no runner: {error}"
+        );
+        return Some(notice(
+            FindingId::QueueUnreadable,
+            text,
+            "check the database's log and the role's grants",
+        ));
+    }
+    let text = format!("the jobs table in `{location}` has jobs, but no runner in this cluster");
+    let namesake = reports.iter().find_map(|(node, report)| {
+        Some((node, queues.iter().find(|queue| Some(&queue.name) == report.queue.as_ref())?))
+    });
+    Some(match namesake {
+        Some((node, queue)) => problem(
+            FindingId::JobsWithoutRunner,
+            format!(
+                "{text}: {node} uses it as queue `{}`, whose runners read another table",
+                queue.name
+            ),
+            "give all nodes of the queue the same database and `.schema(..)`, or each table its own \
+             `.name(..)`; then start a runner for the remaining jobs",
+        ),
+        None => notice(
+            FindingId::JobsWithoutRunner,
+            text,
+            "unless its runners are elsewhere, start one with `jobs.run()`",
+        ),
+    })
 }
 
 /// Runners of release 0.1.0 cannot report their errors.

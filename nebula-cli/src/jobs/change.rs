@@ -28,9 +28,14 @@ pub(super) struct Selection {
     #[command(flatten)]
     filter: Filter,
     /// Show which jobs would be affected, without changing them
+    ///
+    /// The table lists up to ten ids. The JSON lists all of them, and has `"dry_run": true`.
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Never ask for confirmation
+    ///
+    /// A change by filter asks if stdin and stderr are terminals. It then affects only the confirmed
+    /// jobs that still match the filter. Declining exits with status 4.
     #[arg(long, short)]
     yes: bool,
 }

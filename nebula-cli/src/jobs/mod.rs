@@ -69,7 +69,11 @@ enum Action {
     /// Print the SQL that creates or upgrades the job tables, with the grants that a program needs
     ///
     /// Needs no cluster.
-    Migration,
+    Migration {
+        /// Print a psql script that does not block the queue, instead of one atomic statement
+        #[arg(long)]
+        online: bool,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -121,12 +125,16 @@ impl JobsCommand {
     }
 
     pub(crate) fn is_migration(&self) -> bool {
-        matches!(self.action, Some(Action::Migration))
+        matches!(self.action, Some(Action::Migration { .. }))
     }
 }
 
-pub(crate) fn print_migration() -> CommandResult {
-    nebula_jobs::migration_sql().lines().try_for_each(output::line)
+pub(crate) fn print_migration(command: &JobsCommand) -> CommandResult {
+    let sql = match command.action {
+        Some(Action::Migration { online: true }) => nebula_jobs::online_migration_sql(),
+        _ => nebula_jobs::migration_sql(),
+    };
+    sql.lines().try_for_each(output::line)
 }
 
 pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> CommandResult {
@@ -164,7 +172,7 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
             change::set_paused(&runners, &it.method, true, output).await
         }
         Action::Resume(it) => change::set_paused(&runners, &it.method, false, output).await,
-        Action::Migration => print_migration(),
+        Action::Migration { .. } => print_migration(command),
     }
 }
 

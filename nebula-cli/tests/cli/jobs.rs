@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter};
+use nebula_jobs::tables::{JobTables, TableReport};
 use serde_json::{from_value, json};
 
 use crate::common::runner::serve_queue;
@@ -158,6 +159,7 @@ async fn doctor_reports_late_and_failing_jobs_unless_their_method_is_paused() {
     let cli = async |args: &str| run(&cluster, &Vec::from_iter(args.split(' '))).await;
     let migration = cli("jobs migration").await;
     assert_eq!(text(&migration.stdout).trim_end(), nebula_jobs::migration_sql().trim_end());
+    assert_output(&cli("jobs migration --online").await, 0, "\\gexec");
 
     let runner = nebula::Service::new(Struggling::default()).name("nebula.jobs.shop");
     cluster.node.serve(runner).await.unwrap();
@@ -176,4 +178,55 @@ async fn doctor_reports_late_and_failing_jobs_unless_their_method_is_paused() {
     assert_output(&doctor, 1, "nebula jobs resume Mail.send");
     assert!(!text(&doctor.stdout).contains("has been due"), "{doctor:?}");
     assert_output(&cli("jobs resume Mail.send").await, 0, r#""changed":true"#);
+}
+
+struct Tables(Vec<TableReport>);
+
+impl JobTables for Tables {
+    async fn tables(&self) -> Vec<TableReport> {
+        self.0.clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_unfinished_migrations_and_tables_without_a_runner() {
+    let cluster = TestCluster::start(&format!("cli-tables-{}", std::process::id())).await;
+    let table = |queue: &str, location: &str, has_jobs| TableReport {
+        queue: Some(queue.into()),
+        identity: location.into(),
+        location: location.into(),
+        has_jobs: Ok(has_jobs),
+        migration: None,
+    };
+    let migration = Some("waiting for process 7".to_owned());
+    let tables = Tables(vec![
+        TableReport { migration, ..table("shop", "shop.public", true) },
+        table("shop", "shop.web", true),
+        table("batch", "batch.public", true),
+        table("idle", "idle.public", false),
+    ]);
+    cluster.node.serve(tables).await.unwrap();
+    let runner = nebula::Service::new(BlockedKey { is_database_down: Arc::default() });
+    cluster
+        .node
+        .serve(runner.name("nebula.jobs.shop").metadata("table", "shop.public"))
+        .await
+        .unwrap();
+
+    let doctor = run(&cluster, &["doctor"]).await;
+    let findings: Vec<serde_json::Value> = serde_json::from_slice(&doctor.stdout).unwrap();
+    for (text, is_problem) in [
+        ("`shop.public` is unfinished: waiting for process 7", Some(false)),
+        ("`shop.public` has jobs", None),
+        ("`shop.web` has jobs, but no runner", Some(true)),
+        ("`batch.public` has jobs, but no runner", Some(false)),
+        ("idle.public", None),
+    ] {
+        let finding = findings.iter().find(|it| it["text"].as_str().unwrap().contains(text));
+        assert_eq!(
+            finding.and_then(|it| it["is_problem"].as_bool()),
+            is_problem,
+            "{text}: {doctor:?}"
+        );
+    }
 }

@@ -4,6 +4,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::connection::Params;
+use super::migrator::Stage;
 use super::{PostgresStore, millis};
 use crate::JobId;
 use crate::admin::{Change, Job, JobCount, JobFilter, JobState, LogEntry, MAX_ROWS};
@@ -21,11 +22,12 @@ const STATE: &str = "case
     else 'scheduled' end";
 
 /// The columns that [`job_from_row`] reads.
-fn job_columns() -> String {
+fn job_columns(has_columns: bool) -> String {
+    let [cron, time_zone] = if has_columns { ["cron", "time_zone"] } else { ["null::text"; 2] };
     format!(
         "id, method, {STATE} as state, (array['high', 'normal', 'low'])[priority] as priority, key,
-        case when period_ms is null then cron end as cron,
-        case when period_ms is null then time_zone end as time_zone,
+        case when period_ms is null then {cron} end as cron,
+        case when period_ms is null then {time_zone} end as time_zone,
         name, period_ms, attempts, max_attempts, runner, nullif(log[1] ->> 'error', '') as error,
         (extract(epoch from added) * 1000)::bigint as added_ms,
         (extract(epoch from due) * 1000)::bigint as due_ms"
@@ -58,12 +60,16 @@ fn job_from_row(row: &Row) -> Job {
 
 impl PostgresStore {
     pub(crate) async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
+        let stage = self.migrator.stage().await?;
+        let failures = if stage == Stage::Full { "failures" } else { "attempts - 1" };
+        let paused =
+            if stage >= Stage::Interim { "select method from @.nebula_jobs_paused" } else { "''" };
         let sql = format!(
             "select method, {STATE} as state, count(*),
                 greatest(0, extract(epoch from now() - min(due)) * 1000)::bigint,
-                count(*) filter (where name is not null and failures >= {FAILING_AFTER}),
-                method in (select method from @.nebula_jobs_paused)
-            from @.nebula_jobs group by 1, 2 order by 1, 2 limit {MAX_ROWS}"
+                count(*) filter (where name is not null and {failures} >= {FAILING_AFTER}),
+                method in ({paused})
+            from @.nebula_jobs group by 1, 2 order by method collate \"C\", 2 limit {MAX_ROWS}"
         );
         let count = |row: &Row| JobCount {
             method: row.get(0),
@@ -77,12 +83,12 @@ impl PostgresStore {
     }
 
     pub(crate) async fn list(&self, filter: &JobFilter) -> Result<Vec<Job>, JobsError> {
+        let columns = job_columns(self.has_columns().await?);
         let sql = format!(
-            "select {} from @.nebula_jobs
+            "select {columns} from @.nebula_jobs
             where ($1 is null or {STATE} = $1) and ($2 is null or method = $2)
                 and ($3 is null or key = $3) and id > $4
-            order by id limit $5",
-            job_columns()
+            order by id limit $5"
         );
         let params: &Params<'_> = &[
             (&filter.state.map(JobState::as_str), Type::TEXT),
@@ -95,14 +101,14 @@ impl PostgresStore {
     }
 
     pub(crate) async fn show(&self, id: JobId) -> Result<Option<StoredJob>, JobsError> {
+        let columns = job_columns(self.has_columns().await?);
         let sql = format!(
-            "select {}, case when coalesce(place, 1) = 1 then call end as call,
+            "select {columns}, case when coalesce(place, 1) = 1 then call end as call,
                 (entry ->> 'at_ms')::bigint as log_at, (entry ->> 'attempt')::int as log_attempt,
                 entry ->> 'runner' as log_runner, entry ->> 'outcome' as log_outcome,
                 entry ->> 'error' as log_error
             from @.nebula_jobs left join unnest(log) with ordinality as entries (entry, place) on true
-            where id = $1 order by place",
-            job_columns()
+            where id = $1 order by place"
         );
         let rows = self.admin_query(&sql, &[(&id, Type::INT8)]).await?;
         let entry = |row: &Row| {
@@ -123,6 +129,7 @@ impl PostgresStore {
         change: Change,
         ids: &[JobId],
     ) -> Result<Vec<JobId>, JobsError> {
+        let revoke = if self.has_columns().await? { "revoked = token," } else { "" };
         let statement = match change {
             Change::Hold => "update @.nebula_jobs set held = true from locked where",
             Change::Delete => {
@@ -135,10 +142,11 @@ impl PostgresStore {
             }
             // Without its token, a runner of any release cannot renew the lease, and drops the call.
             Change::Cancel => &format!(
-                "update @.nebula_jobs set revoked = token, token = null, failed = name is null,
+                "update @.nebula_jobs set {revoke} token = null, failed = name is null,
                     attempts = case when name is null then attempts else 0 end,
                     lease = case when lease is not null then least(lease, until) end,
-                    due = case when token is null then due else least(lease, until) end,
+                    due = case when token is null then due
+                        else greatest(least(lease, until), @.nebula_jobs_next_time(origin, period_ms)) end,
                     log = array_prepend(@.nebula_jobs_entry(
                         coalesce(runner, ''), attempts, 'cancelled', '{CANCELLED_BY_OPERATOR}'
                     ), log[1:19])
@@ -160,6 +168,7 @@ impl PostgresStore {
         method: &str,
         is_paused: bool,
     ) -> Result<bool, JobsError> {
+        self.require_functions().await?;
         let sql = if is_paused {
             "insert into @.nebula_jobs_paused values ($1) on conflict do nothing returning true"
         } else {
@@ -169,6 +178,7 @@ impl PostgresStore {
     }
 
     pub(crate) async fn paused(&self) -> Result<Vec<String>, JobsError> {
+        self.require_functions().await?;
         let sql = format!("select method from @.nebula_jobs_paused order by 1 limit {MAX_ROWS}");
         Ok(self.admin_query(&sql, &[]).await?.iter().map(|row| row.get(0)).collect())
     }

@@ -24,11 +24,14 @@ use super::target::Target;
 use crate::error::{JobsError, with_cause};
 use crate::health::Health;
 use crate::metrics;
+use crate::migration::TIMEOUTS;
 
 /// Timeout for connecting, and for each statement.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection that the server has rejected shares another one, before it tries again.
 const SHARING_TIME: Duration = Duration::from_secs(30);
+/// An index build may wait for a backup.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(86_400);
 const OPEN_ALL: &str = "open all database connections";
 
 /// The parameters of a statement.
@@ -66,7 +69,7 @@ where
 
 /// The address and transport of the database.
 pub(crate) struct Database {
-    node: Node,
+    pub(super) node: Node,
     target: Target,
     /// The application's connector, which replaces the built-in TLS.
     connector: Option<Arc<dyn Transport>>,
@@ -90,7 +93,11 @@ impl Database {
     }
 
     pub(super) fn connection(self: &Arc<Self>) -> Connection {
-        Connection { database: Arc::clone(self), link: tokio::sync::Mutex::new(None) }
+        Connection {
+            database: Arc::clone(self),
+            link: tokio::sync::Mutex::new(None),
+            is_dedicated: false,
+        }
     }
 
     /// Certificates and passwords are read for each connection, so that they can rotate.
@@ -120,17 +127,20 @@ impl Database {
         let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
         let sql = "select where current_setting('transaction_isolation') = 'read committed'";
         let is_read_committed = !client.query_typed(sql, &[]).await.map_err(failed)?.is_empty();
-        let session = Arc::new(Session {
+        Ok(Arc::new(Session {
             client,
             io,
             transport,
             is_read_committed,
             sending: Mutex::default(),
-        });
+        }))
+    }
+
+    /// Lets other connections borrow the session.
+    fn offer(&self, session: &Arc<Session>) {
         let mut sessions = self.sessions.lock();
         sessions.retain(|session| session.strong_count() > 0);
-        sessions.push(Arc::downgrade(&session));
-        Ok(session)
+        sessions.push(Arc::downgrade(session));
     }
 
     fn transport(&self) -> Result<Arc<dyn Transport>, String> {
@@ -202,9 +212,15 @@ struct Link {
 pub(super) struct Connection {
     database: Arc<Database>,
     link: tokio::sync::Mutex<Option<Link>>,
+    is_dedicated: bool,
 }
 
 impl Connection {
+    /// Another connection, which never shares a session, for statements that take long.
+    pub(super) fn dedicated(&self) -> Self {
+        Self { is_dedicated: true, ..self.database.connection() }
+    }
+
     pub(super) async fn query(
         &self,
         sql: &str,
@@ -224,9 +240,32 @@ impl Connection {
     }
 
     /// Runs several statements in one transaction. No other statement may be in flight.
-    pub(super) async fn script(&self, sql: &str, extra_time: Duration) -> Result<(), JobsError> {
+    pub(super) async fn script(&self, sql: &str) -> Result<(), JobsError> {
         let session = self.session().await?;
-        self.finish(&session, session.client.batch_execute(sql).boxed(), extra_time).await
+        self.finish(&session, session.client.batch_execute(sql).boxed(), 5 * OPERATION_TIMEOUT)
+            .await
+    }
+
+    /// Runs a statement that is not allowed in a transaction, where `set local` could lift the
+    /// role's timeouts. If there are any, they are lifted for the session and reset in one pipeline:
+    /// PgBouncer keeps a session for a client with pending queries, and closes it if that client dies.
+    pub(super) async fn without_timeouts(&self, sql: &str) -> Result<(), JobsError> {
+        let session = self.session().await?;
+        let client = &session.client;
+        let run = async {
+            let timeouts = format!("select from {TIMEOUTS} and setting <> '0'");
+            if client.query_typed(&timeouts, &[]).await?.is_empty() {
+                return client.batch_execute(sql).await;
+            }
+            // The sleep lets the rest of the pipeline reach the pooler.
+            let lift = format!(
+                "select set_config(name, '0', false) from {TIMEOUTS}; select pg_sleep(0.1)"
+            );
+            let reset = format!("select set_config(name, null, false) from {TIMEOUTS}");
+            let pipeline = [&lift, sql, &reset].map(|sql| client.batch_execute(sql));
+            futures_util::future::join_all(pipeline).await.into_iter().collect()
+        };
+        self.finish(&session, run.boxed(), INDEX_TIMEOUT).await
     }
 
     /// Records the result of an activity whose error is not returned to a caller.
@@ -260,8 +299,14 @@ impl Connection {
     /// limit, shares one that is open.
     async fn reconnect(&self) -> Result<Link, String> {
         let opened = self.database.open().await;
+        if self.is_dedicated {
+            return opened.map(|session| Link { session, shared_until: None });
+        }
         let link = match &opened {
-            Ok(session) => Link { session: Arc::clone(session), shared_until: None },
+            Ok(session) => {
+                self.database.offer(session);
+                Link { session: Arc::clone(session), shared_until: None }
+            }
             Err(error) => {
                 let session = self.database.least_used_session().ok_or_else(|| error.clone())?;
                 self.count_error();

@@ -1,10 +1,12 @@
-//! The store in Postgres. Most of its logic is in the functions of `format-2.sql`.
+//! The store in Postgres. Most of its logic is in the SQL functions of the folder `migration`.
 
 mod admin;
 mod claims;
 pub(crate) mod connection;
 pub(crate) mod insert;
+mod migrator;
 mod password;
+pub(crate) mod report;
 mod schema;
 mod target;
 #[cfg(feature = "tls")]
@@ -14,12 +16,15 @@ mod url;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt as _;
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::connection::{Connection, Database, Params};
 use self::insert::Insert;
+use self::migrator::{Migrator, Stage};
 pub(crate) use self::password::PasswordSource;
 pub(crate) use self::schema::Table;
 use crate::JobId;
@@ -38,7 +43,10 @@ const PURGE_BATCH: usize = 10_000;
 pub(crate) struct PostgresStore {
     /// The quoted name of the table's schema.
     schema: String,
-    inserts: Connection,
+    database: String,
+    migrator: Arc<Migrator>,
+    _migration: AbortOnDropHandle<()>,
+    inserts: Arc<Connection>,
     admin: Connection,
     claims: Connection,
     renewals: Connection,
@@ -55,10 +63,17 @@ impl PostgresStore {
         database: &Arc<Database>,
         schema: Option<&str>,
     ) -> Result<(Self, Table), JobsError> {
-        let inserts = database.connection();
-        let table = schema::prepare(&inserts, schema).await?;
+        let inserts = Arc::new(database.connection());
+        let schema = schema::choose(&inserts, schema).await?;
+        let migrator = Arc::new(Migrator::start(Arc::clone(&inserts), &schema).await?);
+        let table = schema::read(&inserts, &schema).await?;
+        let background = Arc::clone(&migrator);
+        let migration = async move { background.finish().await }.boxed();
         let store = Self {
-            schema: table.schema.clone(),
+            schema,
+            database: table.database.clone(),
+            migrator,
+            _migration: AbortOnDropHandle::new(database.node.runtime().spawn(migration)),
             inserts,
             admin: database.connection(),
             claims: database.connection(),
@@ -66,6 +81,21 @@ impl PostgresStore {
             results: [database.connection(), database.connection()],
         };
         Ok((store, table))
+    }
+
+    /// Fails if the table still has format 1, without the functions for runners, unique keys and
+    /// paused methods.
+    pub(crate) async fn require_functions(&self) -> Result<(), JobsError> {
+        self.migrator.require(Stage::Interim).await
+    }
+
+    /// Waits until the table has the columns of cron jobs.
+    pub(crate) async fn require_columns(&self) -> Result<(), JobsError> {
+        self.migrator.require(Stage::Full).await
+    }
+
+    async fn has_columns(&self) -> Result<bool, JobsError> {
+        Ok(self.migrator.stage().await? == Stage::Full)
     }
 
     /// Replaces each `@` by the schema, so that no statement depends on the `search_path`.
@@ -110,17 +140,26 @@ impl PostgresStore {
         job: &NewJob,
         Rescheduled { schedule, first, next }: &Rescheduled,
     ) -> Result<JobId, JobsError> {
-        let is_same =
-            "(j.period_ms, j.cron, j.time_zone, j.origin) is not distinct from ($7, $8, $9, $10)";
+        let (is_same, columns, values, updates);
+        if self.has_columns().await? {
+            is_same = "(j.period_ms, j.cron, j.time_zone, j.origin) is not distinct from ($7, $8, $9, $10)";
+            columns = "cron, time_zone,";
+            values = "$8, $9,";
+            updates = format!(
+                "cron = $8, time_zone = $9, next_run = case when {is_same} then j.next_run else $12 end,"
+            );
+        } else {
+            is_same = "(j.period_ms, j.origin) is not distinct from ($7, $10)";
+            (columns, values, updates) = Default::default();
+        }
         let sql = format!(
             "insert into @.nebula_jobs as j (method, call, timeout_ms, priority, max_attempts,
-                has_turn, name, period_ms, cron, time_zone, origin, due)
-            values ($1, $2, $3, $4, $5, true, $6, $7, $8, $9, $10, $11)
+                has_turn, name, period_ms, {columns} origin, due)
+            values ($1, $2, $3, $4, $5, true, $6, $7, {values} $10, $11)
             on conflict (name) where name is not null do update set
                 method = $1, call = $2, timeout_ms = $3, priority = $4, max_attempts = $5,
-                period_ms = $7, cron = $8, time_zone = $9, origin = $10,
+                period_ms = $7, {updates} origin = $10,
                 attempts = case when j.token is null then least(j.attempts, $5 - 1) else j.attempts end,
-                next_run = case when {is_same} then j.next_run else $12 end,
                 due = case
                     when {is_same} or j.token is not null or greatest(j.due, $10) <= now() then j.due
                     else greatest(j.lease, $12)

@@ -1,6 +1,4 @@
-//! Finds the queue's schema, and migrates its table if necessary.
-
-use std::time::Duration;
+//! Finds the queue's schema and table.
 
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
@@ -8,10 +6,8 @@ use tokio_postgres::types::Type;
 use super::connection::Connection;
 use super::only;
 use crate::error::JobsError;
-use crate::migration::{CURRENT_FORMAT, IS_COMPLETE, migration_sql};
-
-/// A migration builds an index over all jobs.
-const MIGRATION_TIME: Duration = Duration::from_secs(600);
+use crate::migration::CURRENT_FORMAT;
+use crate::migration::catalog::IS_INHERITED;
 
 /// The jobs table that a connection resolves to.
 pub(crate) struct Table {
@@ -19,32 +15,25 @@ pub(crate) struct Table {
     pub(crate) database: String,
     /// A random id that distinguishes tables in databases with the same name.
     pub(crate) identity: String,
-    /// The quoted name of the schema.
-    pub(super) schema: String,
-    version: i32,
-    needs: i32,
 }
 
-/// Migrates the table. If its format is current or newer, this is a no-op and needs no DDL
-/// privileges.
-pub(super) async fn prepare(
+/// Returns the quoted name of the schema that has the table, or is to get it.
+pub(super) async fn choose(
     connection: &Connection,
     chosen: Option<&str>,
-) -> Result<Table, JobsError> {
+) -> Result<String, JobsError> {
     // `to_regclass` searches the whole path, and so finds the tables of other programs too.
-    let sql = format!(
-        "select target, {IS_COMPLETE}, to_regclass(target || '.nebula_jobs_format') is not null,
+    let sql = "select target, to_regclass(target || '.nebula_jobs_format') is not null,
             (select relnamespace::regnamespace::text from pg_class
              where oid = to_regclass('nebula_jobs_format')),
             current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')
-        from (select to_regnamespace(quote_ident(coalesce($1, current_schema())))::text as target) as it"
-    );
-    let rows = connection.query(&sql, &[(&chosen, Type::TEXT)]).await?;
+        from (select to_regnamespace(quote_ident(coalesce($1, current_schema())))::text as target) as it";
+    let rows = connection.query(sql, &[(&chosen, Type::TEXT)]).await?;
     let row = only(&rows)?;
-    let (is_complete, has_formats): (bool, bool) = (row.get(1), row.get(2));
+    let has_formats: bool = row.get(1);
     // A job key or error message that the database cannot encode would fail the statement for the
     // whole batch. `SQL_ASCII` accepts all bytes.
-    if !row.get::<_, bool>(4) {
+    if !row.get::<_, bool>(3) {
         let text = "the database encoding must be UTF8 for background jobs";
         return Err(JobsError::Invalid(text.into()));
     }
@@ -55,36 +44,28 @@ pub(super) async fn prepare(
         })
     })?;
 
-    let found = if has_formats { read(connection, schema).await? } else { None };
-    if let Some(other) = row.get::<_, Option<&str>>(3).filter(|_| !has_formats && chosen.is_none())
+    if let Some(other) = row
+        .get::<_, Option<&str>>(2)
+        .filter(|other| *other != schema && !has_formats && chosen.is_none())
     {
         check_other_schema(connection, schema, other).await?;
     }
-    let table = match found {
-        Some(table) if table.version > CURRENT_FORMAT => table,
-        Some(table) if table.version == CURRENT_FORMAT && is_complete => table,
-        _ => {
-            migrate(connection, schema).await?;
-            let missing =
-                || JobsError::Invalid("table `nebula_jobs_format` is unexpectedly empty".into());
-            read(connection, schema).await?.ok_or_else(missing)?
-        }
-    };
-    if table.needs > CURRENT_FORMAT { Err(JobsError::LaterFormat(table.needs)) } else { Ok(table) }
+    Ok(schema.to_owned())
 }
 
-/// Programs of format 1 used a table anywhere on the path. If `other` has such a table, it may hold
-/// this program's jobs, which a new table in `schema` would strand.
+/// Release 0.1.0 used a table anywhere on the path. If it created the one in `other`, a new table in
+/// `schema` may strand this program's jobs, whether or not another node has migrated that table.
 async fn check_other_schema(
     connection: &Connection,
     schema: &str,
     other: &str,
 ) -> Result<(), JobsError> {
-    let version = match read(connection, other).await {
+    let sql = format!("select {IS_INHERITED} from {other}.nebula_jobs_format");
+    let is_inherited: bool = match connection.query(&sql, &[]).await {
         Err(error) if error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code()) => return Ok(()),
-        table => table?.map(|table| table.version),
+        rows => only(&rows?)?.get(0),
     };
-    if version == Some(1) {
+    if is_inherited {
         return Err(JobsError::Invalid(format!(
             "cannot choose a schema: `{schema}` is first in the `search_path`, but an earlier \
              release has a jobs table in `{other}`; name the one to use with \
@@ -100,38 +81,15 @@ async fn check_other_schema(
     Ok(())
 }
 
-async fn read(connection: &Connection, schema: &str) -> Result<Option<Table>, JobsError> {
+pub(super) async fn read(connection: &Connection, schema: &str) -> Result<Table, JobsError> {
     let sql = format!(
-        "select current_database()::text, identity::text, max(version) over (), max(needs) over ()
+        "select current_database()::text, identity::text, max(needs) over ()
         from {schema}.nebula_jobs_format order by version limit 1"
     );
-    Ok(connection.query(&sql, &[]).await?.first().map(|row| Table {
-        database: row.get(0),
-        identity: row.get(1),
-        schema: schema.to_owned(),
-        version: row.get(2),
-        needs: row.get(3),
-    }))
-}
-
-/// The script is sent as one message and runs as one transaction, so a node that stalls halfway
-/// cannot keep holding its locks.
-async fn migrate(connection: &Connection, schema: &str) -> Result<(), JobsError> {
-    let script = format!(
-        "set transaction isolation level read committed;
-        set local statement_timeout = 0;
-        set local search_path = {schema};
-        {}",
-        migration_sql()
-    );
-    connection.script(&script, MIGRATION_TIME).await.map_err(|error| match error {
-        JobsError::Refused { code, message } => JobsError::Refused {
-            code,
-            message: format!(
-                "cannot create or migrate the jobs table in schema `{schema}`: {message}; the \
-                 owner of the schema can run the SQL that `nebula jobs migration` prints"
-            ),
-        },
-        error => error,
-    })
+    let rows = connection.query(&sql, &[]).await?;
+    let row = only(&rows)?;
+    match row.get(2) {
+        ..=CURRENT_FORMAT => Ok(Table { database: row.get(0), identity: row.get(1) }),
+        needs => Err(JobsError::LaterFormat(needs)),
+    }
 }

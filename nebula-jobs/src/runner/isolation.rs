@@ -5,7 +5,7 @@
 //! suspects together: 16 after two losses, and one after three. The losses that narrow the search
 //! use no attempt. A suspect that is lost while it runs alone is retried with backoff.
 //!
-//! `nebula_jobs_isolate` in `format-2.sql` has the same numbers.
+//! `nebula_jobs_isolate` in `migration/runner.sql` has the same numbers.
 
 /// The total weight of the suspects that a runner has in flight.
 pub(crate) const BUDGET: u32 = 16;

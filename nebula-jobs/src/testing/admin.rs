@@ -142,7 +142,10 @@ impl Row {
                 self.failed = self.name.is_none();
                 self.attempts = if self.failed { self.attempts } else { 0 };
                 self.lease = self.lease.map(|lease| lease.min(now + CANCELLED_LEASE));
-                self.due = self.revoked.and(self.lease).unwrap_or(self.due);
+                let periodic =
+                    self.schedule.as_ref().filter(|it| matches!(it.rule, Rule::Period(_)));
+                let next_run = periodic.and_then(|schedule| schedule.next_after(now).ok());
+                self.due = self.revoked.and(self.lease.max(next_run)).unwrap_or(self.due);
             }
         }
         true

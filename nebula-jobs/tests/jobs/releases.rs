@@ -156,9 +156,13 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn stored_jobs_of_format_2_run_with_a_later_contract() {
-    let dump = include_str!("../stored/jobs-2.sql");
-    let site = run_sample("sample_2", dump, &[JobState::Scheduled, JobState::Due]).await;
+async fn stored_jobs_of_formats_2_and_3_run_with_a_later_contract() {
+    run_later_sample("sample_2", include_str!("../stored/jobs-2.sql")).await;
+    run_later_sample("sample_3", include_str!("../stored/jobs-3.sql")).await;
+}
+
+async fn run_later_sample(database: &str, dump: &str) {
+    let site = run_sample(database, dump, &[JobState::Scheduled, JobState::Due]).await;
     let weigh = old::MailClient::new(&site.node);
     assert_eq!(site.jobs.add(weigh.weigh(1)).unique("parcel").await, Ok(9));
     assert_eq!(site.jobs.paused().await.unwrap(), ["Mail.weigh"]);
@@ -235,7 +239,10 @@ async fn runner_of_format_1_keeps_its_job_and_its_grants_through_the_migration()
     site.jobs.add(site.work.other("paused".into())).await.unwrap();
     let id = site.add("a").key("k").unique("u").await.unwrap();
     assert_eq!(take(), id.to_string());
-    assert_eq!(old("select count(*), nebula_jobs_next_due() <= 0 from nebula_jobs_unique"), "1|t");
+    assert_eq!(
+        old("select count(*), nebula_jobs_next_due() is null from nebula_jobs_unique"),
+        "1|t"
+    );
     site.jobs.run().await.unwrap();
     site.runs.expect("cron").await.succeed();
     assert_eq!(site.job_in(id, JobState::Running).await.job.runner.as_deref(), Some("old"));

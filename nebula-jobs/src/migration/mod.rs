@@ -1,0 +1,131 @@
+//! The SQL that creates the tables and functions, or migrates them online to this release's format.
+//!
+//! | step | lock on `nebula_jobs` | waits for |
+//! |---|---|---|
+//! | 1. new tables, and functions that work with the old columns | none | nothing |
+//! | 2. new columns, and the functions that use them | exclusive, for milliseconds | transactions that have used the table |
+//! | 3. indexes, built concurrently | none that blocks rows | writers, and all older snapshots |
+//!
+//! The queue works after each step, and the catalog alone says which is next, so any node can
+//! resume. No step changes a column or the signature of a function.
+//!
+//! `nebula_jobs_format` has one row per applied format. Whatever changes a released object needs a
+//! new format. A format's `needs` is the minimum format that a program must support to use the
+//! table. It stays the same as long as the statements of older programs keep their meaning.
+
+pub(crate) mod catalog;
+
+use self::catalog::{HAS_COLUMNS, INDEX_STEP, IS_INHERITED, MAX_INDEX_STEPS, TABLE_LOCKS};
+
+/// The newest format that this release knows.
+pub(crate) const CURRENT_FORMAT: i32 = 3;
+
+/// A `from` clause: the settings that could abort an index build. The last is new in Postgres 17.
+pub(crate) const TIMEOUTS: &str =
+    "pg_settings where name in ('statement_timeout', 'lock_timeout', 'transaction_timeout')";
+
+/// Returns the SQL that creates the queue's tables and functions in the first schema of the
+/// `search_path`, or upgrades them from any earlier release. `nebula jobs migration` prints it.
+///
+/// Use it if the program's role has no DDL privileges. The script is one statement, so it is
+/// atomic, and running it again changes nothing. Its leading comment lists the grants that the
+/// program's role needs.
+///
+/// On a table of release 0.1.0, it blocks the queue while it builds indexes, and fails if another
+/// transaction uses the table for 5 s. [`online_migration_sql`] does neither.
+///
+/// ```
+/// assert!(nebula_jobs::migration_sql().contains("grant select, insert, update, delete"));
+/// ```
+pub fn migration_sql() -> String {
+    format!(
+        "{}-- For a large or busy table of release 0.1.0, use `nebula jobs migration --online`.\n{}",
+        header(),
+        step(Mode::Atomic)
+    )
+}
+
+/// Returns a `psql` script with the effect of [`migration_sql`], during which the queue keeps
+/// working. `nebula jobs migration --online` prints it.
+///
+/// It waits for long transactions, and resumes if it is run again after an interruption. Run it
+/// outside a transaction, and not through a pooler, because it turns off its session's timeouts.
+///
+/// ```
+/// assert!(nebula_jobs::online_migration_sql().contains("create index concurrently"));
+/// ```
+pub fn online_migration_sql() -> String {
+    format!(
+        "{}-- Run it with psql, outside a transaction and not through a pooler.
+\\set ON_ERROR_STOP on
+set default_transaction_isolation = 'read committed';
+select format('set %s = 0', name) from {TIMEOUTS} \\gexec
+{}{}select $sql$select {INDEX_STEP} from quote_ident(current_schema()) as target
+where (select max(version) from nebula_jobs_format) = {CURRENT_FORMAT}$sql$ as index_step \\gset
+{}",
+        header(),
+        step(Mode::Prepare),
+        step(Mode::Wait),
+        ":index_step \\gexec\n".repeat(MAX_INDEX_STEPS)
+    )
+}
+
+fn header() -> String {
+    format!(
+        "\
+-- Format {CURRENT_FORMAT} of nebula-jobs, for the first schema of the search_path. Run it as the owner of the tables.
+-- If the program connects with another role, here `app`, it needs these grants:
+--
+--   grant usage on schema public to app;
+--   grant select on nebula_jobs_format to app;
+--   grant select, insert, update, delete on nebula_jobs, nebula_jobs_paused, nebula_jobs_unique to app;
+--   -- Only if `execute` is revoked from `public`:
+--   grant execute on all functions in schema public to app;
+--
+"
+    )
+}
+
+/// How far a statement migrates an existing table. Each creates a missing table completely.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Mode {
+    /// Step 1.
+    Prepare,
+    /// Step 2, or nothing if the table is in use.
+    #[cfg(feature = "postgres")]
+    Try,
+    /// Step 2, in as many transactions as it takes.
+    Wait,
+    /// All steps, in the caller's transaction.
+    Atomic,
+}
+
+pub(crate) fn step(mode: Mode) -> String {
+    let mut format_1 =
+        include_str!("../format-1.sql").replace("create function", "create or replace function");
+    if cfg!(mutant = "newest_job_of_a_key_is_first") {
+        format_1 = format_1.replace("order by key, id", "order by key, id desc");
+    }
+    format!(
+        include_str!("step.sql"),
+        mode = match mode {
+            Mode::Prepare => "prepare",
+            #[cfg(feature = "postgres")]
+            Mode::Try => "try",
+            Mode::Wait => "wait",
+            Mode::Atomic => "atomic",
+        },
+        format = CURRENT_FORMAT,
+        has_columns = HAS_COLUMNS,
+        index_step = INDEX_STEP,
+        is_inherited = IS_INHERITED,
+        table_locks = TABLE_LOCKS,
+        is_current = catalog::is_current(),
+        blocker = catalog::blocker(),
+        format_1 = format_1,
+        columns = include_str!("columns.sql"),
+        functions = include_str!("functions.sql"),
+        runner = include_str!("runner.sql"),
+        interim = include_str!("interim.sql"),
+    )
+}

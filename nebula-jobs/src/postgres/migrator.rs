@@ -1,0 +1,311 @@
+//! Drives the [migration](crate::migration): while connecting as far as that needs no waiting, and
+//! then in the background.
+//!
+//! Each transaction is one message, so a node that stalls or crashes holds no lock.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
+
+use super::connection::Connection;
+use super::only;
+use crate::error::JobsError;
+use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_COLUMNS, INDEX_STEP};
+use crate::migration::{CURRENT_FORMAT, Mode, step};
+use crate::store::LOCK_NOT_AVAILABLE;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// What a table supports.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Stage {
+    Unusable,
+    /// Format 1: jobs can be added, but this release cannot run them.
+    AddOnly,
+    /// Everything that needs no column of format 2.
+    Interim,
+    Full,
+}
+
+enum Step {
+    Prepare,
+    AddColumns,
+    Index(String),
+}
+
+struct Progress {
+    stage: Stage,
+    next: Option<Step>,
+    is_owner: bool,
+}
+
+pub(super) struct Migrator {
+    schema: String,
+    /// Shared with inserts, so after the start it only reads the catalog.
+    connection: Arc<Connection>,
+    stage: Mutex<Stage>,
+    /// What an unfinished migration is doing, or why its last step failed.
+    status: Mutex<Option<Result<String, JobsError>>>,
+}
+
+impl Migrator {
+    /// Makes the table usable. If [`status`](Self::status) is then set, the caller must
+    /// [`finish`](Self::finish). A table of the current or a newer format needs no DDL privileges.
+    pub(super) async fn start(
+        connection: Arc<Connection>,
+        schema: &str,
+    ) -> Result<Self, JobsError> {
+        let stage = Mutex::new(Stage::Unusable);
+        let this = Self { schema: schema.to_owned(), connection, stage, status: Mutex::default() };
+        let mut applied = None;
+        loop {
+            let Progress { stage, next, is_owner } = this.progress().await?;
+            let mode = match next {
+                None => {
+                    this.report(None);
+                    return Ok(this);
+                }
+                Some(Step::Prepare) if applied.is_some() && stage == Stage::Unusable => {
+                    let text = format!(
+                        "the jobs table in schema `{schema}` is incomplete after its migration"
+                    );
+                    return Err(JobsError::Invalid(text));
+                }
+                Some(Step::Prepare)
+                    if is_owner && applied.is_none() || stage == Stage::Unusable =>
+                {
+                    Mode::Prepare
+                }
+                Some(Step::AddColumns) if is_owner && applied != Some(Mode::Try) => Mode::Try,
+                Some(_) => {
+                    this.report(Some(this.activity(is_owner).await));
+                    return Ok(this);
+                }
+            };
+            let Err(error) = this.apply(&this.connection, mode).await else {
+                applied = Some(mode);
+                continue;
+            };
+            // Another session is migrating, and may be about to make the table usable.
+            let must_wait = stage < Stage::Interim && error.has_code(LOCK_NOT_AVAILABLE);
+            if !must_wait && stage == Stage::Unusable {
+                return Err(error);
+            }
+            this.report(Some(Err(error)));
+            if !must_wait {
+                return Ok(this);
+            }
+        }
+    }
+
+    /// Returns once this or another session has completed the migration.
+    pub(super) async fn finish(&self) {
+        let own = self.connection.dedicated();
+        let mut backoff = POLL_INTERVAL;
+        while self.status.lock().is_some() {
+            let mut advancing = pin!(self.advance(&own));
+            let result = loop {
+                match timeout(POLL_INTERVAL, &mut advancing).await {
+                    Ok(result) => break result,
+                    // The step keeps running meanwhile, because it may be using the same connection.
+                    Err(_) => tokio::select! {
+                        result = &mut advancing => break result,
+                        activity = self.activity(true) => self.report(Some(activity)),
+                    },
+                }
+            };
+            let delay = result.unwrap_or_else(|error| {
+                self.report(Some(Err(error)));
+                backoff = MAX_BACKOFF.min(backoff * 2);
+                backoff
+            });
+            sleep(delay.mul_f64(rand::random_range(0.5..1.0))).await;
+        }
+    }
+
+    /// Attempts the next step, and returns how long to wait.
+    async fn advance(&self, own: &Connection) -> Result<Duration, JobsError> {
+        let Progress { stage, next, is_owner } = self.progress().await?;
+        match next {
+            None => {
+                self.report(None);
+                return Ok(Duration::ZERO);
+            }
+            // A table that is dropped under a running node is not created again.
+            Some(_) if !is_owner => {}
+            Some(Step::Prepare) => self.apply(own, Mode::Prepare).await?,
+            Some(Step::AddColumns) => self.apply(own, Mode::Try).await?,
+            Some(Step::Index(sql)) => {
+                if self.may_change_index(own, &sql).await? {
+                    own.without_timeouts(&sql).await?;
+                    return Ok(Duration::ZERO);
+                }
+            }
+        }
+        self.report(Some(self.activity(is_owner).await));
+        // The owner may take months to migrate a table that works.
+        Ok(if !is_owner && stage == Stage::Full { 10 * POLL_INTERVAL } else { POLL_INTERVAL })
+    }
+
+    /// Two concurrent builds would deadlock, and a pooler rules out a session lock. So nodes decide
+    /// one at a time, and each first gives its predecessor time to start. If that was too short, a
+    /// statement fails and is retried.
+    async fn may_change_index(&self, own: &Connection, statement: &str) -> Result<bool, JobsError> {
+        let maintainers = catalog::maintainers();
+        let sql = format!(
+            "select case when exists ({maintainers}) then false
+                when not pg_try_advisory_xact_lock(1852138101, 3) then false
+                when pg_sleep(least(0.25, (select nullif(setting::float8, 0) / 4000 from pg_settings
+                    where name = 'statement_timeout'))) is not null then not exists ({maintainers}) end
+            from concat($1) as target"
+        );
+        let is_free: bool = only(&own.query(&sql, &[(&self.schema, Type::TEXT)]).await?)?.get(0);
+        Ok(is_free
+            && matches!(self.progress().await?.next, Some(Step::Index(next)) if next == statement))
+    }
+
+    async fn apply(&self, connection: &Connection, mode: Mode) -> Result<(), JobsError> {
+        let literal = self.schema.replace('\\', "\\\\").replace('\'', "''");
+        let script = format!(
+            "set transaction isolation level read committed;
+            set local statement_timeout = 0;
+            set local lock_timeout = '5s';
+            select set_config('search_path',
+                concat_ws(', ', E'{literal}', nullif(current_setting('search_path'), '')), true);
+            {}",
+            step(mode)
+        );
+        connection.script(&script).await.map_err(|error| match error {
+            JobsError::Refused { code, message } => self.rejection(&code, &message),
+            error => error,
+        })
+    }
+
+    fn rejection(&self, code: &str, why: &str) -> JobsError {
+        let mut message =
+            format!("cannot create or migrate the jobs table in schema `{}`: {why}", self.schema);
+        if code == SqlState::INSUFFICIENT_PRIVILEGE.code() {
+            message +=
+                "; the owner of the schema can run the SQL that `nebula jobs migration` prints";
+        }
+        JobsError::Refused { code: code.to_owned(), message }
+    }
+
+    async fn progress(&self) -> Result<Progress, JobsError> {
+        let schema = &self.schema;
+        let sql = format!(
+            "select {HAS_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
+                {} as is_current, {INDEX_STEP} as index_step,
+                to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
+                (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
+                pg_has_role(relowner, 'usage') is true as is_owner
+            from concat($1) as target left join pg_class on oid = to_regclass(target || '.nebula_jobs')",
+            catalog::is_current()
+        );
+        let rows = self.connection.query(&sql, &[(schema, Type::TEXT)]).await?;
+        let row = only(&rows)?;
+        let fact = |name: &str| row.get::<_, bool>(name);
+        let version: i32 = if fact("has_formats") {
+            let sql = format!("select coalesce(max(version), 0) from {schema}.nebula_jobs_format");
+            only(&self.connection.query(&sql, &[]).await?)?.get(0)
+        } else {
+            0
+        };
+        let stage = match (version, fact("has_functions"), fact("has_columns")) {
+            _ if version > CURRENT_FORMAT => Stage::Full,
+            (1.., true, true) => Stage::Full,
+            (1.., true, false) => Stage::Interim,
+            // The functions of format 1 look for the table on their caller's path.
+            (1.., false, false) if fact("is_on_path") => Stage::AddOnly,
+            _ => Stage::Unusable,
+        };
+        let next = match stage {
+            _ if version > CURRENT_FORMAT => None,
+            Stage::Interim if fact("is_current") => Some(Step::AddColumns),
+            Stage::Full if fact("is_current") && version == CURRENT_FORMAT => {
+                row.get::<_, Option<String>>("index_step").map(Step::Index)
+            }
+            _ => Some(Step::Prepare),
+        };
+        *self.stage.lock() = stage;
+        Ok(Progress { stage, next, is_owner: fact("is_owner") })
+    }
+
+    async fn activity(&self, is_owner: bool) -> Result<String, JobsError> {
+        let sql = format!("select {} from concat($1) as target", catalog::blocker());
+        let rows = self.connection.query(&sql, &[(&self.schema, Type::TEXT)]).await?;
+        let stage = *self.stage.lock();
+        Ok(match only(&rows)?.get::<_, Option<&str>>(0) {
+            Some(blocker) if stage >= Stage::Interim => format!("waiting for {blocker}"),
+            _ if !is_owner => {
+                "waiting for the table's owner, who can run `nebula jobs migration --online`".into()
+            }
+            _ if stage < Stage::Full => "adding columns".into(),
+            _ => "building indexes".into(),
+        })
+    }
+
+    /// Logs each change of the status.
+    fn report(&self, status: Option<Result<String, JobsError>>) {
+        if std::mem::replace(&mut *self.status.lock(), status.clone()) == status {
+            return;
+        }
+        let schema = &self.schema;
+        match status {
+            None => {
+                tracing::info!(target: "nebula_jobs::database", schema, "migrated the jobs table");
+            }
+            Some(Ok(status)) => tracing::warn!(
+                target: "nebula_jobs::database",
+                schema,
+                status,
+                "migration of the jobs table is unfinished"
+            ),
+            Some(Err(error)) => tracing::warn!(
+                target: "nebula_jobs::database",
+                schema,
+                %error,
+                "cannot migrate the jobs table; retrying"
+            ),
+        }
+    }
+
+    /// Why the migration is unfinished.
+    pub(super) fn status(&self) -> Option<String> {
+        Some(self.status.lock().clone()?.unwrap_or_else(|error| error.to_string()))
+    }
+
+    /// Until the last stage, this queries the catalog, because another node may have advanced.
+    pub(super) async fn stage(&self) -> Result<Stage, JobsError> {
+        if *self.stage.lock() == Stage::Full {
+            return Ok(Stage::Full);
+        }
+        Ok(self.progress().await?.stage)
+    }
+
+    /// Waits for a stage. Fails if the migration has failed, or has not begun.
+    pub(super) async fn require(&self, needed: Stage) -> Result<(), JobsError> {
+        while *self.stage.lock() < needed {
+            let stage = self.stage().await?;
+            if stage >= needed {
+                break;
+            }
+            let failure = self.status.lock().clone().and_then(Result::err);
+            if let Some(error) = failure.filter(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
+                return Err(error);
+            }
+            if stage < Stage::Interim {
+                let code = SqlState::INSUFFICIENT_PRIVILEGE;
+                return Err(self.rejection(code.code(), "must be owner of table nebula_jobs"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
