@@ -64,12 +64,18 @@ impl PostgresStore {
         let failures = if stage == Stage::Full { "failures" } else { "attempts - 1" };
         let paused =
             if stage >= Stage::Interim { "select method from @.nebula_jobs_paused" } else { "''" };
+        // Grouped by state directly, the planner expects a group per job, and sorts them on disk.
         let sql = format!(
-            "select method, {STATE} as state, count(*),
+            r#"select method collate "C", {STATE} as state, sum(jobs)::bigint,
                 greatest(0, extract(epoch from now() - min(due)) * 1000)::bigint,
-                count(*) filter (where name is not null and {failures} >= {FAILING_AFTER}),
-                method in ({paused})
-            from @.nebula_jobs group by 1, 2 order by method collate \"C\", 2 limit {MAX_ROWS}"
+                sum(failing)::bigint, bool_or(method in ({paused}))
+            from (
+                select method, failed, held, has_turn, max(lease) as lease, min(due) as due,
+                    max(attempts) as attempts, max(refused_since) as refused_since, count(*) as jobs,
+                    count(*) filter (where name is not null and {failures} >= {FAILING_AFTER}) as failing
+                from @.nebula_jobs
+                group by 1, 2, 3, 4, lease > now(), due <= now(), attempts > 0 or refused_since is not null
+            ) as alike group by 1, 2 order by 1, 2 limit {MAX_ROWS}"#
         );
         let count = |row: &Row| JobCount {
             method: row.get(0),

@@ -46,6 +46,19 @@ async fn table_is_usable_without_create_privilege_unless_its_format_is_too_new()
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
+async fn jobs_are_counted_without_temporary_files() {
+    let site = TestQueue::new("counted").await;
+    shared_server().sql(
+        "counted",
+        "insert into nebula_jobs (method, call, due, timeout_ms, max_attempts, priority, has_turn)
+        select 'Later.job', '', now() + n * interval '1 h', 1, 1, 2, true from generate_series(1, 30000) as n;
+        analyze; alter database counted set work_mem = '256kB'; alter database counted set temp_file_limit = 0",
+    );
+    assert_eq!(site.count(JobState::Scheduled).await, 30_000);
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
 async fn database_is_rejected_when_its_encoding_is_not_utf8() {
     let site = TestQueue::new("encodings").await;
     let server = shared_server();
