@@ -122,10 +122,11 @@ async fn nightly_release_0_1_0_works_throughout_the_migration_of_3_million_jobs(
             alter default privileges for role owner revoke execute on functions from public;
             revoke execute on all functions in schema public from public;
             create role app login; grant execute on all functions in schema public to app;
-            grant select, insert, update, delete on nebula_jobs to app; grant select on nebula_jobs_format to app;
-            checkpoint",
+            grant select, insert, update, delete on nebula_jobs to app; grant select on nebula_jobs_format to app",
         );
         let checksum = table.sql(CHECKSUM);
+        // The first read sets hint bits on every page. Flushing them is part of the setup.
+        table.sql("checkpoint");
         let start_old = |name| Program::start(Some(&release), name, &table.url_of("app"));
         let start_new = |name| Program::start(None, name, &table.url_of("owner"));
         let mut old = ["old-producer", "old-runner"].map(start_old);
