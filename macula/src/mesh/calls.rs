@@ -40,6 +40,7 @@ pub struct MethodCalls {
 
 impl MethodCalls {
     /// Creates the statistics of a method.
+    #[doc(hidden)]
     pub fn new(service: String, method: String, counts: CallCounts) -> Self {
         Self { service, method, counts }
     }
@@ -140,6 +141,7 @@ impl Mesh {
     /// A large request has a stream of its own, and may otherwise overtake earlier requests.
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub async fn flush(&self, node: NodeId) {
         if let Some(channel) = self.0.channel(&node).filter(|it| it.calls().len() > 0) {
             super::refresh::answers_ping(&channel).await;
@@ -301,6 +303,7 @@ impl Mesh {
     /// The load that other nodes put on a peer, if it has replied in the last two seconds. Unlike
     /// [`PeerState::foreign_load`], this distinguishes an idle peer from a peer without a recent
     /// report.
+    #[doc(hidden)]
     pub fn reported_foreign_load(&self, node: &NodeId) -> Option<u16> {
         let channel = self.0.pool().channel(node).cloned()?;
         channel.recent_load().map(|(_, foreign)| foreign)

@@ -33,6 +33,7 @@ impl Mesh {
     /// # Errors
     ///
     /// Returns the bytes if they exceed the limit.
+    #[doc(hidden)]
     pub fn broadcast_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let (inner, now) = (&self.0, Instant::now().into_std());
         let (members, mut batch) = {
@@ -65,6 +66,7 @@ impl Mesh {
     }
 
     /// Returns the latest [broadcast facts](Self::broadcast_fact) of these nodes, with their ages.
+    #[doc(hidden)]
     pub fn broadcast_facts(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,

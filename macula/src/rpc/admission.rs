@@ -5,9 +5,9 @@
 //! not run. A call that would have to queue and is unlikely to meet its deadline is rejected
 //! immediately, so that it wastes neither a queue entry nor a slot.
 //!
-//! [`Gate::admit`] adds fairness between [flows](Flow): under overload, the call that is rejected
-//! belongs to the lowest [`Priority`] and the heaviest method or caller. An
-//! [adaptive](Gate::adaptive) gate also tunes a limit for each method automatically.
+//! Incoming calls are shed fairly: under overload, the call that is rejected belongs to the lowest
+//! [`Priority`] and the heaviest method or caller. The adaptive gates of nebula's services also
+//! tune a limit for each method automatically.
 //!
 //! Limits: the slot hold time is estimated as the mean of recent samples. One call in sixteen is
 //! sampled, and more while the estimate causes rejections or is stale. `retry_after` is between one
@@ -92,6 +92,7 @@ impl Gate {
     /// deadlines. The limit applies to calls that enter through [`admit`](Self::admit), and is
     /// adjusted based on [observed](Permit::observe) calls. The gate keeps state for every method
     /// number that it sees.
+    #[doc(hidden)]
     pub fn adaptive(max_concurrent: usize, queue: usize) -> Arc<Self> {
         let limits = Some(MethodLimits::new(max_concurrent.saturating_add(queue)));
         Arc::new(Self { limits, ..Self::behind(None, max_concurrent, queue) })
@@ -113,6 +114,7 @@ impl Gate {
 
     /// Turns off adaptive limits and eviction, so that [`admit`](Self::admit) decides like
     /// [`enter_for`](Self::enter_for). Call it before the first call enters.
+    #[doc(hidden)]
     pub fn make_static(&self) {
         self.is_static.store(true, Ordering::Relaxed);
     }
@@ -171,6 +173,7 @@ impl Gate {
     /// # }
     /// ```
     #[inline]
+    #[doc(hidden)]
     pub fn admit(self: &Arc<Self>, call: impl Fn() -> (Flow, Duration)) -> Admission {
         if let Some(limits) = self.limits.as_ref().filter(|limits| limits.is_any_limited()) {
             let (flow, left) = call();
@@ -321,6 +324,7 @@ impl Gate {
     }
 
     /// The adaptive concurrency limit of a method, while it has one.
+    #[doc(hidden)]
     pub fn adaptive_limit(&self, method: u64) -> Option<usize> {
         self.limits.as_ref()?.limit(method)
     }
@@ -328,6 +332,7 @@ impl Gate {
     /// Whether the gate is falling behind: more calls are queued than can run, or a method of an
     /// adaptive gate is limited or much slower than usual.
     #[inline]
+    #[doc(hidden)]
     pub fn is_congested(&self) -> bool {
         self.slots.waiting() > self.max_concurrent
             || self.limits.as_ref().is_some_and(|limits| limits.is_any_congested())
@@ -379,6 +384,7 @@ impl fmt::Debug for Entry {
 
 /// Like [`Entry`], but a queued call may still be rejected later. The errors are `retry_after`
 /// delays.
+#[doc(hidden)]
 pub enum Admission {
     /// The call may run for as long as it holds the permit.
     Admitted(Permit),

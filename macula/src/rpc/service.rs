@@ -201,10 +201,12 @@ impl std::fmt::Debug for Handled {
 
 /// A reply header in which a handler explains why it has failed with [`HandlerError::Draining`].
 /// It is the only header that is sent with an error.
+#[doc(hidden)]
 pub const REASON_HEADER: &str = "nebula-reason";
 
 /// The reason with which a leaf is denied a service that is not
 /// [open to leaves](Handler::is_open_to_leaves).
+#[doc(hidden)]
 pub const LEAF_DENIAL: &[u8] = b"not open to leaves";
 
 /// Runs the calls of one service.
@@ -230,12 +232,14 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Whether the handler must see calls in their order of arrival. If so, a call that needs a
     /// task of its own is first passed to [`prepare`](Self::prepare).
+    #[doc(hidden)]
     fn keeps_order(&self) -> bool {
         false
     }
 
     /// Like [`start`](Self::start), but must not poll the call, which may block. Called on the
     /// network reader task.
+    #[doc(hidden)]
     fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
         let _ = key;
         Handled::Running(self.handle(call))
@@ -278,7 +282,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Whether [leaves](crate::trust::Role::Leaf) may call the service. If not, their calls are
-    /// [denied](HandlerError::Denied) with [`LEAF_DENIAL`]. Must not block or panic.
+    /// [denied](HandlerError::Denied). Must not block or panic.
     fn is_open_to_leaves(&self) -> bool {
         false
     }

@@ -14,17 +14,21 @@ pub const CLUSTERS_METADATA: &str = "nebula.clusters";
 
 /// Metadata key of a bridged service whose instances have different versions. The value is a
 /// comma-separated list of these versions.
+#[doc(hidden)]
 pub const VERSIONS_METADATA: &str = "nebula.versions";
 
 /// Metadata key of a service offered for [any cluster](any_cluster). The value is the number of
 /// clusters that the bridge knows to export it, including those that are unreachable now.
+#[doc(hidden)]
 pub const KNOWN_CLUSTERS_METADATA: &str = "nebula.known";
 
 /// The header with the caller's version requirement, by which bridges choose a node.
+#[doc(hidden)]
 pub const VERSION_HEADER: &str = "nebula-version";
 
 /// The header with the comma-separated hexadecimal types keys of the nodes that may get a call that
 /// is encoded with field names.
+#[doc(hidden)]
 pub const READABLE_TYPES_HEADER: &str = "nebula-reads";
 
 /// Header that lists the clusters that a call has been forwarded from, in order and
@@ -36,6 +40,7 @@ pub const HINTS_HEADER: &str = "nebula-bridge";
 
 /// Name prefix of the marker service by which a bridge announces that it can import an event. The
 /// import, such as `Order@*`, follows, and each method is named after a reachable cluster.
+#[doc(hidden)]
 pub const IMPORTS_PREFIX: &str = "nebula.imports.";
 
 const ANY_CLUSTER: &str = "nebula.bridged.";
@@ -56,6 +61,7 @@ pub const fn method_id(service: &str, method: &str) -> u64 {
 }
 
 /// The versions of the instances that a service stands for. There are several only on a bridge.
+#[doc(hidden)]
 pub fn versions_of(service: &ServiceRecord) -> impl Iterator<Item = &str> {
     service.metadata.get(VERSIONS_METADATA).unwrap_or(&service.version).split(',')
 }

@@ -39,6 +39,7 @@ pub struct OpaqueEvent {
     /// The publish time in nanoseconds since the Unix epoch if the event type has `keep_last`,
     /// otherwise zero. It is not serialized, and only [`OpaqueEvents::republish`] uses it.
     #[serde(skip)]
+    #[doc(hidden)]
     pub time: u64,
     key: Bytes,
     body: Bytes,
@@ -52,6 +53,7 @@ impl OpaqueEvent {
     }
 
     /// The encoded key. Equal keys of one event type have equal bytes.
+    #[doc(hidden)]
     pub fn key_bytes(&self) -> &Bytes {
         &self.key
     }
@@ -102,6 +104,7 @@ impl Event for OpaqueEvent {
 /// Events of one publisher, in order: see [`OpaqueEvents::observe`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct OpaqueBatch {
     /// The node that published the events.
     pub publisher: NodeRef,
@@ -120,6 +123,7 @@ pub(super) type Observer = Arc<dyn Fn(&OpaqueBatch) + Send + Sync>;
 
 /// Keeps the callback of [`OpaqueEvents::observe`] subscribed until it is dropped.
 #[must_use = "dropping it unsubscribes"]
+#[doc(hidden)]
 pub struct ObserverGuard(SubscriptionGuard);
 
 impl std::fmt::Debug for ObserverGuard {
@@ -178,6 +182,7 @@ impl OpaqueEvents {
     /// Sets the [cluster](super::Received::cluster) that subscribers see for the events that this
     /// handle [republishes](Self::republish). A name of more than 255 bytes is omitted.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_cluster(self, cluster: &str) -> Self {
         Self { cluster: Some(cluster.into()), ..self }
     }
@@ -231,6 +236,7 @@ impl OpaqueEvents {
     /// # Cancel safety
     ///
     /// Dropping the future removes the subscription.
+    #[doc(hidden)]
     pub async fn observe(
         &self,
         observer: impl Fn(&OpaqueBatch) + Send + Sync + 'static,
@@ -249,6 +255,7 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::publish`].
+    #[doc(hidden)]
     pub async fn start_publishing(&self) -> Result<(), PublishError> {
         let deadline = Instant::now() + DEFAULT_TIMEOUT;
         in_runtime(&self.node, ensure_publishing(&self.node, &self.topic, deadline)).await
@@ -264,6 +271,7 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::publish`]. The event was not published.
+    #[doc(hidden)]
     pub async fn republish(
         &self,
         event: &OpaqueEvent,
@@ -297,6 +305,7 @@ impl OpaqueEvents {
     /// this call, or have left. Never resolves once this node has stopped.
     ///
     /// This method is cancel safe.
+    #[doc(hidden)]
     pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
         let (topic, end) = (Arc::clone(&self.topic), self.topic.outbox.lock().next());
         async move {

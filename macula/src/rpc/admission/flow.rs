@@ -5,6 +5,7 @@ use std::fmt;
 use crate::wire::headers::Headers;
 
 /// The request header that carries a call's [`Priority`]. Releases up to 0.1.0 ignore it.
+#[doc(hidden)]
 pub const PRIORITY_HEADER: &str = "nebula-priority";
 
 /// How important a call is when a service sheds load. Calls with a lower priority are rejected
@@ -32,7 +33,7 @@ pub enum Priority {
 }
 
 impl Priority {
-    /// Returns the value of the [`PRIORITY_HEADER`]: `low`, `normal` or `high`.
+    /// Returns the value of the header `nebula-priority`: `low`, `normal` or `high`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Low => "low",
@@ -42,6 +43,7 @@ impl Priority {
     }
 
     /// Reads the priority of a request. A missing or unknown value means `Normal`.
+    #[doc(hidden)]
     pub fn from_headers(headers: &Headers) -> Self {
         match headers.get(PRIORITY_HEADER) {
             Some("low") => Self::Low,
@@ -60,6 +62,7 @@ impl fmt::Display for Priority {
 /// The calls of one method from one caller, at one priority. A gate that sheds load divides its
 /// queue fairly between flows.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+#[doc(hidden)]
 pub struct Flow {
     /// The priority of the calls.
     pub priority: Priority,

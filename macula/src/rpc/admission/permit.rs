@@ -33,6 +33,7 @@ impl Permit {
     /// handler turns out to wait or block, and call [`complete`](Self::complete) when the handler
     /// returns. Other gates ignore it.
     #[inline]
+    #[doc(hidden)]
     pub fn observe(&mut self, method: u64, call: &CallControl) {
         if let Some(limits) = &self.gate.limits
             && (self.since.is_some() || self.gate.running() >= OBSERVE_ALL_FROM)
@@ -49,6 +50,7 @@ impl Permit {
     /// Records that the handler has returned. Without this, an adaptive gate counts the call as
     /// cancelled.
     #[inline]
+    #[doc(hidden)]
     pub fn complete(&mut self) {
         if let Some(observation) = &mut self.observation {
             observation.end(Outcome::Completed);

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 /// ```
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
+#[doc(hidden)]
 pub struct EventCursor {
     runs: BTreeMap<u64, RunPosition>,
     /// A logical clock that orders the runs for eviction.

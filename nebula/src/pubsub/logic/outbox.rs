@@ -109,6 +109,7 @@ pub(crate) enum EventDestination {
 /// How an event of another cluster is [republished](crate::pubsub::OpaqueEvents::republish).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Delivery {
     /// No node of this cluster has published the event. All receivers get it.
     New,
