@@ -166,7 +166,12 @@ impl Node {
         mesh.abort();
         server.services.close().iter().for_each(ServiceHandle::abandon);
         background.stop();
+        calls.stopped.store(true, Ordering::SeqCst);
         follower.abort();
+        // No stop hook runs, so the tasks that wait for the node to stop are woken here.
+        crate::pubsub::abort(self);
+        server.events.close();
+        server.service_changed();
     }
 }
 

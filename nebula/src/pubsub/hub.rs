@@ -322,6 +322,12 @@ impl Topic {
     }
 }
 
+/// Drops the queued events and closes the subscriptions of a node that has crashed.
+#[cfg(feature = "testing")]
+pub(crate) fn abort(node: &Node) {
+    EventHub::for_node(node).close();
+}
+
 /// Flushes queued events before the node stops.
 async fn flush_on_shutdown(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Result<()> {
     let Some(node) = node else { return Ok(()) };

@@ -93,6 +93,8 @@ pub use error::{NotReceived, PublishError, SubscribeError};
 pub use event::{Event, EventInfo, KeyedEvent, NoKey, TextKey};
 pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
+#[cfg(feature = "testing")]
+pub(crate) use hub::abort;
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
 pub use opaque::{OpaqueEvent, OpaqueEvents};

@@ -39,6 +39,7 @@ impl ServiceHandle {
     pub(crate) fn abandon(&self) {
         self.instance.lifecycle().abandon("the node has stopped");
         self.instance.abandon();
+        self.instance.unregister();
     }
 
     /// Waits until the service runs, or is paused if it starts paused.

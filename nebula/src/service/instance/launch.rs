@@ -173,7 +173,6 @@ impl Service {
         let handle = ServiceHandle { instance: Arc::clone(&instance) };
         if let Err(error) = place.fill(handle.clone()) {
             handle.abandon();
-            instance.unregister();
             return Err(error);
         }
         lifecycle.begin();
