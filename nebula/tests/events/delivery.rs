@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use nebula::pubsub::{PublishError, Received};
 use nebula::testing::{Cluster, TestRealm};
-use nebula::{api, service};
 
 use super::{Message, Tick, is_quiet, message, next};
 
@@ -252,39 +251,6 @@ async fn publishing_and_subscribing_work_after_a_first_attempt_was_cancelled() {
     let mut ticks = b.subscribe::<Tick>().await.unwrap();
     a.publish(Tick { number: 1 }).at_least(1).await.unwrap();
     assert_eq!(next(&mut ticks).await.unwrap().number, 1);
-}
-
-/// A service whose handler publishes an event while the node shuts down.
-#[service(global)]
-trait Slow {
-    #[api]
-    async fn work(&self);
-}
-
-struct PublishesLate(nebula::Node);
-
-impl Slow for PublishesLate {
-    async fn work(&self) {
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        self.0.publish(Tick { number: 9 }).await.unwrap();
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn handler_can_publish_while_its_node_shuts_down() {
-    let mut cluster = Cluster::new(14);
-    let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
-    a.serve(PublishesLate((*a).clone())).await.unwrap();
-    let mut ticks = b.subscribe::<Tick>().await.unwrap();
-    cluster.settle().await;
-    a.publish(Tick { number: 1 }).await.unwrap();
-    let client = SlowClient::new(&b);
-    let call = tokio::spawn(async move { client.work().await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    cluster.shutdown(&a).await.unwrap();
-    call.await.unwrap().unwrap();
-    assert_eq!(next(&mut ticks).await.unwrap().number, 1);
-    assert_eq!(next(&mut ticks).await.unwrap().number, 9);
 }
 
 #[test]

@@ -1,0 +1,23 @@
+//! The rule for tasks and memory.
+
+use super::{Verdict, Violation};
+use crate::history::{History, Usage};
+
+/// Running nodes keep the connections, buffers and statistics that the load made them create.
+const MAX_GROWTH_WHEN_IDLE: Usage = Usage { tasks: 40, heap_bytes: 2 << 20 };
+/// The process keeps its caches of types, and the runtime the capacity of its queues.
+const MAX_GROWTH_WHEN_STOPPED: Usage = Usage { tasks: 0, heap_bytes: 256 << 10 };
+
+/// Tasks and memory return to their baseline when the load ends, and when the nodes stop.
+pub(super) fn no_leaks(history: &History) -> Verdict {
+    for (state, growth, limit) in [
+        ("idle", history.growth_when_idle, MAX_GROWTH_WHEN_IDLE),
+        ("stopped", history.growth_when_stopped, MAX_GROWTH_WHEN_STOPPED),
+    ] {
+        if growth.tasks > limit.tasks || growth.heap_bytes > limit.heap_bytes {
+            let summary = format!("the {state} cluster has grown by {growth:?}");
+            return Err(Violation { summary, witnesses: Vec::new() });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! The user whose history is checked: an open-loop load generator.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::testing::ms;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::history::{Request, TIMEOUT};
+use crate::workload::{Caller, Ticket};
+use crate::world::World;
+
+/// A request that has not returned by then is recorded as never returning.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// When a request is neglected: before it is sent, in transit, in its handler, or near its reply.
+const NEGLECT_AFTER: [Duration; 5] = [ms(0), ms(1), ms(50), ms(101), ms(150)];
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum UserMode {
+    #[default]
+    Attentive,
+    /// Drops every second request.
+    Cancels,
+    /// Stops polling every second request until its deadline has passed.
+    Stalls,
+    /// Makes no more requests.
+    Gone,
+}
+
+/// Starts requests of each workload for this time, at its rate but at most `max_rate` per second.
+pub(crate) async fn offer(world: &Arc<World>, duration: Duration, max_rate: u32) -> InFlight {
+    let generate = async |caller: Caller| {
+        let interval = Duration::from_secs(1) / caller.workload.operation.rate.min(max_rate);
+        let mut requests = JoinSet::new();
+        for _ in 0..duration.as_nanos().div_ceil(interval.as_nanos()) {
+            let mode = world.get().unwrap_or_default();
+            if mode != UserMode::Gone {
+                requests.spawn(request(caller.clone(), mode));
+            }
+            sleep(interval).await;
+        }
+        requests
+    };
+    InFlight(join_all(world.callers().into_iter().map(generate)).await)
+}
+
+#[must_use = "dropping the requests cancels them"]
+pub(crate) struct InFlight(Vec<JoinSet<()>>);
+
+impl InFlight {
+    pub(crate) async fn finish(self) {
+        join_all(self.0.into_iter().map(JoinSet::join_all)).await;
+    }
+}
+
+async fn request(caller: Caller, mode: UserMode) {
+    let workload = caller.workload.clone();
+    let id = workload.history.lock().requests.len();
+    let request = Request { id, started: workload.now(), ..Request::default() };
+    workload.history.lock().requests.push(request);
+
+    let mut reply = pin!(caller.send(Ticket::User(id)));
+    let is_attentive = mode == UserMode::Attentive || id.is_multiple_of(2);
+    let patience = if is_attentive { PATIENCE } else { NEGLECT_AFTER[id % NEGLECT_AFTER.len()] };
+    let mut outcome = timeout(patience, &mut reply).await.ok();
+    if outcome.is_none() && !is_attentive {
+        workload.history.lock().requests[id].is_neglected = true;
+        if mode == UserMode::Stalls {
+            sleep(TIMEOUT + ms(500)).await;
+            outcome = Some(timeout(PATIENCE, reply).await.expect("a stalled request resumes"));
+        }
+    }
+    workload.history.lock().requests[id].returned = outcome.map(|it| (workload.now(), it));
+}

@@ -1,0 +1,19 @@
+//! The guarantee suite runs each [operation](operations) on each [path](paths) under each
+//! [condition](conditions), records a [history], and has the [checker] judge it. See `README.md`.
+
+mod cells;
+mod checker;
+mod conditions;
+mod history;
+mod known_failures;
+mod load;
+mod operations;
+mod paths;
+mod report;
+mod scenario;
+mod tiers;
+mod workload;
+mod world;
+
+/// What the functions of adapters return.
+type Task<T = ()> = futures_util::future::BoxFuture<'static, T>;

@@ -1,0 +1,58 @@
+//! Events for a queue group that has a worker on each provider.
+
+use futures_util::{FutureExt as _, TryFutureExt as _};
+use nebula::pubsub::{Event, PublishError, Published, Received};
+use nebula::{Node, event};
+use serde::{Deserialize, Serialize};
+
+use super::Operation;
+use crate::history::{Completion, Contract, Outcome};
+use crate::workload::{Caller, Provider, Ticket};
+
+const CONTRACT: Contract = Contract { cancels_handlers: false, ..Contract::CALL };
+
+pub(super) const GROUP: Operation = Operation {
+    contract: Contract { completion: Completion::Queued, ..CONTRACT },
+    // Two workers can keep up with this rate.
+    rate: 15,
+    serve: |node, provider| join(node, provider, |chore: &Chore| chore.0).boxed(),
+    ..Operation::new("group", |it, ticket| publish(it, ticket).boxed())
+};
+
+pub(super) const ACKED_GROUP: Operation = Operation {
+    contract: Contract { completion: Completion::Acknowledged, ..CONTRACT },
+    rate: GROUP.rate,
+    serve: |node, provider| join(node, provider, |order: &Order| order.0).boxed(),
+    ..Operation::new("acked_group", |it, ticket| publish_acknowledged(it, ticket).boxed())
+};
+
+#[event]
+#[derive(Debug, Deserialize, Serialize)]
+struct Chore(Ticket);
+
+#[event]
+#[derive(Debug, Deserialize, Serialize)]
+struct Order(Ticket);
+
+async fn join<E: Event>(node: Node, provider: Provider, ticket: fn(&E) -> Ticket) {
+    let handle = move |event: Received<E>| provider.begin(ticket(&event)).work().map_ok(|_| ());
+    node.subscribe::<E>().group("workers").each(handle).await.unwrap();
+}
+
+async fn publish(caller: Caller, ticket: Ticket) -> Outcome {
+    outcome(caller.node.publish(Chore(ticket)).await)
+}
+
+async fn publish_acknowledged(caller: Caller, ticket: Ticket) -> Outcome {
+    outcome(caller.node.publish(Order(ticket)).at_least(1).acknowledged().await)
+}
+
+fn outcome(result: Result<Published, PublishError>) -> Outcome {
+    match &result {
+        Ok(_) => Outcome::ok(),
+        Err(error @ PublishError::NotReceived(groups)) => {
+            Outcome::failed(groups.iter().all(|it| it.is_certain()).then_some(false), error)
+        }
+        Err(error) => Outcome::failed(Some(false), error),
+    }
+}

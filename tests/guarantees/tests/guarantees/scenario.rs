@@ -1,0 +1,231 @@
+//! One run: warm-up, load under faults, repair, load on the recovered cluster, and shutdown.
+
+use std::alloc::System;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::testing::{self, Cluster, ms};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::cells::Cell;
+use crate::checker::{self, Rule};
+use crate::conditions::{CONDITIONS, Condition, Subject};
+use crate::history::{FaultKind, History, PROVIDERS, ProviderId, TIMEOUT, Usage};
+use crate::load::{UserMode, offer};
+use crate::operations::{OPERATIONS, Operation};
+use crate::paths::Path;
+use crate::workload::Workload;
+use crate::world::World;
+
+/// Counts for the whole process, so each test that runs scenarios starts with `isolate!()`.
+#[global_allocator]
+static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Requests per second, unless callers need many samples to find a bad provider. This saves CPU time.
+const LOW_RATE: u32 = 8;
+/// The time for what must happen eventually. It exceeds the idle timeout of a connection, and the
+/// backoff of a job that has failed throughout a run.
+const EVENTUALLY: Duration = Duration::from_secs(70);
+/// The time for services and subscriptions to cross bridges after the membership has converged.
+const PROPAGATION_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub(crate) struct Scenario {
+    pub(crate) seed: u64,
+    pub(crate) operations: Vec<&'static Operation>,
+    pub(crate) path: &'static Path,
+    pub(crate) steps: Vec<Step>,
+    /// Of each link, in one direction.
+    latency: Duration,
+}
+
+#[derive(Clone)]
+pub(crate) struct Step {
+    pub(crate) condition: &'static Condition,
+    delay: Duration,
+    victim: ProviderId,
+}
+
+impl Scenario {
+    pub(crate) fn from_cell(Cell { operation, path, condition }: Cell, seed: u64) -> Self {
+        let steps = vec![Step { condition, delay: Duration::ZERO, victim: 0 }];
+        Self { seed, operations: vec![operation], path, steps, latency: ms(1) }
+    }
+
+    /// Up to three operations on one path, under up to three overlapping conditions.
+    pub(crate) fn random(seed: u64) -> Self {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let cell = *Cell::applicable().choose(rng).unwrap();
+        let mut scenario = Self::from_cell(cell, seed);
+        for condition in CONDITIONS.sample(rng, 3) {
+            let is_new = scenario.steps.iter().all(|it| it.condition.subject != condition.subject);
+            if is_new && (Cell { condition, ..cell }).applies() {
+                let delay = ms(rng.random_range(0..5000));
+                let victim = rng.random_range(0..PROVIDERS);
+                scenario.steps.push(Step { condition, delay, victim });
+            }
+        }
+        let others = OPERATIONS.iter().filter(|it| it.name != cell.operation.name);
+        let others = Vec::from_iter(others.filter(|it| scenario.cells(it).all(Cell::applies)));
+        scenario.operations.extend(others.sample(rng, 2));
+        scenario.latency = ms(rng.random_range(1..=5));
+        scenario
+    }
+
+    /// The cells that the scenario combines for this operation.
+    pub(crate) fn cells(&self, operation: &'static Operation) -> impl Iterator<Item = Cell> {
+        self.steps.iter().map(move |it| Cell {
+            operation,
+            path: self.path,
+            condition: it.condition,
+        })
+    }
+
+    /// Returns the history of each operation.
+    pub(crate) fn run(&self) -> Vec<History> {
+        let mut histories = testing::run(self.seed, async |it| self.record(it, &self.steps).await);
+        // A control can only excuse failures, so it is not worth its time if there are none.
+        if histories.iter().flat_map(checker::check).any(|(rule, _)| rule == Rule::Isolation) {
+            let controls = testing::run(self.seed, async |it| self.record(it, &[]).await);
+            for (history, control) in histories.iter_mut().zip(controls) {
+                history.control = Some(Box::new(control));
+            }
+        }
+        histories
+    }
+
+    async fn record(&self, cluster: Cluster, steps: &[Step]) -> Vec<History> {
+        cluster.everywhere().delay(self.latency);
+        let workloads = Vec::from_iter(self.operations.iter().copied().map(Workload::new));
+        let before_start = usage(&workloads);
+        let world = World::start(cluster, self.path, workloads.clone()).await;
+        for caller in world.callers() {
+            (self.path.prepare)(caller).await;
+        }
+        converge(&world).await;
+        offer(&world, SECOND, LOW_RATE).await.finish().await;
+        let before_faults = usage(&workloads);
+
+        self.load_under_faults(&world, steps).await;
+        until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
+        world.stop().await;
+        drop(world);
+        until_quiescent(&workloads, before_start, |it| &mut it.growth_when_stopped).await;
+        workloads.iter().map(|workload| workload.history.lock().clone()).collect()
+    }
+
+    async fn load_under_faults(&self, world: &Arc<World>, steps: &[Step]) {
+        let mut conditions = JoinSet::new();
+        for Step { condition, delay, victim } in steps.iter().cloned() {
+            let world = world.clone();
+            conditions.spawn(async move {
+                sleep(delay).await;
+                (condition.inject)(world, victim).await;
+            });
+        }
+        let duration = self.steps.iter().map(|step| step.delay + step.condition.duration).max();
+        let needs_samples =
+            self.steps.iter().any(|step| step.condition.subject == Subject::Handlers);
+        let max_rate = if needs_samples { u32::MAX } else { LOW_RATE };
+        offer(world, duration.unwrap_or_default(), max_rate).await.finish().await;
+        // An early repair would rescue the background work that went to a bad provider.
+        until(TIMEOUT + SECOND, || is_idle(world)).await;
+        conditions.shutdown().await;
+
+        world.record(|history, now| history.repaired = Some(now));
+        if world.get() == Some(UserMode::Gone) {
+            return world.repair().await;
+        }
+        world.set(UserMode::Attentive);
+        let (requests, ()) = tokio::join!(offer(world, SECOND, LOW_RATE), world.repair());
+        requests.finish().await;
+        let faults = world.workloads[0].history.lock().faults.clone();
+        if faults.iter().any(|it| !it.providers.is_empty() && it.kind != FaultKind::BadHandlers) {
+            converge(world).await;
+        }
+        world.record(|history, now| history.recovered = Some(now));
+        offer(world, SECOND, LOW_RATE).await.finish().await;
+        sleep(ms(200)).await;
+        until(TIMEOUT + SECOND, || is_idle(world)).await;
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let operations = Vec::from_iter(self.operations.iter().map(|it| it.name)).join("+");
+        let conditions = Vec::from_iter(self.steps.iter().map(|it| it.condition.name)).join("+");
+        write!(f, "{operations}/{}/{conditions}", self.path.name)
+    }
+}
+
+/// Whether no handler is running for the user.
+fn is_idle(world: &World) -> bool {
+    world.workloads.iter().all(|workload| {
+        let history = workload.history.lock();
+        history.requests.iter().flat_map(|it| &it.executions).all(|it| it.ended.is_some())
+    })
+}
+
+/// Waits until the membership has been correct for the propagation time.
+async fn converge(world: &World) {
+    let mut since = Instant::now();
+    let is_stable = || {
+        if !world.has_converged() {
+            since = Instant::now();
+        }
+        since.elapsed() >= PROPAGATION_TIME
+    };
+    until(EVENTUALLY, is_stable).await;
+    assert!(world.has_converged(), "the membership has not converged in {EVENTUALLY:?}");
+}
+
+/// Records the growth since `baseline`, until no rule waits for anything.
+async fn until_quiescent(
+    workloads: &[Arc<Workload>],
+    baseline: Usage,
+    growth: fn(&mut History) -> &mut Usage,
+) {
+    let is_quiescent = || {
+        let now = usage(workloads);
+        let tasks = now.tasks - baseline.tasks;
+        let heap_bytes = (now.heap_bytes - baseline.heap_bytes) / workloads.len() as isize;
+        for workload in workloads {
+            *growth(&mut workload.history.lock()) = Usage { tasks, heap_bytes };
+        }
+        workloads.iter().all(|workload| checker::is_quiescent(&workload.history.lock()))
+    };
+    until(EVENTUALLY, is_quiescent).await;
+}
+
+/// Waits at most `limit`. The checker reports what has not happened by then.
+async fn until(limit: Duration, mut is_done: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !is_done() && started.elapsed() < limit {
+        sleep(ms(250).max(started.elapsed() / 8)).await;
+    }
+}
+
+/// The tasks and the heap of the process, without the histories.
+fn usage(workloads: &[Arc<Workload>]) -> Usage {
+    let heap =
+        || HEAP.stats().bytes_allocated.wrapping_sub(HEAP.stats().bytes_deallocated) as isize;
+    let mut history_bytes = 0;
+    for workload in workloads {
+        // Replacing a history by its clone makes its size known.
+        let mut history = workload.history.lock();
+        let before = heap();
+        let clone = history.clone();
+        history_bytes += heap() - before;
+        *history = clone;
+    }
+    let tasks = Handle::current().metrics().num_alive_tasks() as isize;
+    Usage { tasks, heap_bytes: heap() - history_bytes }
+}

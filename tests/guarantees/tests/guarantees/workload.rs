@@ -1,0 +1,195 @@
+//! The two ends of an operation, which record what they observe in its history.
+
+use std::fmt::Display;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use nebula::prelude::*;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::history::{
+    Execution, Failure, History, Outcome, Process, ProviderId, Receipt, RequestId, Time,
+};
+use crate::operations::Operation;
+use crate::world::World;
+
+pub(crate) const WORK_TIME: Duration = Duration::from_millis(100);
+const SLOW_WORK_TIME: Duration = Duration::from_secs(2);
+
+/// An operation in one run.
+pub(crate) struct Workload {
+    pub(crate) operation: &'static Operation,
+    pub(crate) history: Mutex<History>,
+    began: Instant,
+    hot_row: tokio::sync::Mutex<()>,
+}
+
+impl Workload {
+    pub(crate) fn new(operation: &'static Operation) -> Arc<Self> {
+        let history = Mutex::new(History { contract: operation.contract, ..History::default() });
+        Arc::new(Self { operation, history, began: Instant::now(), hot_row: Default::default() })
+    }
+
+    pub(crate) fn now(&self) -> Time {
+        self.began.elapsed()
+    }
+}
+
+/// The argument of every operation.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+pub(crate) enum Ticket {
+    /// A request of the user whose history is checked.
+    User(RequestId),
+    Neighbour,
+    /// A neighbour's request that needs a lock which all providers share.
+    HotRow,
+}
+
+impl Ticket {
+    pub(crate) fn request(self) -> Option<RequestId> {
+        if let Self::User(id) = self { Some(id) } else { None }
+    }
+}
+
+/// The calling end of a workload.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) world: Arc<World>,
+    pub(crate) workload: Arc<Workload>,
+    pub(crate) node: Node,
+}
+
+impl Caller {
+    /// Each operation has its own service, so that it learns about bad providers by itself.
+    pub(crate) fn service(&self) -> String {
+        format!("{}{}", self.workload.operation.name, self.world.path.service_suffix)
+    }
+
+    /// Makes a request over the path of the run.
+    pub(crate) async fn send(self, ticket: Ticket) -> Outcome {
+        (self.world.path.send)(self, ticket).await
+    }
+
+    /// Makes a request directly on `node`.
+    pub(crate) async fn request(self, ticket: Ticket) -> Outcome {
+        (self.workload.operation.request)(self, ticket).await
+    }
+}
+
+/// What the handlers of a provider do.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Behaviour {
+    #[default]
+    Healthy,
+    Errors,
+    Panics,
+    Hangs,
+    Slow,
+}
+
+/// The serving end of a workload, on one provider.
+#[derive(Clone)]
+pub(crate) struct Provider {
+    pub(crate) id: ProviderId,
+    pub(crate) started: Time,
+    pub(crate) workload: Arc<Workload>,
+    pub(crate) behaviour: watch::Receiver<Behaviour>,
+}
+
+impl Provider {
+    pub(crate) fn process(&self) -> Process {
+        Process { provider: Some(self.id), started: self.started }
+    }
+
+    /// Records that a handler has started. Every handler calls this first.
+    pub(crate) fn begin(&self, ticket: Ticket) -> RunningHandler {
+        let started = self.workload.now();
+        let position = ticket.request().map(|request| {
+            let executions = &mut self.workload.history.lock().requests[request].executions;
+            executions.push(Execution {
+                provider: self.id,
+                started,
+                ended: None,
+                is_complete: false,
+            });
+            (request, executions.len() - 1)
+        });
+        RunningHandler { provider: self.clone(), ticket, position, is_complete: false }
+    }
+
+    /// Fails, panics or waits, if the provider is bad.
+    pub(crate) async fn misbehave(&mut self) -> Result<(), String> {
+        let behaviour = *self.behaviour.borrow_and_update();
+        match behaviour {
+            Behaviour::Healthy => {}
+            Behaviour::Errors => return Err("the database is down".into()),
+            // Unlike `panic!`, this bypasses the panic hook.
+            Behaviour::Panics => resume_unwind(Box::new("the handler has a bug")),
+            Behaviour::Hangs => drop(self.behaviour.changed().await),
+            Behaviour::Slow => drop(timeout(SLOW_WORK_TIME, self.behaviour.changed()).await),
+        }
+        Ok(())
+    }
+}
+
+/// Records the end of a handler when it is dropped.
+pub(crate) struct RunningHandler {
+    provider: Provider,
+    ticket: Ticket,
+    /// The request, and the index among its executions.
+    position: Option<(RequestId, usize)>,
+    is_complete: bool,
+}
+
+impl RunningHandler {
+    pub(crate) async fn work(mut self) -> Result<Receipt, String> {
+        self.provider.misbehave().await?;
+        let row = &self.provider.workload.hot_row;
+        let _lock = if self.ticket == Ticket::HotRow { Some(row.lock().await) } else { None };
+        sleep(WORK_TIME).await;
+        self.is_complete = true;
+        Ok(Receipt { request: self.ticket.request(), provider: self.provider.id })
+    }
+}
+
+impl Drop for RunningHandler {
+    fn drop(&mut self) {
+        let Some((request, index)) = self.position else { return };
+        let workload = &self.provider.workload;
+        let execution = &mut workload.history.lock().requests[request].executions[index];
+        execution.ended = Some(workload.now());
+        execution.is_complete = self.is_complete;
+    }
+}
+
+impl Outcome {
+    pub(crate) fn ok() -> Self {
+        Self::default()
+    }
+
+    pub(crate) fn replied(receipt: Receipt) -> Self {
+        Self { receipts: vec![receipt], ..Self::ok() }
+    }
+
+    pub(crate) fn failed(executed: Option<bool>, error: impl Display) -> Self {
+        Self { error: Some(Failure { executed, message: error.to_string() }), ..Self::ok() }
+    }
+}
+
+impl<E: Display> From<CallError<E>> for Failure {
+    fn from(error: CallError<E>) -> Self {
+        let executed = error.executed();
+        let executed = (executed != Executed::Unknown).then_some(executed == Executed::Yes);
+        Self { executed, message: format!("{error:#}") }
+    }
+}
+
+impl<E: Display> From<CallError<E>> for Outcome {
+    fn from(error: CallError<E>) -> Self {
+        Self { error: Some(error.into()), ..Self::ok() }
+    }
+}
