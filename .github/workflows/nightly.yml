@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [alerts, targets features fuzzers mutants, all-releases, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
+        steps: [alerts abort, targets features fuzzers mutants, all-releases, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}

@@ -91,7 +91,8 @@ use proc_macro::TokenStream;
 ///   `Result` whose error implements `From<CallError>`, as `anyhow::Error` and `io::Error` do.
 /// - `client = RemoteUsers`: the name of the client type, instead of `UsersClient`.
 /// - `types = "Key = u64, Error = String"`: the concrete types for the trait's type parameters, and
-///   for the associated types that its `#[api]` methods use.
+///   for the associated types that its `#[api]` methods use, including those of supertraits. For
+///   an alias that takes `Self`, write `KeyOf<Self> = u64`.
 /// - `crate = "path"`: the path to nebula if it was renamed, instead of `::nebula`.
 ///
 /// # Errors

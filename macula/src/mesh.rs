@@ -3,8 +3,8 @@
 
 mod builder;
 mod calls;
-pub(crate) mod causes;
-mod connections;
+mod causes;
+pub(crate) mod connections;
 mod directory_sync;
 pub(crate) mod fact_broadcast;
 mod hidden;

@@ -215,7 +215,7 @@ pub type Running = ServiceState;
 pub mod __private {
     pub use futures_util::stream::BoxStream;
     pub use macula_macros::sel_of;
-    pub use nebula_codec::wire::{Malformed, Unencodable, Wire, assert_wire};
+    pub use nebula_codec::wire::{Malformed, Unencodable, Wire};
     #[cfg(feature = "json")]
     pub use nebula_schema::DeriveFn;
     pub use nebula_util::fnv::{method_id, signature_key};

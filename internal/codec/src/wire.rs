@@ -36,10 +36,6 @@ pub trait Wire: Serialize + DeserializeOwned + Send + 'static {}
 #[diagnostic::do_not_recommend]
 impl<T: Serialize + DeserializeOwned + Send + 'static> Wire for T {}
 
-/// Does nothing. Generated code calls it so that the compiler reports a missing [`Wire`] impl at
-/// the offending type's span.
-pub const fn assert_wire<T: Wire>() {}
-
 /// The bytes are not a value of the expected type.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{reason}")]

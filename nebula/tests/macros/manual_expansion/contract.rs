@@ -145,7 +145,7 @@ impl<T: Users> ::nebula::__private::Provides<UsersClient> for ::nebula::__privat
 const _: () = {
     #[allow(dead_code)]
     fn check() {
-        ::nebula::__private::assert_wire::<u64>();
-        ::nebula::__private::assert_wire::<Option<User>>();
+        ::nebula::__private::check_value::<u64>();
+        ::nebula::__private::check_value::<Option<User>>();
     }
 };
