@@ -15,7 +15,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("all,first,quorum,keyed,event,feed,*group/preferred/*", "they ignore routing rules"),
     ("all,first,quorum/bridged/*", "a multicast cannot address the nodes of another cluster"),
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
-    ("private/!local,nested/*", "only its own node can call the service"),
+    ("private/!local,nested/*", "only the local node can call the service"),
     ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),
     ("feed/nested/*", "handlers publish the feed on every path"),
     ("feed/*/*errors,*panics,*hangs,*slow,hot_row", "they affect the work before an event exists"),
@@ -63,7 +63,7 @@ impl Cell {
     pub(crate) fn pairwise() -> Vec<Self> {
         let mut covered = BTreeSet::new();
         let mut selection = Vec::new();
-        // The last cells only pair operations with conditions. They go on the plain remote path.
+        // The last cells only pair operations with conditions. They use the plain remote path.
         let mut cells = Self::applicable().to_vec();
         for gain in [3, 2, 1] {
             cells.sort_by_key(|cell| gain == 1 && cell.path.name != "remote");

@@ -107,7 +107,7 @@ pub(crate) struct Request {
     pub(crate) executions: Vec<Execution>,
 }
 
-/// What a caller was told.
+/// The result of a request.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Outcome {
     /// `None` if the operation returned `Ok`.
@@ -164,7 +164,7 @@ pub(crate) struct Subscription {
     pub(crate) subscriber: Process,
     pub(crate) started: Time,
     pub(crate) received: Vec<(Time, RequestId)>,
-    /// The sum of the losses that the subscriber was told of.
+    /// The sum of the losses that the subscriber was notified of.
     pub(crate) missed: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The faults that the product is known to have. Whoever fixes one removes its entry.
+//! The faults that the product is known to have. A fix removes its entry.
 
 use crate::cells::{Cell, select};
 use crate::checker::Rule;
@@ -16,17 +16,20 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
         fault: "a bridge takes the least loaded provider, whatever its health",
         rule: Rule::Avoidance,
-        cells: &["unary,idempotent,cast,stream,upload/bridged/*errors,*panics"],
+        cells: &[
+            "unary,idempotent,cast,stream,upload/bridged/*errors,*panics",
+            "job/bridged/*errors",
+        ],
         sometimes: &[
             "unary,idempotent,cast,stream,upload,job/bridged/*hangs",
-            "job/bridged/*errors,*panics",
+            "job/bridged/*panics",
         ],
     },
     KnownFailure {
         fault: "a stream counts as a success as soon as it opens",
         rule: Rule::Avoidance,
-        cells: &["stream/!cold,bridged/*errors,*panics"],
-        sometimes: &["stream/!cold,bridged/*hangs"],
+        cells: &["stream/!cold,bridged/*errors,*panics,zone_hangs"],
+        sometimes: &["stream/!cold,bridged/hangs"],
     },
     KnownFailure {
         fault: "calls stay on a preferred or local node that returns errors, if another node does \
@@ -111,7 +114,7 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         fault: "the gateway reads events from a diagnostic tap, which does not report gaps",
         rule: Rule::NoSilentLoss,
         cells: &["feed/gateway/shutdown,partition"],
-        sometimes: &["feed/gateway/*crash,restart,caller_freezes"],
+        sometimes: &["feed/gateway/restart,caller_freezes"],
     },
     KnownFailure {
         fault: "the gateway's tap closes when a publisher starts to drain",

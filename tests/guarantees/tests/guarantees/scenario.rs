@@ -29,7 +29,7 @@ use crate::world::World;
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Requests per second, unless callers need many samples to find a bad provider. This saves CPU time.
+/// Requests per second, to save CPU time, unless callers need samples to find a bad provider.
 const LOW_RATE: u32 = 8;
 /// The time for what must happen eventually. It exceeds the idle timeout of a connection, and the
 /// backoff of a job that has failed throughout a run.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Verdict, Violation};
 use crate::history::{FaultKind, History, Process, Publication};
 
-/// A subscriber gets each event that is published after it has subscribed, or is told of the loss.
+/// A subscriber gets each event that is published after it has subscribed, or a notice of its loss.
 /// Only the last events before the publisher crashes or the subscriber exits may vanish.
 pub(super) fn no_silent_loss(history: &History) -> Verdict {
     for subscription in &history.subscriptions {
@@ -26,9 +26,9 @@ pub(super) fn no_silent_loss(history: &History) -> Verdict {
         }
         if lost.len() as u64 > subscription.missed {
             lost.reverse();
-            let told = subscription.missed;
+            let missed = subscription.missed;
             let summary =
-                format!("{subscriber:?} lost {} events, and was told of {told}", lost.len());
+                format!("{subscriber:?} lost {} events, with notice of {missed}", lost.len());
             return Err(Violation { summary, witnesses: lost });
         }
     }
