@@ -35,21 +35,24 @@ const MAX_SCANS: usize = 32;
 const MIN_SCAN_BUDGET: usize = 1 << 20;
 /// The maximum length of a reported name, in bytes.
 const MAX_NAME: usize = 64;
+/// The maximum number of missing fields that are reported.
+const MAX_NAMES: usize = 16;
 
 /// A field whose value was ignored, while another field of the same struct got its default.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Debug)]
 pub struct DroppedField {
-    dropped: String,
-    defaulted: String,
+    /// The sender's name of the field.
+    pub dropped: String,
+    /// The candidates for its name here.
+    defaulted: Vec<String>,
 }
 
 impl fmt::Display for DroppedField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [dropped, defaulted] = [&self.dropped, &self.defaulted].map(|name| Safe(name));
-        write!(
-            f,
-            "the field `{dropped}` is unknown, and `{defaulted}` of the same struct is missing"
-        )
+        let dropped = Safe(&self.dropped);
+        let defaulted = self.defaulted.join("`, `");
+        let defaulted = Safe(&defaulted);
+        write!(f, "the field `{dropped}` is unknown, and the same struct lacks `{defaulted}`")
     }
 }
 
@@ -166,8 +169,11 @@ impl<'b> Comparison<'b> {
         let mut values = ignored.into_iter().filter(|(_, value)| *value != [cbor::NULL]);
         values.find_map(|(key, value)| {
             // Nothing is lost if the value equals the default.
-            let (defaulted, _) = missing.iter().find(|(_, default)| **default != value)?;
-            Some(DroppedField { dropped: name(key)?, defaulted: name(defaulted)? })
+            let defaulted = missing.iter().filter(|(_, default)| **default != value);
+            let defaulted =
+                Vec::from_iter(defaulted.filter_map(|(key, _)| name(key)).take(MAX_NAMES));
+            let dropped = name(key).filter(|_| !defaulted.is_empty())?;
+            Some(DroppedField { dropped, defaulted })
         })
     }
 

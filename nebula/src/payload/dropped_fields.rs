@@ -14,14 +14,14 @@ use crate::contract::MethodInfo;
 /// The maximum number of fields that a node reports, since peers choose their names.
 const MAX_FIELDS: usize = 1024;
 
-/// The fields that a node has dropped, by method or event. The flag is set until the latest drop is
-/// recorded as an incident.
+/// The fields that a node has dropped, by method or event and name. The value describes the latest
+/// drop, until that is recorded as an incident.
 #[derive(Debug, Default)]
-pub(crate) struct DroppedFieldLog(Mutex<BTreeMap<(String, DroppedField), bool>>);
+pub(crate) struct DroppedFieldLog(Mutex<BTreeMap<(String, String), Option<String>>>);
 
 impl DroppedFieldLog {
-    /// Runs `decode`, which must not panic. If it drops a field, that is an error if `denies`, and
-    /// is otherwise logged once.
+    /// Runs `decode`, which must not panic. A dropped field is logged once, and is an error if
+    /// `denies`.
     pub(crate) fn check<T>(
         &self,
         subject: &[&str],
@@ -29,10 +29,10 @@ impl DroppedFieldLog {
         decode: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
         match watch(decode) {
-            (Ok(_), Some(field)) if denies => Err(rejection(&field)),
             (Ok(value), Some(field)) => {
-                self.add(subject.join("."), field);
-                Ok(value)
+                let reason = if denies { rejection(&field) } else { field.to_string() };
+                self.add((subject.join("."), field.dropped), &reason);
+                if denies { Err(reason) } else { Ok(value) }
             }
             (decoded, _) => decoded,
         }
@@ -56,27 +56,26 @@ impl DroppedFieldLog {
     }
 
     #[cold]
-    fn add(&self, subject: String, field: DroppedField) {
-        let key = (subject, field);
+    fn add(&self, key: (String, String), reason: &str) {
         let mut fields = self.0.lock();
         let has_capacity = fields.len() < MAX_FIELDS || fields.contains_key(&key);
-        let is_new = has_capacity && fields.insert(key.clone(), true).is_none();
+        let is_new = has_capacity && fields.insert(key.clone(), Some(reason.to_owned())).is_none();
         drop(fields);
         if is_new {
             tracing::warn!(
                 target: "nebula::service::values",
                 subject = %Safe(&key.0),
-                reason = %key.1,
-                "dropped the value of a field; if the field was renamed, add `#[serde(alias)]`"
+                %reason,
+                "cannot read the value of a field; if the field was renamed, add `#[serde(alias)]`"
             );
         }
     }
 
     /// Records an incident for each field that was dropped since the last call.
     pub(crate) fn record_incidents(&self, mesh: &Mesh) {
-        for ((subject, field), is_pending) in &mut *self.0.lock() {
-            if std::mem::take(is_pending) {
-                mesh.note_incident(IncidentKind::DroppedField, subject, &field.to_string());
+        for ((subject, _), pending) in &mut *self.0.lock() {
+            if let Some(reason) = pending.take() {
+                mesh.note_incident(IncidentKind::DroppedField, subject, &reason);
             }
         }
     }
@@ -84,5 +83,7 @@ impl DroppedFieldLog {
 
 /// The error of a contract with `deny_dropped_fields`.
 pub(crate) fn rejection(field: &DroppedField) -> String {
-    format!("{field} (`deny_dropped_fields`); if the field was renamed, add `#[serde(alias)]`")
+    format!(
+        "{field}, which `deny_dropped_fields` rejects; if the field was renamed, add `#[serde(alias)]`"
+    )
 }

@@ -16,6 +16,7 @@ pub struct SampledType {
     pub(crate) round_trip: fn(&[u8]) -> Result<Vec<u8>, Malformed>,
 }
 
+#[derive(Clone)]
 pub(crate) struct TypeSamples {
     /// Values in CBOR.
     pub(crate) values: Vec<Vec<u8>>,
@@ -46,7 +47,9 @@ fn samples<T: Wire>() -> TypeSamples {
         TypeSamples { values, is_complete: names.is_some(), names: names.unwrap_or_default() };
     #[cfg(feature = "json")]
     if !samples.is_complete {
-        return with_schema_samples::<T>(samples);
+        let subject = format!("schema of {}", std::any::type_name::<T>());
+        let known = samples.clone();
+        return probing::isolate(&subject, || with_schema_samples::<T>(known)).unwrap_or(samples);
     }
     samples
 }
@@ -69,5 +72,20 @@ fn with_schema_samples<T: Wire>(mut samples: TypeSamples) -> TypeSamples {
     let mut definitions = SchemaDefinitions::default();
     let schema = find(&mut read, None, "", Direction::Written, &mut definitions);
     samples.is_complete = !samples.values.is_empty() && definitions.gaps("", &schema).is_empty();
+    add_aliases(&definitions.standalone(&schema), &mut samples.names);
     samples
+}
+
+/// Adds the names of the structs that have aliases. They are leaked, since only tests get here.
+#[cfg(feature = "json")]
+fn add_aliases(schema: &serde_json::Value, names: &mut Names) {
+    let fields = schema["properties"].as_object();
+    if let Some((fields, aliases)) = fields.zip(schema["x-aliases"].as_array()) {
+        let all =
+            fields.keys().map(String::as_str).chain(aliases.iter().filter_map(|it| it.as_str()));
+        names.insert(Vec::from_iter(all.map(|name| &*name.to_owned().leak())).leak());
+    }
+    let items = schema.as_array().into_iter().flatten();
+    let values = schema.as_object().into_iter().flat_map(|object| object.values());
+    items.chain(values).for_each(|part| add_aliases(part, names));
 }

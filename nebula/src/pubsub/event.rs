@@ -66,7 +66,7 @@ pub struct EventInfo {
     pub(super) key: &'static str,
     pub(super) keep_last: bool,
     pub(super) idempotent: bool,
-    pub(super) deny_dropped_fields: bool,
+    pub(crate) deny_dropped_fields: bool,
 }
 
 impl EventInfo {

@@ -104,6 +104,7 @@ macro_rules! release {
             #[derive(Deserialize, Serialize)]
             struct Buffered {
                 any: serde_json::Value,
+                plain: Query,
                 tagged: Tagged,
                 flattened: Flattened,
                 untagged: Untagged,
@@ -170,7 +171,8 @@ fn contract_check_reports_a_rename_in_every_message() {
     assert_eq!(removed_fields(old::EVENT, renamed::EVENT, |file| file), ["the event: `max`"]);
     assert_eq!(
         removed_fields(old::BUFFERED, renamed::BUFFERED, |file| file),
-        ["flattened", "tagged", "untagged"].map(|field| format!("the event: `{field}/max`"))
+        ["flattened", "plain", "tagged", "untagged"]
+            .map(|field| format!("the event: `{field}/max`"))
     );
 }
 
@@ -186,9 +188,31 @@ fn contract_check_accepts_only_the_intended_pair() {
 fn contract_check_accepts_a_rename_only_in_two_steps() {
     assert_eq!(reasons(old::SERVICE, first_step::SERVICE, |file| file), [""; 0]);
     assert_eq!(reasons(first_step::SERVICE, second_step::SERVICE, |file| file), [""; 0]);
+    let buffered = reasons(first_step::BUFFERED, second_step::BUFFERED, |file| file);
+    assert!(!buffered.concat().contains("plain/"), "{buffered:?}");
     let skipped = reasons(old::SERVICE, second_step::SERVICE, |file| file);
     assert_eq!(skipped.iter().filter(|it| it.contains("is now sent as `limit`")).count(), 5);
     assert_eq!(reasons(first_step::SERVICE, renamed::SERVICE, |file| file).len(), 5);
+}
+
+#[test]
+fn contract_check_reports_a_new_field_that_a_strict_node_would_reject() {
+    #[nebula::event(name = "Sold", deny_dropped_fields)]
+    #[derive(Deserialize, Serialize)]
+    struct Before {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+    }
+    #[nebula::event(name = "Sold", deny_dropped_fields)]
+    #[derive(Deserialize, Serialize)]
+    struct After {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+        channel: Option<String>,
+    }
+    let before: Check = |path| assert_event_contract::<Before>(path);
+    let reasons = reasons(before, |path| assert_event_contract::<After>(path), |file| file);
+    assert!(reasons.concat().contains("does not know `channel`"), "{reasons:?}");
 }
 
 /// The subjects of the node's incidents of dropped fields.
@@ -224,8 +248,8 @@ fn dropped_value_is_logged_once_and_recorded_by_its_receiver() {
         assert_eq!(incidents(&server).await, ["Query", "Search.argument", "Search.upload"]);
         assert_eq!(incidents(&client).await, ["Search.download", "Search.error", "Search.reply"]);
     });
-    assert_eq!(log.lines("`max` is unknown, and `limit`").len(), 3);
-    assert_eq!(log.lines("`limit` is unknown, and `max`").len(), 3);
+    assert_eq!(log.lines("`max` is unknown, and the same struct lacks `limit`").len(), 3);
+    assert_eq!(log.lines("`limit` is unknown, and the same struct lacks `max`").len(), 3);
 }
 
 #[test]
@@ -250,6 +274,7 @@ fn strict_server_rejects_what_would_lose_a_value() {
         }
         client.publish(old::FIVE).acknowledged().await.unwrap_err();
         assert!(events.next().await.unwrap().is_err());
+        assert_eq!(incidents(&server).await, ["Query", "Search.argument", "Search.upload"]);
     });
 }
 

@@ -14,7 +14,7 @@ fn dropped<T: Wire>(sent: Value) -> Option<String> {
     write(&sent, Format::Cbor, &mut bytes).unwrap();
     let (decoded, found) = watch(|| decode::<T>(&bytes, Format::Cbor));
     decoded.unwrap();
-    found.map(|found| format!("{} {}", found.dropped, found.defaulted))
+    found.map(|found| format!("{} {}", found.dropped, found.defaulted.join(" ")))
 }
 
 #[derive(Deserialize, Serialize)]
@@ -117,4 +117,14 @@ fn renamed_field_is_found_among_many_new_fields() {
     let new = (0..100).map(|number| (format!("a{number}"), Value::Null));
     let sent = new.chain([("index".into(), json!("a")), ("max".into(), json!(5))]);
     assert_eq!(dropped::<Query>(sent.collect()).as_deref(), Some("max limit"));
+}
+
+#[test]
+fn all_missing_fields_are_named() {
+    #[derive(Deserialize, Serialize)]
+    struct Page {
+        from: Option<u32>,
+        limit: Option<u32>,
+    }
+    assert_eq!(dropped::<Page>(json!({"max": 5})).as_deref(), Some("max from limit"));
 }

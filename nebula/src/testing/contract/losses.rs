@@ -12,6 +12,14 @@ use super::file::{Field, TypeFile, from_hex};
 use super::tree::CborTree;
 use crate::payload::sampled::SampledType;
 
+/// What the user has declared about changes of fields.
+#[derive(Clone, Copy)]
+pub(super) struct Rules<'a> {
+    /// The accepted pairs of fields, as `old -> new`.
+    pub(super) intended: &'a [String],
+    pub(super) denies_dropped_fields: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Losses {
     pub(super) reasons: BTreeSet<String>,
@@ -20,8 +28,8 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// Compares one type. `intended` lists the accepted pairs of fields, as `old -> new`.
-    pub(super) fn compare(&mut self, last: &TypeFile, ty: &SampledType, intended: &[String]) {
+    /// Compares one type.
+    pub(super) fn compare(&mut self, last: &TypeFile, ty: &SampledType, rules: Rules<'_>) {
         let names = &(ty.samples)().names;
         let seen = &mut BTreeSet::new();
         for text in &last.samples {
@@ -33,7 +41,7 @@ impl Losses {
             match (ty.round_trip)(&old.to_bytes()) {
                 Ok(kept) => {
                     let Some(new) = &CborTree::take(&mut &kept[..]) else { continue };
-                    Comparison { last, ty, names, seen, intended, old, new, losses: self }
+                    Comparison { last, ty, names, seen, rules, old, new, losses: self }
                         .values(("", old), ("", new));
                 }
                 Err(why) => {
@@ -54,7 +62,7 @@ struct Comparison<'a> {
     names: &'a Names,
     /// The structs whose defaults were compared. Samples repeat most of them.
     seen: &'a mut BTreeSet<Vec<String>>,
-    intended: &'a [String],
+    rules: Rules<'a>,
     old: &'a CborTree<'a>,
     new: &'a CborTree<'a>,
     losses: &'a mut Losses,
@@ -78,6 +86,7 @@ impl<'a> Comparison<'a> {
             BTreeSet::from_iter(new.entries().iter().filter_map(|(key, _)| key.as_text()));
         let is_first = self.seen.insert(old.struct_id(old_path));
         let mut removed = Vec::new();
+        let mut omits_a_field = false;
         for (key, value) in old.entries() {
             let path = key.entry_path(old_path);
             let name = key.as_text().unwrap_or_default();
@@ -104,10 +113,21 @@ impl<'a> Comparison<'a> {
             let new_path = new_key.entry_path(new_path);
             let new_name = new_key.as_text().unwrap_or_default();
             added.remove(new_name);
+            omits_a_field |= self.old_fields(&path).any(|field| field.omitted);
             if is_first && self.old_fields(&path).next().is_some() {
                 self.compare_defaults(&path, &kept.field(&new_path, new_name, self.names));
             }
             self.values((&path, value), (&new_path, new_value));
+        }
+        let unknown = added.first().or(removed.first().map(|(_, name)| name));
+        let lacks_a_field = omits_a_field || !(added.is_empty() || removed.is_empty());
+        if let Some(name) = unknown.filter(|_| self.rules.denies_dropped_fields && lacks_a_field) {
+            let path = self.shown(&format!("{old_path}/{name}"));
+            self.losses.reasons.insert(format!(
+                "one release does not know `{path}`, and another field of that struct may be \
+                 missing, so `deny_dropped_fields` rejects the message; add and remove fields in \
+                 separate releases, and not beside `skip_serializing_if`"
+            ));
         }
         for (path, name) in removed {
             self.removed(&path, name, &added);
@@ -124,7 +144,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn is_intended(&self, old: &str, new: &str) -> bool {
-        let mut pairs = self.intended.iter().filter_map(|pair| pair.split_once("->"));
+        let mut pairs = self.rules.intended.iter().filter_map(|pair| pair.split_once("->"));
         pairs.any(|pair| (pair.0.trim(), pair.1.trim()) == (old, new))
     }
 

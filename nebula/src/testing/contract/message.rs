@@ -8,7 +8,7 @@ use nebula_util::probing;
 
 use super::fields;
 use super::file::{Samples, TypeFile, from_hex, to_hex};
-use super::losses::Losses;
+use super::losses::{Losses, Rules};
 use super::tree::{CborTree, FieldPaths};
 use crate::payload::sampled::{SampledType, TypeSamples};
 
@@ -70,13 +70,13 @@ impl Message<'_> {
     }
 
     /// Lists the reasons why the two releases cannot exchange this message.
-    pub(super) fn compare(&self, last: &Samples, intended: &[String]) -> Vec<String> {
+    pub(super) fn compare(&self, last: &Samples, rules: Rules<'_>) -> Vec<String> {
         let mut losses = Losses::default();
         let old_types = last.types.clone().unwrap_or_else(|| self.split_samples(last));
         for (position, ty) in self.types.iter().enumerate() {
             let by_name = old_types.iter().find(|old| old.path == ty.path);
             if let Some(old) = by_name.or(old_types.get(position).filter(|_| self.is_positional)) {
-                losses.compare(old, ty, intended);
+                losses.compare(old, ty, rules);
             }
         }
         let Losses { mut reasons, safely_renamed } = losses;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use nebula_codec::shape::samples_of;
 
 use self::file::{ContractFile, MethodFile, from_hex};
+use self::losses::Rules;
 use self::message::Message;
 use crate::bootstrap::serve::Servable;
 use crate::contract::MethodInfo;
@@ -40,11 +41,12 @@ use crate::service::serve::Dispatch;
 /// - The current types must be able to read the samples, and must still send each field that the
 ///   last release requires.
 /// - No field may disappear while one with a default appears in the same struct, because a renamed
-///   field would lose its value. If the two are unrelated, write `intended = ["old -> new"]` at the
-///   top of the file.
+///   field would lose its value. If the two are unrelated, add `"old -> new"` to the list
+///   `intended` in the file.
 /// - A field may take a name that the last release has as an alias. Aliases are not recorded in
-///   files of 0.1.1 and earlier, nor for a type that contains `flatten`, `tag`, `untagged` or
-///   `serde_json::Value`: list such a rename under `intended`.
+///   files of 0.1.1 and earlier, nor inside `flatten`, `tag` or `untagged`: list such a rename
+///   under `intended`.
+/// - With `deny_dropped_fields`, no change may cause that option to reject a message.
 /// - A field that `skip_serializing_if` omits must keep its default. `None`, booleans, empty
 ///   values, unit variants and the integers from -1 to 1000 are told apart.
 ///
@@ -118,7 +120,10 @@ pub fn assert_event_contract<E: Event>(path: impl AsRef<Path>) {
         file
     };
     let compare = |last: &ContractFile| match &last.event {
-        Some(samples) if last.service == name => event.compare(samples, &last.intended),
+        Some(samples) if last.service == name => {
+            let denies_dropped_fields = E::INFO.deny_dropped_fields;
+            event.compare(samples, Rules { intended: &last.intended, denies_dropped_fields })
+        }
         _ => vec![format!("the name or the version has changed from `{}`", last.service)],
     };
     if let Err(reason) = check(&name, path.as_ref(), describe, compare) {
@@ -265,11 +270,13 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
         }
         let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
         let messages = MethodMessages::new(today, &*values, key.unwrap_or_default());
-        breaks.extend(messages.arguments.compare(&method.arguments, &last.intended));
+        let denies_dropped_fields = today.denies_dropped_fields();
+        let rules = Rules { intended: &last.intended, denies_dropped_fields };
+        breaks.extend(messages.arguments.compare(&method.arguments, rules));
         if let Some((input, old)) = messages.input.as_ref().zip(method.input.as_ref()) {
-            breaks.extend(input.compare(old, &last.intended));
+            breaks.extend(input.compare(old, rules));
         }
-        breaks.extend(messages.reply.compare(&method.reply, &last.intended));
+        breaks.extend(messages.reply.compare(&method.reply, rules));
     }
     breaks
 }
