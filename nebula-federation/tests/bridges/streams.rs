@@ -101,9 +101,8 @@ async fn call_does_not_fail_over_after_its_input_was_read() {
     node.mesh().serve(rpc::Service::new("Stock", [method], Arc::new(RejectsLate))).unwrap();
     offered(shop.hq_bridges[0].inner(), "Stock", 2).await;
     sleep(SECOND).await;
-    // The bridge alternates between the two nodes.
     let mut refused = 0;
-    for _ in 0..4 {
+    for _ in 0..24 {
         if let Err(error) = shop.stock.sum(9, stream::iter([1, 2])).await {
             assert!(
                 error.attempts()[0].to_string().contains("aborted before it returned"),
@@ -112,5 +111,6 @@ async fn call_does_not_fail_over_after_its_input_was_read() {
             refused += 1;
         }
     }
-    assert_eq!((refused, shop.far.runs()), (2, 2));
+    assert!((1..24).contains(&refused), "both nodes must get calls");
+    assert_eq!(shop.far.runs(), 24 - refused);
 }

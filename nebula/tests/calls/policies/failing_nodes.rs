@@ -122,10 +122,10 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
     for _ in 0..2 {
         site.who.read().hedge().timeout(SECOND).await.unwrap_err();
     }
-    site.a.hang(false);
-    let (answers, slow) = calls(&site, SECOND, 100 * MS).await;
-    // At most one of the two nodes is ejected, and it may be either.
-    assert!(slow <= 1 && answers.iter().all(|answer| answer == "a"), "{slow} {answers:?}");
+    for node in &site.nodes {
+        let view = site.web.cluster().route_view(site.web.id(), "Who", "read", None).await.unwrap();
+        assert!(view.candidates.iter().any(|it| it.id == node.id() && it.is_ejected), "{view:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,7 +177,7 @@ async fn outlier_is_called_when_the_other_node_is_full() {
     let [a, b] = &site.nodes;
     for _ in 0..2 {
         site.b.hang(true);
-        site.who.write().to(b.id()).timeout(100 * MS).await.unwrap_err();
+        site.who.narrow().to(b.id()).timeout(100 * MS).await.unwrap_err();
     }
     site.b.hang(false);
     site.a.hang(true);
@@ -216,31 +216,18 @@ async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     assert_eq!(error.attempts().len(), 1, "{error:#}");
 }
 
-/// Has methods that reply immediately, after an hour, or never.
 #[service(global)]
 trait Mixed {
-    #[api(idempotent)]
-    async fn quick(&self) -> String;
     #[api(timeout = "2h")]
-    async fn hour(&self) -> String;
-    #[api(idempotent)]
-    async fn hang(&self) -> String;
+    async fn wait(&self, seconds: u32) -> String;
 }
 
 struct Works(&'static str);
 
 impl Mixed for Works {
-    async fn quick(&self) -> String {
+    async fn wait(&self, seconds: u32) -> String {
+        sleep(seconds * SECOND).await;
         self.0.into()
-    }
-
-    async fn hour(&self) -> String {
-        sleep(3600 * SECOND).await;
-        self.0.into()
-    }
-
-    async fn hang(&self) -> String {
-        std::future::pending().await
     }
 }
 
@@ -253,16 +240,16 @@ async fn outlier_is_called_again_although_its_first_probe_call_still_runs() {
     met(&web, &[&a, &b]).await;
     let mixed = MixedClient::new(&web).with(|options| options.policy(Policy::RoundRobin));
     for _ in 0..2 {
-        mixed.hang().to(b.id()).timeout(100 * MS).await.unwrap_err();
+        mixed.wait(3600).to(b.id()).timeout(100 * MS).await.unwrap_err();
     }
     sleep(3 * SECOND).await;
     // The node is due for a probe. This call is the probe, and runs normally.
     let (client, id) = (mixed.clone(), b.id());
-    let long = tokio::spawn(async move { client.hour().to(id).await });
+    let long = tokio::spawn(async move { client.wait(3600).to(id).await });
     let answers = async |calls: usize| {
         let mut answers = Vec::new();
         for _ in 0..calls {
-            answers.push(mixed.quick().await.unwrap());
+            answers.push(mixed.wait(0).await.unwrap());
             sleep(SECOND).await;
         }
         answers
