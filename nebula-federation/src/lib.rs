@@ -28,7 +28,7 @@
 //!
 //! A call fails over to a bridge if no local node serves the method, or if all are unresponsive,
 //! overloaded or not accepting calls. The bridge first tries the cluster with the lowest round-trip
-//! time, and the least loaded node there. It has no outlier detection.
+//! time, and chooses among the nodes there as a local caller would.
 //!
 //! | feature | across a bridge |
 //! |---|---|
@@ -108,15 +108,12 @@ mod directory;
 mod error;
 mod events;
 mod forward;
-mod keyed;
 mod names;
-mod node_types;
 mod offers;
 mod peering;
 mod quota;
 mod route;
 mod state;
-mod streams;
 
 pub use bridge::{Bridge, BridgeBuilder};
 pub use error::BridgeError;

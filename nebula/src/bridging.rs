@@ -12,6 +12,8 @@
 //! assert_eq!(any_cluster("Stock"), "nebula.bridged.Stock");
 //! ```
 
+#[doc(hidden)]
+pub use crate::client::forward::{Forwarder, Hop, Target};
 pub use crate::contract::bridges::{
     BRIDGE_METHOD, CLUSTERS_METADATA, CallHints, HINTS_HEADER, IMPORTS_PREFIX,
     KNOWN_CLUSTERS_METADATA, READABLE_TYPES_HEADER, VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER,
@@ -19,3 +21,15 @@ pub use crate::contract::bridges::{
 };
 pub use crate::node::drain_guard::DrainGuard;
 pub use crate::pubsub::bridging::{Delivery, EventCursor, ObserverGuard, OpaqueBatch};
+
+/// Creates a forwarder that sends calls of these methods from `node`. It `is_last_hop` if its
+/// targets run them. Not a stable API.
+#[doc(hidden)]
+pub fn forwarder(
+    node: &crate::Node,
+    service: &str,
+    methods: &[&str],
+    is_last_hop: bool,
+) -> Forwarder {
+    Forwarder::new(node.calls(), service, methods, is_last_hop)
+}

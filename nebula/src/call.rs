@@ -41,13 +41,11 @@ pub use crate::client::error::CallError;
 pub use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 pub use crate::client::error::attempt_log::AttemptLog;
 pub use crate::client::error::candidate_report::{CandidateReport, NoTarget};
-pub use crate::client::error::fanout_error::{FirstError, QuorumError};
 pub use crate::client::fanout::agreed::Agreed;
 pub use crate::client::fanout::all::All;
 pub use crate::client::fanout::multicast::Multicast;
 pub use crate::client::fanout::quorum::{First, Quorum};
 pub use crate::client::fanout::rolling::{Rolling, RollingError};
-pub use crate::client::fanout::scatter::scatter;
 pub use crate::client::future::Unicast;
 pub use crate::client::key::{
     ChoosesNodes, EXCLUSIVE_METADATA, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key,
@@ -55,7 +53,9 @@ pub use crate::client::key::{
 pub use crate::client::options::Options;
 #[cfg(feature = "json")]
 pub use crate::client::raw::RawCall;
+pub use crate::client::reply::fanout_error::{FirstError, QuorumError};
 pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
+pub use crate::client::scatter::scatter;
 pub use crate::client::stored::{ConcurrencyLimits, StoreError, StoredCall};
 pub use crate::client::strategy::agreement::{Agreement, AgreementError, Answers};
 pub use crate::client::strategy::threshold::{

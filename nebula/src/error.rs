@@ -168,7 +168,7 @@ mod tests {
     use crate::client::error::attempt::tests::attempt;
     use crate::client::error::attempt_log::AttemptLog;
     use crate::client::error::candidate_report::{CandidateReport, NoTarget};
-    use crate::client::error::fanout_error::{FirstError, QuorumError};
+    use crate::client::reply::fanout_error::{FirstError, QuorumError};
 
     fn shown(error: &Error) -> (String, String, String) {
         (error.to_string(), format!("{error:#}"), format!("{error:?}"))

@@ -126,6 +126,7 @@ pub mod prelude;
 pub mod pubsub;
 pub mod registry;
 pub mod remote_error;
+mod routing;
 mod schema_macros;
 mod service;
 pub mod shared;

@@ -7,7 +7,7 @@ pub use macula_macros::{IntoStatus, api, sel, service};
 pub use crate::client::call::Call;
 pub use crate::client::error::CallError;
 pub use crate::client::error::attempt::Executed;
-pub use crate::client::error::fanout_error::{FirstError, QuorumError};
+pub use crate::client::reply::fanout_error::{FirstError, QuorumError};
 pub use crate::client::reply::{Entry, Replies, Reply, Votes};
 pub use crate::client::strategy::threshold::{at_least, available_majority, majority};
 pub use crate::cluster::{Selector, Topology, node, tag};

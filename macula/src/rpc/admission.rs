@@ -338,6 +338,20 @@ impl Gate {
             || self.limits.as_ref().is_some_and(|limits| limits.is_any_congested())
     }
 
+    /// The queued calls that a new call of `method` would compete with, and whether the gate
+    /// [falls behind](Self::is_congested) for that method. Another method's adaptive limit or
+    /// slowness does not count, and neither does slowness that is ten seconds old.
+    #[doc(hidden)]
+    pub fn backlog(&self, method: u64) -> (usize, bool) {
+        let limits = self.limits.as_ref().filter(|limits| limits.is_any_congested());
+        let (queued, is_congested) = match &self.outer {
+            Some(outer) => outer.backlog(method),
+            None => limits.map_or((0, false), |limits| limits.backlog(method)),
+        };
+        let waiting = self.slots.waiting();
+        (queued + waiting, is_congested || waiting > self.max_concurrent)
+    }
+
     /// Waits until no call is running or queued, including calls that enter in the meantime.
     ///
     /// This method is cancel safe.

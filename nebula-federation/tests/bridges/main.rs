@@ -10,6 +10,7 @@ mod failures;
 mod fixture;
 mod keyed;
 mod multicast;
+mod routing;
 mod spokes;
 mod streams;
 mod trust;

@@ -12,20 +12,20 @@ use tokio::time::Instant;
 use crate::bootstrap::gauges::PeriodicNodeMetrics;
 #[cfg(feature = "metrics")]
 use crate::bootstrap::method_metrics::MethodMetrics;
-use crate::client::service_history::ServiceHistories;
 use crate::client::statistics::CallStatistics;
 use crate::cluster::call_history::ServedCallHistory;
 use crate::cluster::live::ClusterObserver;
 use crate::cluster::{Nodes, Runtime};
 use crate::contract::is_internal_service;
 use crate::diagnostics::HistoryRecorder;
+use crate::routing::router::Routers;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
     slots: Arc<ServiceSlots>,
-    histories: Arc<ServiceHistories>,
+    routers: Arc<Routers>,
     statistics: Arc<CallStatistics>,
     /// The services and methods that had an adaptive limit at the last sample.
     limited: BTreeSet<(&'static str, &'static str)>,
@@ -40,14 +40,14 @@ impl NodeMonitor {
     pub(super) fn new(
         node: &str,
         slots: Arc<ServiceSlots>,
-        histories: Arc<ServiceHistories>,
+        routers: Arc<Routers>,
         statistics: Arc<CallStatistics>,
         recorder: HistoryRecorder,
     ) -> Self {
         let _ = node;
         Self {
             slots,
-            histories,
+            routers,
             statistics,
             limited: BTreeSet::new(),
             recorder,
@@ -69,7 +69,10 @@ impl NodeMonitor {
         for served in self.slots.all().iter().filter(|served| served.is_congested()) {
             for info in served.info().methods() {
                 let gate = served.gate(info.position());
-                let Some(limit) = gate.adaptive_limit(info.wire_id()) else { continue };
+                // Reading the backlog also expires the slowness of a method that gets no calls.
+                let (_, is_congested) = gate.backlog(info.wire_id());
+                let limit = gate.adaptive_limit(info.wire_id()).filter(|_| is_congested);
+                let Some(limit) = limit else { continue };
                 let (service, method) = (served.info().service_name(), info.method_name());
                 self.limited.insert((service, method));
                 if !before.remove(&(service, method)) {
@@ -127,7 +130,8 @@ impl ClusterObserver for NodeMonitor {
         sample.queued = u32::try_from(queued).unwrap_or(u32::MAX);
         self.recorder.add_sample(mesh, sample);
         self.log_limits();
-        self.histories.prune(&mesh.view());
+        let view = mesh.view();
+        self.routers.tick(Instant::now(), |node| view.node(node).is_some());
         #[cfg(feature = "metrics")]
         {
             self.gauges.refresh(mesh, &self.slots, self.recorder.missed_nodes());

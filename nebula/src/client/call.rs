@@ -12,7 +12,6 @@ use macula::rpc::admission::Priority;
 use tokio::time::Instant;
 
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
-use crate::client::candidates::pick::{NodePicker, RepeatedPick};
 use crate::client::cast::Cast;
 use crate::client::error::CallError;
 use crate::client::fanout::all::All;
@@ -21,6 +20,7 @@ use crate::client::future::Unicast;
 use crate::client::key::ChoosesNodes;
 use crate::client::method::{CalledMethod, ClientType};
 use crate::client::not_a_future::not_a_future;
+use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::reply::FullReply;
 use crate::client::state::ClientState;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget, Threshold};

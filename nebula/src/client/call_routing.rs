@@ -12,11 +12,7 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// preferred nodes are missing, unresponsive, ejected, rejecting calls or [falling
     /// behind](crate::guide::overload).
     ///
-    /// At most half of the candidates are ejected, and errors that the preferred nodes return alike
-    /// may eject none. Calls can therefore stay with preferred nodes whose handlers all fail or
-    /// hang.
-    ///
-    /// A service falls behind if it has an adaptive limit, if its calls have become several times
+    /// A method falls behind if it has an adaptive limit, if its calls have become several times
     /// slower than usual, or if more calls are queued than its fixed limit lets run.
     ///
     /// ```
@@ -34,14 +30,14 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     }
 
     /// Splits traffic: sends a fraction of the calls to a group of nodes, such as a canary, and the
-    /// rest to the other nodes. Each side is the fallback of the other, as for
-    /// [`prefer`](Self::prefer).
+    /// rest to the other nodes. The calls in the share [`prefer`](Self::prefer) the group.
     ///
     /// The side is random, unless the call has a [`share_key`](Self::share_key) or a
     /// [sticky](crate::Policy::sticky) policy.
     ///
-    /// The fraction is not an upper bound: if the other nodes fall behind, even a share of zero
-    /// gets calls. Use a selector to exclude nodes.
+    /// The fraction is a ceiling, even while the other nodes are slow or ejected. The group gets
+    /// another call only if all of those are unreachable, or the call has failed over from each. Use
+    /// a selector to exclude nodes.
     ///
     /// ```
     /// # use nebula::{Share, prelude::*};

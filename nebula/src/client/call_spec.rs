@@ -7,10 +7,10 @@ use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use crate::client::calling_node::CallingNode;
-use crate::client::candidates::pick::NodePicker;
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
+use crate::client::picker::NodePicker;
 use crate::client::state::{ClientState, MethodDefaults};
 use crate::client::statistics::CallRecorder;
 use crate::cluster::Selector;

@@ -29,7 +29,6 @@ use crate::client::method::CalledMethod;
 use crate::client::observe::outcome_of_error;
 use crate::client::reply::NodeRef;
 use crate::client::routing::RoutingTable;
-use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
@@ -62,7 +61,6 @@ pub(crate) struct CallingNode {
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
     pub(crate) routing: RoutingTable,
-    pub(crate) choices: CallRandomSource,
     pub(crate) routes: ProviderCache,
     /// Like `routes`, for bridges.
     pub(crate) far_routes: ProviderCache,

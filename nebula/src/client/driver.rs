@@ -1,7 +1,7 @@
 //! Drives a unicast call: makes an attempt on the next candidate, then retries, fails over or
 //! finishes, depending on the result.
 //!
-//! That decision is made in [`retry`](crate::client::strategy::retry). Dropping the driver cancels
+//! The call's [`Route`] makes those decisions. Dropping the driver cancels
 //! the attempts in flight.
 
 mod confirm;
@@ -19,22 +19,22 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::encoded_args::{EncodedArgs, has_args, is_input_taken};
-use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
 use crate::client::calling_node::{CallingNode, enter, in_runtime};
-use crate::client::candidates::order::CandidateOrder;
-use crate::client::candidates::pick::{NodePicker, RepeatedPick};
 use crate::client::candidates::{Candidates, NoCandidates, WaitUntil, cancelled};
 use crate::client::counters;
+use crate::client::encoded_args::{EncodedArgs, has_args, is_input_taken};
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
+use crate::client::failed::FailedAttempt;
+use crate::client::peers;
+use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::plan::{CallPlan, TargetFilter};
-use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
-use crate::cluster::choices::CallRandom;
 use crate::payload::values::CallPayload;
+use crate::routing::failover::{RetryDecision, RetryFacts};
+use crate::routing::route::Route;
 use crate::service::sequencer::Ticket;
 use crate::service::served::ServedService;
 
@@ -44,16 +44,15 @@ pub(crate) struct CallDriver {
     own_node: Option<Arc<CallingNode>>,
     plan: CallPlan,
     candidates: Candidates,
-    /// The order of the candidates. `None` while only the local service has been tried.
-    order: Option<CandidateOrder>,
-    /// The call's random numbers. `None` until there are candidates to choose between.
-    draw: Option<CallRandom>,
+    /// Has not begun while only the local service has been tried.
+    route: Route,
+    /// Finds another candidate while the running attempt waits for its dial.
+    dial_race: Option<BoxFuture<'static, Option<usize>>>,
     /// The call's pick closure, if it can run again.
     repick: Option<Box<RepeatedPick>>,
     /// Makes later calls to the same actor wait.
     ticket: Option<Box<Ticket>>,
     args: EncodedArgs,
-    failover: FailoverMachine,
     log: AttemptLog,
     /// The attempt in flight.
     running: Option<RunningAttempt>,
@@ -73,7 +72,7 @@ pub(crate) enum NextStep {
     End(Result<(), CallError>),
     /// Look up the candidates again after this backoff.
     StartOver(Duration),
-    /// A node was lost: find out which of the other candidates are alive.
+    /// A node was lost, or this process was frozen: find out which candidates are alive.
     Confirm,
 }
 
@@ -83,17 +82,16 @@ pub(crate) type CandidateSearch<'a> = BoxFuture<'a, Result<Box<CallDriver>, Call
 impl CallDriver {
     /// Creates the driver of a call that has no candidates yet.
     pub(crate) fn new(own_node: Option<Arc<CallingNode>>, plan: CallPlan) -> Box<Self> {
-        let failover = FailoverMachine::new(1, plan.idempotent);
+        let route = Route::new(plan.idempotent);
         Box::new(Self {
             own_node,
             plan,
             candidates: Candidates::default(),
-            order: None,
-            draw: None,
+            route,
+            dial_race: None,
             repick: None,
             ticket: None,
             args: EncodedArgs::default(),
-            failover,
             log: AttemptLog::default(),
             running: None,
             hedged: None,
@@ -167,28 +165,36 @@ impl CallDriver {
         in_runtime(node, search).boxed()
     }
 
-    /// Adopts the candidates that were found, and schedules an attempt on the first candidate.
+    /// Adopts the candidates that were found, and schedules an attempt, unless the route must
+    /// [confirm](Self::confirm) a candidate first.
     fn adopt(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
-        let Some(own_node) = &self.own_node else { return Ok(()) };
         let candidates = found
             .map_err(|none| none.into_call_error(&self.plan, self.log.take(&self.plan.method)))?;
-        self.plan.bridged_id = candidates.bridged_id;
-        self.plan.pin_signature(own_node, &candidates.nodes);
-        let order = candidates.order(own_node, &self.plan, &mut self.draw);
-        match &self.order {
-            None => {
-                self.plan.service().inspect(|service| service.retries.deposit());
-                self.failover = FailoverMachine::new(order.len(), self.plan.idempotent);
-            }
-            Some(_) => self.failover.recount(order.len()),
-        }
-        if self.plan.hedge && candidates.nodes.len() > 1 {
-            let _entered = enter(Some(own_node));
+        self.starts_next = self.route.has_begun()
+            || self.plan.policy.is_keyed()
+            || !self
+                .plan
+                .router()
+                .is_some_and(|it| Route::must_confirm_first(it, self.plan.started));
+        self.is_fresh &= self.starts_next;
+        self.begin_round(candidates);
+        if self.plan.hedge && self.candidates.nodes.len() > 1 {
+            let _entered = enter(self.own_node.as_deref());
             let history = self.plan.history.as_ref();
             self.hedge = history.map(|method| Box::pin(sleep(method.latency.get())));
         }
-        (self.candidates, self.order, self.starts_next) = (candidates, Some(order), true);
         Ok(())
+    }
+
+    fn begin_round(&mut self, candidates: Candidates) {
+        let Self { own_node: Some(own_node), plan, route, .. } = self else { return };
+        plan.bridged_id = candidates.bridged_id;
+        plan.pin_signature(own_node, &candidates.nodes);
+        route.failover.idempotent = plan.idempotent;
+        if let Some(providers) = candidates.providers(Some(own_node), plan) {
+            route.begin_round(&providers, plan.started);
+        }
+        self.candidates = candidates;
     }
 
     /// Makes attempts until the call completes or needs new candidates.
@@ -208,8 +214,8 @@ impl CallDriver {
             }
             let next = match ended.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
                 Some(Ok(())) => {
-                    if self.failover.charged() > 0 {
-                        self.refund_retries(payload);
+                    if self.route.failover.charged() > 0 && !payload.is_error() {
+                        self.plan.router().inspect(|router| self.route.refund(router));
                     }
                     // The slower of two hedged attempts is not a cancelled call.
                     (self.running, self.hedged) = (None, None);
@@ -219,23 +225,13 @@ impl CallDriver {
                     let can_repeat = self.args.kept.is_some() || has_args(payload);
                     self.failed(*error, is_input_taken(payload), can_repeat)
                 }
-                None if self.hedge_is_due(task) => None,
+                None if self.running.is_none() && self.hedged.is_none() => Some(NextStep::Confirm),
+                None if self.loses_dial_race(task) || self.hedge_is_due(task) => None,
                 None => return Poll::Pending,
             };
             if let Some(next) = next {
                 return Poll::Ready(next);
             }
-        }
-    }
-
-    /// Refunds the call's retries to the retry budget, unless the reply is an error. That error may
-    /// come from a failing dependency, whose load must not multiply along a chain of calls.
-    #[cold]
-    fn refund_retries(&self, payload: &mut dyn CallPayload) {
-        if let Some(service) =
-            self.plan.service().filter(|it| it.is_adaptive() && !payload.is_error())
-        {
-            service.retries.refund(self.failover.charged());
         }
     }
 
@@ -272,7 +268,7 @@ impl CallDriver {
         &mut self,
         payload: &dyn CallPayload,
     ) -> Option<Box<FailedAttempt>> {
-        let Self { own_node, plan, candidates, running, failover, .. } = self;
+        let Self { own_node, plan, candidates, running, route, .. } = self;
         let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
         else {
             return None;
@@ -281,7 +277,7 @@ impl CallDriver {
         if !may_leave || !attempt.is_node_unresponsive() || is_input_taken(payload) {
             return None;
         }
-        if !failover.may_lose_another(&plan.service()?.retries) {
+        if !route.may_lose_another(plan.router()?) {
             return None;
         }
         plan.local = own_node.serving(&plan.method);
@@ -310,8 +306,8 @@ impl CallDriver {
         if began >= self.plan.term.deadline() {
             return Err(CallError::Deadline(self.log.take(&self.plan.method)));
         }
-        let Self { own_node, plan, candidates, order, args, running, hedged, log, .. } = self;
-        let next = order.as_mut().and_then(CandidateOrder::next);
+        let Self { own_node, plan, candidates, route, args, running, hedged, log, .. } = self;
+        let next = candidates.providers(own_node.as_deref(), plan).and_then(|it| route.next(&it));
         let node = next.and_then(|at| candidates.nodes.get(at));
         let (Some(own_node), Some(node)) = (own_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
@@ -321,11 +317,22 @@ impl CallDriver {
             || self.repick.as_ref().is_some_and(|pick| pick.has_others)
             || own_node.mesh.has_relayed_path(&node.id);
         // Abandoning the last node when it stalls would only fail the call.
-        let stays = self.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
+        let stays = route.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
         let can_fail_over = has_other && !stays;
         let keeps_args = plan.hedge;
-        let options =
-            AttemptOptions { began, keeps_args, can_fail_over, moved: None, task: Some(task) };
+        let may_race = running.is_none() && hedged.is_none() && !plan.policy.is_keyed();
+        self.dial_race = may_race
+            .then(|| peers::race_dial(&own_node.mesh, route, plan.term.deadline()))
+            .flatten();
+        let is_raced = self.dial_race.is_some();
+        let options = AttemptOptions {
+            began,
+            keeps_args,
+            can_fail_over,
+            is_raced,
+            moved: None,
+            task: Some(task),
+        };
         match RunningAttempt::start(Some(own_node), plan, node, (args, payload), options) {
             Ok(attempt) => {
                 match running {
@@ -347,12 +354,11 @@ impl CallDriver {
     /// Whether to start a hedged attempt alongside the slow attempt.
     fn hedge_is_due(&mut self, task: &mut Context<'_>) -> bool {
         let (Some(timer), Some(own_node)) = (&mut self.hedge, &self.own_node) else { return false };
-        if !self.failover.has_next() || timer.poll_unpin(task).is_pending() {
+        if !self.route.has_next() || timer.poll_unpin(task).is_pending() {
             return false;
         }
         self.hedge = None;
-        self.starts_next =
-            self.plan.service().is_some_and(|service| self.failover.hedge(&service.retries));
+        self.starts_next = self.plan.router().is_some_and(|router| self.route.hedge(router));
         if self.starts_next {
             counters::count(counters::HEDGES, &own_node.name);
         }
@@ -368,7 +374,7 @@ impl CallDriver {
         is_input_taken: bool,
         can_repeat: bool,
     ) -> Option<NextStep> {
-        self.plan.method.explain(&mut error.attempt.outcome);
+        error.explain(&self.plan.method);
         if is_input_taken {
             // Only the handler reads the input, so the method must have run.
             error.attempt.executed = Executed::Yes;
@@ -386,29 +392,31 @@ impl CallDriver {
             running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
             return Some(self.end(error));
         };
-        if self.order.is_none() {
+        if !self.route.has_begun() {
             self.find_other_candidates();
         }
         if !is_waiting {
             self.pick_again_after(failed);
             self.fail_over_to_bridges_after(failed);
         }
-        let Self { own_node: Some(own_node), plan, candidates, draw, failover, .. } = self else {
+        let Self { own_node: Some(own_node), plan, candidates, route, .. } = self else {
             return Some(self.end(error));
         };
-        let Some(service) = plan.service() else { return Some(self.end(error)) };
-        let rng = &mut draw.get_or_insert_with(|| candidates.draw(own_node, plan)).rng;
-        let remaining = plan.remaining();
-        let step = failover.after_failure(failed, is_waiting, remaining, &service.retries, rng);
+        let Some(providers) = candidates.providers(Some(own_node), plan) else {
+            return Some(self.end(error));
+        };
+        let deadline = plan.term.deadline();
+        let step =
+            route.after_failure(&providers, failed, error.attempt.elapsed, deadline, is_waiting);
         if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
             counters::count(counters::RETRIES, &own_node.name);
         }
         let next = match step {
             Some(RetryDecision::GiveUp) => {
-                if failover.lacks_budget() {
+                if route.failover.lacks_budget() {
                     self.log.set_lacks_budget();
                 }
-                if failover.has_lost_too_many() {
+                if route.failover.has_lost_too_many() {
                     let (service, method) = plan.method.names();
                     let node = &*error.attempt.name;
                     tracing::warn!(
@@ -438,16 +446,11 @@ impl CallDriver {
     /// Finds the other candidates after the local service has rejected the call. An attempt on any
     /// of them counts as an ordinary retry.
     fn find_other_candidates(&mut self) {
-        let Self { own_node, plan, draw, .. } = self;
-        let for_others = matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_));
-        let Some(own_node) = own_node.as_ref().filter(|_| for_others) else { return };
-        plan.service().inspect(|service| service.retries.deposit());
-        let others = Candidates::now(own_node, plan).unwrap_or_default();
-        plan.bridged_id = others.bridged_id;
-        plan.pin_signature(own_node, &others.nodes);
-        let order = others.order(own_node, plan, draw);
-        self.failover = FailoverMachine::new(order.len() + 1, plan.idempotent);
-        (self.candidates, self.order) = (others, Some(order));
+        if let (Some(own_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
+            (&self.own_node, &self.plan.targets)
+        {
+            self.begin_round(Candidates::now(own_node, &self.plan).unwrap_or_default());
+        }
     }
 
     /// Records a failure in the node's failed-call log, for operators.

@@ -15,7 +15,6 @@ use std::task::{Context, Poll, ready};
 use tokio::task::coop::poll_proceed;
 
 use crate::client::attempt::local::{LocalStart, run_inline};
-use crate::client::attempt::local_health::report_failure;
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::CallingNode;
 use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
@@ -25,12 +24,14 @@ use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
 use crate::client::routing::CallRouting;
-use crate::client::service_history::AttemptOutcome;
 use crate::client::state::ClientHome;
+use crate::client::tracked::TrackedAttempt;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::shape::ShapeOf as _;
 use crate::payload::values::{CallPayload, CallValues};
+use crate::routing::health::Ticket;
+use crate::routing::outcome::Outcome;
 use crate::service::served::ServedService;
 use crate::service::slot::ServedServiceRef;
 
@@ -282,9 +283,11 @@ fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPa
     else {
         return;
     };
-    let (method, call) = ((history, spec.method.wire_id()), (start.started, start.term.deadline()));
-    let is_comparable = matches!(spec.target, CallTarget::Unsaid);
-    report_failure(own_node, method, call, is_comparable, AttemptOutcome::MethodError);
+    let ticket = Ticket::local(start.started, matches!(spec.target, CallTarget::Unsaid));
+    let method = spec.method.wire_id();
+    if let Some(mut tracked) = TrackedAttempt::local(own_node, &history.router, method, ticket) {
+        tracked.set(Outcome::MethodError, Some(start.term.deadline()));
+    }
 }
 
 /// The first step of a call.
@@ -332,7 +335,7 @@ fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedServ
 
 #[inline(always)]
 fn is_local_in_doubt(spec: &CallSpec<'_>) -> bool {
-    spec.defaults().history.as_ref().is_some_and(|method| method.service.is_local_in_doubt())
+    spec.defaults().history.as_ref().is_some_and(|method| method.router.is_local_in_doubt())
 }
 
 /// Like [`runs_locally`], for a call with options, a target or a selector.

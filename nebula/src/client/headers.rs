@@ -5,7 +5,14 @@
 use macula::rpc::admission::{PRIORITY_HEADER, Priority};
 use macula::rpc::{HeaderError, Headers};
 
-use crate::context::trace::{self, TraceContext};
+use crate::context::trace::{self, KEY_HEADER, TURNS_HEADER, TraceContext};
+use crate::context::with_current_call;
+use crate::contract::sticky_key::StickyKey;
+use crate::service::plugin::Refusal;
+use crate::status::Status;
+
+/// The maximum number of actors tracked in a call chain. The most recent are kept.
+const MAX_CALL_CHAIN: usize = 8;
 
 /// The headers that were set on a call or on a client.
 #[derive(Clone, Debug, Default)]
@@ -59,4 +66,33 @@ pub(crate) fn merge(
         true => (merged, fault),
         false => (trace::propagate(merged, outer, own), fault),
     }
+}
+
+/// Adds the call chain to the headers: the calling handler's actor, and the actors that are waiting
+/// for that handler.
+///
+/// # Errors
+///
+/// Fails if the call targets one of those actors, because it would deadlock.
+pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
+    let name =
+        |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
+    let held = with_current_call(|own, outer| {
+        let key = own.filter(|own| own.is_keyed()).zip(outer.get(KEY_HEADER));
+        let own = key.map(|(own, key)| name(own.service_name(), key));
+        let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|turns| turns.split(','));
+        let earlier = earlier.filter(|turn| turn.len() == 16).map(str::to_owned);
+        own.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
+    });
+    let Some(held) = held.filter(|held| !held.is_empty()) else { return Ok(()) };
+    if headers.get(KEY_HEADER).is_some_and(|key| held.contains(&name(service, key))) {
+        return Err(Refusal::Denied(Status::new(
+            "call_cycle",
+            508,
+            "the call would deadlock: the target actor is waiting for it; call the method on \
+             `self`, or send the call with `.cast()`",
+        )));
+    }
+    headers.insert_optional(TURNS_HEADER, &held.join(","));
+    Ok(())
 }

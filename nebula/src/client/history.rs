@@ -12,28 +12,27 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::client::attempt::encoding::NegotiatedEncoding;
+use crate::client::encoding::NegotiatedEncoding;
 use crate::client::reply::NodeRef;
-use crate::client::service_history::{ServiceHistories, ServiceHistory};
 use crate::client::statistics::{CallStatistics, MethodStatistics};
-use crate::client::strategy::batching::CallBatcher;
-use crate::client::strategy::latency::LatencyEstimate;
 use crate::context::current_service;
 use crate::contract::MethodInfo;
 use crate::payload::types::{NO_KEY, TypesKey};
+use crate::routing::latency::LatencyEstimate;
+use crate::routing::router::{Router, Routers};
 
 /// The histories of all methods for which a node has clients, by wire id. Each client holds the
 /// histories of its own methods.
 #[derive(Debug)]
 pub(crate) struct MethodHistories {
     methods: Mutex<BTreeMap<u64, Arc<MethodHistory>>>,
-    pub(crate) services: Arc<ServiceHistories>,
+    pub(crate) routers: Arc<Routers>,
     pub(crate) statistics: Arc<CallStatistics>,
 }
 
 impl MethodHistories {
-    pub(crate) fn new(services: Arc<ServiceHistories>, statistics: Arc<CallStatistics>) -> Self {
-        Self { methods: Mutex::default(), services, statistics }
+    pub(crate) fn new(routers: Arc<Routers>, statistics: Arc<CallStatistics>) -> Self {
+        Self { methods: Mutex::default(), routers, statistics }
     }
 
     /// Returns the history of this method.
@@ -43,17 +42,16 @@ impl MethodHistories {
     }
 
     /// Returns a new history for one call of a method without a known contract. Such a call may use
-    /// any name, so only its statistics and the history of its service are shared.
+    /// any name, so only its statistics and its router are shared.
     pub(crate) fn unregistered(&self, names: (&str, &str)) -> Arc<MethodHistory> {
         self.create(names, false)
     }
 
     fn create(&self, names: (&str, &str), is_typed: bool) -> Arc<MethodHistory> {
         Arc::new(MethodHistory {
-            service: self.services.get(names.0),
+            router: self.routers.get(names.0, names.1),
             statistics: self.statistics.get(names, is_typed),
             latency: LatencyEstimate::default(),
-            batcher: CallBatcher::default(),
             encodings: Mutex::default(),
             has_encodings: AtomicBool::new(false),
         })
@@ -66,11 +64,10 @@ type EncodingKey = (NodeId, [u8; 8]);
 /// State accumulated from earlier calls of one method.
 #[derive(Debug)]
 pub(crate) struct MethodHistory {
-    pub(crate) service: Arc<ServiceHistory>,
+    pub(crate) router: Arc<Router>,
     /// `None` for nebula's own methods.
     pub(crate) statistics: Option<Arc<MethodStatistics>>,
     pub(crate) latency: LatencyEstimate,
-    pub(crate) batcher: CallBatcher,
     /// The encodings of nodes that rejected the default encoding, each with the node's incarnation.
     /// Two clients of one method may have different types, so encodings are kept per types key.
     encodings: Mutex<BTreeMap<EncodingKey, (u64, NegotiatedEncoding)>>,
@@ -81,7 +78,7 @@ impl MethodHistory {
     /// Counts a local call that has succeeded in its first poll.
     #[inline(always)]
     pub(crate) fn count_inline_success(&self, began: Instant) {
-        self.service.count_local_success();
+        self.router.count_local_success();
         if let Some(statistics) = &self.statistics {
             statistics.count_local(began, current_service);
         }

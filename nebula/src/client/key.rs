@@ -1,4 +1,4 @@
-//! The actor key of a call to a keyed service, and the chain of actors that wait for the call.
+//! The actor key of a call to a keyed service.
 
 use std::fmt::{self, Write as _};
 
@@ -6,10 +6,10 @@ use macula::rpc::Headers;
 
 use crate::client::call::Call;
 use crate::client::options::Options;
+pub use crate::client::peers::EXCLUSIVE_METADATA;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget};
 use crate::cluster::{NodeInfo, Nodes};
-use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
-use crate::context::with_current_call;
+use crate::context::trace::KEY_HEADER;
 use crate::contract::sticky_key::StickyKey;
 use crate::payload::method::Method;
 use crate::service::plugin::Refusal;
@@ -17,12 +17,6 @@ use crate::status::Status;
 
 /// The maximum length of an actor key, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
-/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
-/// keys to nodes.
-#[doc(hidden)]
-pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
-/// The maximum number of actors tracked in a call chain. The most recent are kept.
-const MAX_CALL_CHAIN: usize = 8;
 
 /// Returns the value of the header [`KEY_HEADER`] if it is a valid actor key.
 ///
@@ -154,33 +148,4 @@ impl<M: Method> Call<'_, M, OneObject> {
     {
         self
     }
-}
-
-/// Adds the call chain to the headers: the calling handler's actor, and the actors that are waiting
-/// for that handler.
-///
-/// # Errors
-///
-/// Fails if the call targets one of those actors, because it would deadlock.
-pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
-    let name =
-        |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
-    let held = with_current_call(|own, outer| {
-        let key = own.filter(|own| own.is_keyed()).zip(outer.get(KEY_HEADER));
-        let own = key.map(|(own, key)| name(own.service_name(), key));
-        let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|turns| turns.split(','));
-        let earlier = earlier.filter(|turn| turn.len() == 16).map(str::to_owned);
-        own.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
-    });
-    let Some(held) = held.filter(|held| !held.is_empty()) else { return Ok(()) };
-    if headers.get(KEY_HEADER).is_some_and(|key| held.contains(&name(service, key))) {
-        return Err(Refusal::Denied(Status::new(
-            "call_cycle",
-            508,
-            "the call would deadlock: the target actor is waiting for it; call the method on \
-             `self`, or send the call with `.cast()`",
-        )));
-    }
-    headers.insert_optional(TURNS_HEADER, &held.join(","));
-    Ok(())
 }

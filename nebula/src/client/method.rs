@@ -3,11 +3,13 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use nebula_util::fnv::method_id;
+use serde::{Deserialize, Serialize};
 
-use crate::client::error::attempt::Outcome;
-use crate::client::stored::StoredSignature;
 use crate::contract::{MethodInfo, ServiceInfo};
+use crate::payload::args::{complete_args, leave_out};
+use crate::payload::codec::CallCodec;
 use crate::service::served::ServedService;
 use crate::service::slot::{ServedServiceRef, ServiceSlot};
 
@@ -126,16 +128,6 @@ impl CalledMethod {
         }
     }
 
-    /// Adjusts the outcome if a node could not decode the arguments of a call by name. The error is
-    /// attributed to the arguments, since the caller is untyped.
-    pub(crate) fn explain(&self, outcome: &mut Outcome) {
-        if let (Self::Named(method), Outcome::Unreadable(why)) = (self, &mut *outcome)
-            && method.signature.is_none()
-        {
-            *outcome = Outcome::Untaken(std::mem::take(why));
-        }
-    }
-
     /// The index of the method in a service of this process; `None` if the service does not have
     /// it.
     #[inline]
@@ -161,5 +153,35 @@ impl CalledMethod {
         let served = slot.get()?;
         let position = self.position_in(&served)?;
         Some((served, position))
+    }
+}
+
+/// The key of a method's signature, and then its [shorter keys](MethodInfo::shorter_keys).
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct StoredSignature(pub(super) Vec<u64>);
+
+impl StoredSignature {
+    pub(crate) fn key(&self) -> [u8; 8] {
+        self.0.first().copied().unwrap_or_default().to_be_bytes()
+    }
+
+    pub(crate) fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
+        self.0.iter().skip(1).map(|key| key.to_be_bytes())
+    }
+
+    /// Whether the signatures differ at most in trailing optional arguments.
+    pub(crate) fn fits(&self, method: &MethodInfo) -> bool {
+        self.0.contains(&u64::from_be_bytes(method.key()))
+            || method.shorter_keys().any(|key| key == self.key())
+    }
+
+    /// Adds or leaves out optional arguments for a method of this process.
+    pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
+        match self.shorter_keys().position(|key| key == method.key()) {
+            // If a trailing argument is not `None`, it is kept, and the decoding error names it.
+            Some(at) => Ok(leave_out(at + 1, &args).unwrap_or(args)),
+            None => complete_args(method, self.key(), CallCodec::Cbor, args)
+                .map_err(|error| error.to_string()),
+        }
     }
 }

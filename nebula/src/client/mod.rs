@@ -2,14 +2,15 @@
 //!
 //! A [`Call`](call::Call) is made through a [`Handle`](handle::Handle). Awaiting it merges its
 //! options and fixes its deadline ([`plan`]). The loop in [`driver`] then makes attempts
-//! ([`attempt`]) on the candidates ([`candidates`]), sequentially or hedged; [`fanout`] makes one
-//! attempt on each target of a multicast call. The pure state machines in [`strategy`] decide how
-//! to handle replies and failures. Only the outer layers, which encode arguments and decode
-//! replies, know a method's types.
+//! ([`attempt`]) on the eligible nodes ([`candidates`]), as the [routing engine](crate::routing)
+//! directs; [`forward`] does so for another node's opaque calls. [`fanout`] makes one attempt on
+//! each target of a multicast call, until a state machine in [`strategy`] has the result. Only the
+//! outer layers, which encode arguments and decode replies, know a method's types.
 
 pub(crate) mod attempt;
 pub(crate) mod background;
 pub(crate) mod call;
+mod call_agreed;
 mod call_routing;
 pub(crate) mod call_spec;
 pub(crate) mod calling_node;
@@ -19,8 +20,12 @@ pub(crate) mod cast_window;
 mod counters;
 pub(crate) mod declared;
 pub(crate) mod driver;
+mod encoded_args;
+mod encoding;
 pub(crate) mod error;
+mod failed;
 pub(crate) mod fanout;
+pub(crate) mod forward;
 pub(crate) mod future;
 pub(crate) mod handle;
 pub(crate) mod headers;
@@ -32,17 +37,19 @@ pub(crate) mod method;
 pub(crate) mod not_a_future;
 mod observe;
 pub(crate) mod options;
+mod peers;
+mod picker;
 pub(crate) mod plan;
 #[cfg(feature = "json")]
 pub(crate) mod raw;
 pub(crate) mod reply;
 pub(crate) mod route_view;
 pub(crate) mod routing;
-pub(crate) mod service_history;
-#[cfg(test)]
-mod sim;
+pub(crate) mod scatter;
 pub(crate) mod state;
 pub(crate) mod statistics;
+mod status;
 pub(crate) mod stored;
 pub(crate) mod strategy;
 pub(crate) mod streams;
+mod tracked;

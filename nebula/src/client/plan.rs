@@ -16,11 +16,9 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
 use crate::client::history::MethodHistory;
-use crate::client::key::propagate_call_chain;
 use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
 use crate::client::routing::CallRouting;
-use crate::client::service_history::ServiceHistory;
 use crate::client::statistics::CallRecorder;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, VersionRequirement};
@@ -28,6 +26,7 @@ use crate::context::{Context, OuterCall, current_service};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit};
 use crate::payload::types::TypesKey;
+use crate::routing::router::Router;
 use crate::service::served::ServedService;
 
 /// A call whose options are merged and whose deadline is fixed. Its values are in its
@@ -167,10 +166,10 @@ impl CallPlan {
         self.bridged_id.unwrap_or_else(|| self.method.wire_id())
     }
 
-    /// The history of the called service. `None` for a client without a node.
+    /// The router of the called method. `None` for a client without a node.
     #[inline]
-    pub(crate) fn service(&self) -> Option<&ServiceHistory> {
-        self.history.as_ref().map(|method| &*method.service)
+    pub(crate) fn router(&self) -> Option<&Arc<Router>> {
+        self.history.as_ref().map(|method| &method.router)
     }
 
     /// Returns the recorder for the statistics, if the call is counted.
@@ -188,7 +187,7 @@ impl CallPlan {
             && !matches!(self.policy, Policy::Sticky(_) | Policy::Keyed(_))
     }
 
-    /// Whether replies can report the load of the service. A bridge would report the load of a node
+    /// Whether replies can report the load of the method. A bridge would report the load of a node
     /// behind it.
     pub(crate) fn gets_load_reports(&self) -> bool {
         self.streams.is_none() && self.bridged_id.is_none()
@@ -336,7 +335,7 @@ fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), C
         headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
     let is_nested = !trace.is_empty() && !spec.is_cast;
     let cycle = is_nested
-        .then(|| propagate_call_chain(&mut headers, spec.method.names().0).err())
+        .then(|| headers::propagate_call_chain(&mut headers, spec.method.names().0).err())
         .flatten();
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)

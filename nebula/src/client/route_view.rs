@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::client::call_spec::CallSpec;
 use crate::client::candidates::Candidates;
 use crate::client::reply::NodeRef;
+use crate::routing::route::Route;
 
 /// Maximum number of eligible nodes in a view.
 const MAX_CANDIDATES: usize = 256;
@@ -51,21 +53,23 @@ impl CallSpec<'_> {
         let candidates = self.inspect(|query, _| {
             let (own_node, plan) = (query.own_node, query.plan);
             let (found, nodes) = (Candidates::now(own_node, plan).ok()?, own_node.live.nodes());
+            let router = plan.router()?;
             let describe = |NodeRef { id, name }: &NodeRef| {
                 let peer = own_node.mesh.peer(id);
+                let status = router.status(id, Instant::now());
                 RouteCandidate {
                     name: name.to_string(),
                     id: *id,
                     load: nodes.get(*id).and_then(|node| node.load()),
-                    in_flight: plan.service().map_or(0, |service| service.in_flight(id)),
+                    in_flight: status.in_flight,
                     round_trip: peer.round_trip,
                     is_unreachable: peer.suspect,
-                    is_ejected: plan.service().is_some_and(|service| service.is_ejected(id)),
-                    is_shedding: plan.service().is_some_and(|service| service.is_shedding(id)),
+                    is_ejected: status.is_ejected,
+                    is_shedding: status.is_shedding,
                 }
             };
-            let order = found.order(self.shared.place.node()?, plan, &mut None);
-            let order = order.take(MAX_CANDIDATES).filter_map(|at| found.nodes.get(at));
+            let order = Route::preview(&found.providers(Some(own_node), plan)?).into_iter();
+            let order = order.take(MAX_CANDIDATES).filter_map(|it| found.nodes.get(it.index));
             Some(order.map(describe).collect())
         });
         let candidates: Vec<RouteCandidate> = candidates.flatten().unwrap_or_default();

@@ -5,15 +5,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
-use macula::directory::NodeRecord;
 use rand::Rng;
 
 use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
-use crate::cluster::logic::order::Candidate;
 use crate::cluster::routing::{Routing, ShareGroup};
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::{StickyKey, mix};
+use crate::routing::candidate::Candidate;
 
 /// A node's routing rules by service. Names are compared case-insensitively, because environment
 /// variable names do not preserve case.
@@ -90,7 +89,8 @@ impl CallRouting {
         let key = spec.options.share_key_option().or(spec.shared.options.share_key_option());
         // Mixed again, so that a key's share does not correlate with its sticky node.
         let number = key.or(sticky).map(StickyKey::number).map(mix);
-        let number = number.unwrap_or_else(|| own_node.choices.draw(None).rng.next_u64());
+        let number =
+            number.unwrap_or_else(|| own_node.histories.routers.random.draw(None).rng.next_u64());
         Some(Arc::new(Self { service: spec.method.names().0.into(), rules, number }))
     }
 
@@ -99,30 +99,27 @@ impl CallRouting {
         if self.rules.score.is_some() { Policy::LeastLoaded } else { policy }
     }
 
-    /// Sets the candidates' preference and score.
-    pub(crate) fn apply(&self, own_node: &CallingNode, candidates: &mut [Candidate]) {
-        let (view, snapshot) = (own_node.mesh.view(), own_node.live.nodes());
-        for candidate in candidates {
-            let record = view.node(&candidate.node).and_then(|node| node.record.as_deref());
-            candidate.fallback = record.map_or(u8::MAX, |record| self.fallback_level(record));
-            candidate.score =
-                self.rules.score.as_ref().and_then(|it| it.of(&snapshot.get(candidate.node)?));
-        }
-    }
-
-    /// Returns 0 for a node that meets all rules. Being on the wrong side of the share ranks worse
-    /// than not being preferred.
-    fn fallback_level(&self, node: &NodeRecord) -> u8 {
-        let is_preferred =
-            self.rules.prefer.as_ref().is_none_or(|it| it.matches(&node.name, &node.tags));
-        let fits_share = self.rules.share.as_ref().is_none_or(|share| {
-            let is_in_group = match &share.group {
+    /// Sets the candidate's side of the share, its preference and its score.
+    pub(crate) fn apply(&self, own_node: &CallingNode, candidate: &mut Candidate) {
+        let Routing { prefer, share, score } = &self.rules;
+        candidate.score =
+            score.as_ref().and_then(|it| it.of(&own_node.live.nodes().get(candidate.node)?));
+        own_node.mesh.with_view(|view| {
+            let Some(node) = view.node(&candidate.node).and_then(|it| it.record.as_deref()) else {
+                candidate.is_unreachable = true;
+                return;
+            };
+            let is_preferred = prefer.as_ref().is_none_or(|it| it.matches(&node.name, &node.tags));
+            let is_in_share = share.as_ref().is_some_and(|share| share.includes(self.number));
+            let is_in_group = share.as_ref().is_some_and(|share| match &share.group {
                 ShareGroup::Nodes(selector) => selector.matches(&node.name, &node.tags),
                 ShareGroup::Version(requirement) => (node.services.iter())
                     .any(|it| *it.name == *self.service && requirement.takes(&it.version)),
-            };
-            is_in_group == share.includes(self.number)
+            });
+            // The share limits the group. For the calls in it, the group is only a preference.
+            candidate.exceeds_share = is_in_group && !is_in_share;
+            candidate.preference =
+                2 * u8::from(is_in_share && !is_in_group) + u8::from(!is_preferred);
         });
-        2 * u8::from(!fits_share) + u8::from(!is_preferred)
     }
 }

@@ -31,7 +31,7 @@ use crate::client::error::CallError;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::future::UnicastState;
 use crate::client::headers;
-use crate::client::method::{CalledMethod, MethodContract};
+use crate::client::method::{CalledMethod, MethodContract, StoredSignature};
 use crate::client::options::Options;
 use crate::client::state::ClientState;
 use crate::cluster::Selector;
@@ -40,7 +40,6 @@ use crate::contract::MethodInfo;
 use crate::contract::bridges::VIA_HEADER;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::Error;
-use crate::payload::args::{complete_args, leave_out};
 use crate::payload::codec::CallCodec;
 use crate::payload::method::{self, Idempotent};
 use crate::payload::stored::STORED_HEADER;
@@ -328,36 +327,6 @@ impl fmt::Debug for StoredCall {
             .field("service", &self.service)
             .field("method", &self.method)
             .finish_non_exhaustive()
-    }
-}
-
-/// The key of a method's signature, and then its [shorter keys](MethodInfo::shorter_keys).
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct StoredSignature(Vec<u64>);
-
-impl StoredSignature {
-    pub(crate) fn key(&self) -> [u8; 8] {
-        self.0.first().copied().unwrap_or_default().to_be_bytes()
-    }
-
-    pub(crate) fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
-        self.0.iter().skip(1).map(|key| key.to_be_bytes())
-    }
-
-    /// Whether the signatures differ at most in trailing optional arguments.
-    pub(crate) fn fits(&self, method: &MethodInfo) -> bool {
-        self.0.contains(&u64::from_be_bytes(method.key()))
-            || method.shorter_keys().any(|key| key == self.key())
-    }
-
-    /// Adds or leaves out optional arguments for a method of this process.
-    pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
-        match self.shorter_keys().position(|key| key == method.key()) {
-            // If a trailing argument is not `None`, it is kept, and the decoding error names it.
-            Some(at) => Ok(leave_out(at + 1, &args).unwrap_or(args)),
-            None => complete_args(method, self.key(), CallCodec::Cbor, args)
-                .map_err(|error| error.to_string()),
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The known nodes of the cluster, and how a call chooses among them.
+//! The known nodes of the cluster.
 //!
 //! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
 //! with their load. A [`Selector`] chooses the nodes that a call may go to, and a
@@ -6,13 +6,11 @@
 
 pub(crate) mod call_history;
 pub(crate) mod callers;
-pub(crate) mod choices;
 mod cpu_quota;
 pub(crate) mod gauge;
 pub(crate) mod instances;
 pub(crate) mod live;
 pub(crate) mod logic;
-pub(crate) mod outlier_detector;
 pub(crate) mod routes;
 pub(crate) mod routing;
 pub(crate) mod sample;

@@ -15,8 +15,8 @@ use crate::error::Error;
 ///
 /// Set each rule on a [call](crate::Call::prefer) or a [client](crate::Options::prefer), or all of
 /// them for a service with [`Node::set_routing`](crate::Node::set_routing). The most specific
-/// setting of each rule applies. A share is applied first, then the preference, then the score or
-/// the policy. Multicast calls and keyed calls ignore the rules.
+/// setting of each rule applies. The guide gives their
+/// [precedence](crate::guide::routing#precedence). Multicast calls and keyed calls ignore the rules.
 ///
 /// The rules, except the score, can be deserialized from a configuration file:
 ///

@@ -66,7 +66,8 @@ pub(super) fn outgoing_calls(node: &Node) -> (Duration, Vec<OutgoingCalls>) {
     let histories = &node.calls().histories;
     let (window, mut edges) = histories.statistics.report(Instant::now());
     for edge in &mut edges {
-        let is_ejected = |id| histories.services.get(&edge.service).is_ejected(&id);
+        let router = histories.routers.get(&edge.service, &edge.method);
+        let is_ejected = |id| router.status(&id, Instant::now()).is_ejected;
         edge.is_ejected = edge.node_id.is_some_and(is_ejected);
     }
     (window, edges)

@@ -1,11 +1,11 @@
-//! Tracks the running calls and the method errors of a service, for operators.
+//! Tracks the running calls and the method errors of a service, for operators and load reports.
 //!
 //! Only calls that are pending after their first poll are tracked, and starting one reads no clock:
 //! the node stamps new calls once a second, so ages are up to a second too low.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use macula::sync::Mutex;
@@ -18,6 +18,8 @@ const LONG_RUNNING: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct ServiceActivity {
     running: Mutex<RunningSlab>,
+    /// The entries of `running` by method. Written under its lock, and read without.
+    counts: Box<[AtomicUsize]>,
     /// Errors returned to remote callers. The mesh cannot tell them from other replies.
     errors: Box<[AtomicU64]>,
 }
@@ -48,7 +50,20 @@ pub(super) struct RunningGuard {
 impl ServiceActivity {
     pub(super) fn new(positions: usize) -> Arc<Self> {
         let errors = (0..positions).map(|_| AtomicU64::new(0)).collect();
-        Arc::new(Self { running: Mutex::default(), errors })
+        let counts = (0..positions).map(|_| AtomicUsize::new(0)).collect();
+        Arc::new(Self { running: Mutex::default(), counts, errors })
+    }
+
+    /// The running calls of a method.
+    pub(super) fn count(&self, position: u16) -> usize {
+        self.counts.get(usize::from(position)).map_or(0, |count| count.load(Relaxed))
+    }
+
+    #[inline]
+    fn add_to_count(&self, position: u16, change: isize) {
+        if let Some(count) = self.counts.get(usize::from(position)) {
+            count.store(count.load(Relaxed).wrapping_add_signed(change), Relaxed);
+        }
     }
 
     #[inline]
@@ -59,6 +74,7 @@ impl ServiceActivity {
             slab.entries.len() - 1
         });
         slab.entries[entry] = Some((position, None));
+        self.add_to_count(position, 1);
         RunningGuard { activity: Arc::clone(self), entry, position }
     }
 
@@ -100,5 +116,6 @@ impl Drop for RunningGuard {
         let mut slab = self.activity.running.lock();
         slab.entries[self.entry] = None;
         slab.free.push(self.entry);
+        self.activity.add_to_count(self.position, -1);
     }
 }

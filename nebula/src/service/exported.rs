@@ -114,6 +114,7 @@ impl ExportedService {
             call.headers.remove(RUN_TIME_HEADER);
             Instant::now()
         });
+        let method = call.method;
         let mut handled =
             self.try_start(call, key, may_poll).unwrap_or_else(|error| Handled::Done(Err(error)));
         // A handler that returns `Pending` reports no run time, since it does not occupy its
@@ -123,8 +124,11 @@ impl ExportedService {
             // The run time is omitted if the reply headers are full.
             answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
         }
-        match wants_load.filter(|wants| *wants).and_then(|_| self.open()) {
-            Some(served) => with_load(handled, served.into_arc()),
+        match wants_load
+            .filter(|wants| *wants)
+            .and_then(|_| self.open().zip(self.indices.get(method)))
+        {
+            Some((served, position)) => with_load(handled, served.into_arc(), *position),
             None => handled,
         }
     }
@@ -233,11 +237,13 @@ fn description(served: &ServedService) -> Handled {
     }))
 }
 
-/// Adds the load of the service at the time of the reply, unless the reply headers are full.
+/// Adds the load of the method at the time of the reply, unless the reply headers are full.
 #[cold]
-fn with_load(handled: Handled, served: Arc<ServedService>) -> Handled {
+fn with_load(handled: Handled, served: Arc<ServedService>, position: u16) -> Handled {
     let add = move |mut answer: rpc::Answer| {
-        let report = load_report::write(served.load(), served.is_congested());
+        let (others, is_congested) = served.method_load(position);
+        // The caller still counts this call as in flight.
+        let report = load_report::write(others + 1, is_congested);
         answer.headers.insert_optional(LOAD_HEADER, &report);
         answer
     };

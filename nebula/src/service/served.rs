@@ -246,6 +246,13 @@ impl ServedService {
         others.fold(load(shared, shared.running()), usize::saturating_add)
     }
 
+    /// The running calls of one method plus its backlog, and whether that method falls behind.
+    pub(crate) fn method_load(&self, position: u16) -> (usize, bool) {
+        let method = self.info().at(position).map_or(0, |method| method.wire_id());
+        let (queued, is_congested) = self.gate(position).backlog(method);
+        (self.activity().count(position) + queued, is_congested)
+    }
+
     /// Whether any of the service's gates is congested.
     #[inline]
     pub(crate) fn is_congested(&self) -> bool {

@@ -229,7 +229,7 @@ mod calls {
 
     mod several {
         use super::*;
-        use crate::client::error::fanout_error::{FirstError, QuorumError};
+        use crate::client::reply::fanout_error::{FirstError, QuorumError};
         use crate::client::reply::{Entry, NodeRef, Replies};
 
         type CallResult = Result<u8, CallError<Status>>;

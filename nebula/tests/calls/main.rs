@@ -9,5 +9,6 @@ mod large_cluster;
 mod open_loop;
 mod overload;
 mod policies;
+mod routing;
 mod statistics;
 mod targets;

@@ -1,15 +1,15 @@
 //! Each top-level module of `nebula/src` imports only the modules listed below it in the
-//! architecture page's table.
+//! architecture page's table, and likewise for the modules of `client/`.
 
 use std::collections::BTreeMap;
 
 use crate::page::{Page, code, files, read};
 
-/// The layer of each module, counted from the top. Modules in one row are independent.
-fn layers() -> BTreeMap<String, usize> {
+/// The layer of each module, counted from the top of the table with this first column.
+fn layers(column: &str) -> BTreeMap<String, usize> {
     let tables = Page::read("docs/internals/architecture.md").tables();
-    let table = tables.iter().find(|table| table.header[0] == "module").unwrap();
-    let rows = table.column("module").into_iter().enumerate();
+    let table = tables.iter().find(|table| table.header[0] == column).unwrap();
+    let rows = table.column(column).into_iter().enumerate();
     let modules = rows.flat_map(|(layer, cell)| code(cell).map(move |name| (name, layer)));
     modules.map(|(name, layer)| (module_name(name).to_owned(), layer)).collect()
 }
@@ -21,14 +21,17 @@ fn module_name(file: &str) -> &str {
 /// Returns the top-level names that a file's non-test code uses. `depth` is the number of `super`s
 /// that lead to the root. A grouped import, `crate::{..}`, yields an empty name.
 fn imports(source: &str, depth: usize) -> Vec<String> {
+    imports_from(source, &["crate::", "nebula::", &"super::".repeat(depth)])
+}
+
+fn imports_from(source: &str, roots: &[&str]) -> Vec<String> {
     let product = source.lines().take_while(|line| !line.ends_with("mod tests {"));
     let product = product.filter(|line| !line.trim_start().starts_with("//"));
-    let roots = ["crate::".to_owned(), "nebula::".to_owned(), "super::".repeat(depth)];
     let mut names = Vec::new();
     for line in product {
-        for root in &roots {
+        for &root in roots {
             // Skip paths that start a string (log targets) or are between backticks (in messages).
-            let paths = line.match_indices(root.as_str()).filter(|(at, _)| {
+            let paths = line.match_indices(root).filter(|(at, _)| {
                 let before = &line[..*at];
                 before.matches('`').count() % 2 == 0
                     && !before.ends_with(|c: char| c.is_alphanumeric() || "_:\"".contains(c))
@@ -45,7 +48,7 @@ fn imports(source: &str, depth: usize) -> Vec<String> {
 
 #[test]
 fn no_module_imports_one_above_it() {
-    let (layers, mut upward) = (layers(), Vec::new());
+    let (layers, mut upward) = (layers("module"), Vec::new());
     for file in files("nebula/src", ".rs") {
         let path = file.strip_prefix("nebula/src/").unwrap();
         let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
@@ -62,6 +65,33 @@ fn no_module_imports_one_above_it() {
         let names = imports(&read(&file), depth).into_iter();
         let names = names.filter(|name| layer > 0 && name != own && !is_below(name));
         upward.extend(names.map(|name| format!("{path} imports `crate::{name}`")));
+    }
+    assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
+}
+
+/// Only single files of one row may import each other, so no import cycle spans folders.
+#[test]
+fn no_module_of_the_client_imports_one_above_it() {
+    let layers = layers("part of the client");
+    let sources = files("nebula/src/client", ".rs");
+    let is_file = |name: &str| !sources.iter().any(|it| it.contains(&format!("client/{name}/")));
+    let mut upward = Vec::new();
+    for file in &sources {
+        let path = file.strip_prefix("nebula/src/client/").unwrap();
+        let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
+        if parts == ["mod"] || parts.contains(&"tests") {
+            continue;
+        }
+        let own = parts[0];
+        let layer = layers.get(own).unwrap_or_else(|| panic!("the table does not list `{own}`"));
+        let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
+        for name in imports_from(&read(file), &["crate::client::", &"super::".repeat(depth)]) {
+            let other = layers.get(&name);
+            let is_sibling = other == Some(layer) && is_file(own) && is_file(&name);
+            if name != own && other <= Some(layer) && !is_sibling {
+                upward.push(format!("{path} imports `client::{name}`"));
+            }
+        }
     }
     assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
 }

@@ -62,6 +62,14 @@ impl MethodLimits {
         self.limiters.lock().get(&method)?.limit()
     }
 
+    /// The queued calls of a method, and whether it is congested.
+    pub(super) fn backlog(self: &Arc<Self>, method: u64) -> (usize, bool) {
+        self.update(method, |limiter, now| {
+            limiter.expire_slowness(now);
+            (limiter.queued(), limiter.is_congested())
+        })
+    }
+
     /// Starts measuring a call that was admitted without going through its limiter.
     #[cold]
     pub(super) fn observe(self: &Arc<Self>, method: u64, deadline: Instant) -> Observation {

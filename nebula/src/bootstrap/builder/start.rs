@@ -20,10 +20,8 @@ use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
 use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::routing::RoutingTable;
-use crate::client::service_history::ServiceHistories;
 use crate::client::statistics::CallStatistics;
 use crate::cluster::callers::{CallerDirectory, find_caller};
-use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{LiveCluster, follow};
 use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 use crate::context::Caller;
@@ -35,6 +33,7 @@ use crate::node::history::NodeHistory;
 use crate::node::signals::ReceivedSignals;
 use crate::node::{Node, SharedNodeState};
 use crate::registry::Registry;
+use crate::routing::router::Routers;
 use crate::service::exported::{ExportOptions, export};
 use crate::service::instance::{Service, ServiceError};
 use crate::service::plugin::host::Extensions;
@@ -156,12 +155,13 @@ impl NodeBuilder {
             let history = Arc::new(NodeHistory::new());
             let (node, key_file) = (Arc::clone(&diagnostics), settings.identity.as_deref());
             let recorder = HistoryRecorder::start(Arc::clone(&history), node, &mesh, key_file);
-            let histories = ServiceHistories::new(settings.overload_protection);
+            let seed = settings.random_seed.unwrap_or_else(rand::random);
+            let routers = Routers::new(settings.overload_protection, seed, Instant::now());
             let statistics = CallStatistics::new(mesh.id(), &settings.name);
             let monitor = NodeMonitor::new(
                 &settings.name,
                 Arc::clone(&slots),
-                Arc::clone(&histories),
+                Arc::clone(&routers),
                 Arc::clone(&statistics),
                 recorder,
             );
@@ -195,11 +195,10 @@ impl NodeBuilder {
                 contracts,
                 dropped_fields,
                 topology: TopologyCell::new(settings.topology),
-                choices: CallRandomSource::new(settings.random_seed),
                 routing: RoutingTable::new(settings.routing),
                 routes: ProviderCache::default(),
                 far_routes: ProviderCache::default(),
-                histories: MethodHistories::new(histories, statistics),
+                histories: MethodHistories::new(routers, statistics),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
                 background: BackgroundCalls::new(Handle::current()),

@@ -21,17 +21,16 @@ use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcErro
 use tokio::time::Instant;
 
 use super::AttemptResult;
-use super::failed::{FailedAttempt, FailureContext};
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, LocalStreams};
-use super::local_health::{TrackedAttempt, outcome_of, report_failure};
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
+use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::method::CalledMethod;
 use crate::client::observe::record_attempt;
 use crate::client::plan::{CallPlan, CallStart, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
-use crate::client::service_history::AttemptOutcome;
 use crate::client::streams::source::{OpenedStream, StreamOrigin};
+use crate::client::tracked::{TrackedAttempt, has_peers, outcome_of};
 use crate::cluster::logic::snapshot::Path;
 use crate::context::trace::wanted;
 use crate::context::{Context, HandlerScope};
@@ -39,6 +38,8 @@ use crate::payload::codec::{CallCodec, STREAM_HEADER};
 use crate::payload::stored;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::values::{CallPayload, TypedPayload};
+use crate::routing::health::Ticket;
+use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
@@ -105,8 +106,40 @@ impl LocalAttempt {
             }
         };
         let run = run.unwrap_or_else(|failure| ready(LocalOutcome::Failed(None, failure)).boxed());
-        let tracked = TrackedAttempt::if_in_doubt(own_node.as_ref(), &served, plan, began);
-        Self { own_node, served, began, control, run, tracked }
+        let mut attempt = Self { own_node, served, began, control, run, tracked: None };
+        match plan.router() {
+            Some(router) if router.is_local_in_doubt() => {
+                attempt.tracked = attempt.track(plan).map(Box::new);
+                match &mut attempt.tracked {
+                    Some(tracked) => tracked.set(Outcome::Dropped, Some(plan.term.deadline())),
+                    None => router.set_local_in_doubt(false),
+                }
+            }
+            Some(router) if attempt.served.is_congested() => {
+                let position = plan.method.position_in(&attempt.served);
+                if position.is_some_and(|position| attempt.served.method_load(position).1)
+                    && attempt
+                        .own_node
+                        .as_ref()
+                        .is_some_and(|it| has_peers(it, plan.method.wire_id()))
+                {
+                    router.set_local_in_doubt(true);
+                }
+            }
+            _ => {}
+        }
+        attempt
+    }
+
+    #[cold]
+    fn track(&self, plan: &CallPlan) -> Option<TrackedAttempt> {
+        let ticket = Ticket::local(self.began, plan.is_comparable());
+        TrackedAttempt::local(
+            self.own_node.as_ref()?,
+            plan.router()?,
+            plan.method.wire_id(),
+            ticket,
+        )
     }
 
     /// The node that runs the attempt.
@@ -128,10 +161,12 @@ impl LocalAttempt {
             LocalOutcome::Opened(items, headers) => {
                 let (own_node, method) = (self.own_node.clone(), plan.method.clone());
                 let (node, path, began) = (self.node(), Path::Local, self.began);
-                let origin = StreamOrigin { own_node, method, node, path, began };
+                let tracked = self.tracked.take().map(|it| *it).or_else(|| self.track(plan));
+                let origin = StreamOrigin { own_node, method, node, path, began, tracked };
                 let idle = plan.streams.and_then(|streams| streams.idle);
                 payload.open(&mut Some(OpenedStream { items: *items, origin, idle }));
-                Ok(headers)
+                plan.recorder().inspect(|recorder| recorder.succeeded_locally());
+                return Poll::Ready(Ok(headers));
             }
             LocalOutcome::Failed(values, failure) => {
                 if let Some((lent, mut values)) = payload.values().zip(values) {
@@ -141,27 +176,21 @@ impl LocalAttempt {
             }
         };
         let outcome = match &ended {
-            Ok(_) if payload.is_error() => AttemptOutcome::MethodError,
-            Ok(_) => AttemptOutcome::Succeeded,
+            Ok(_) => Outcome::from_reply(payload.is_error()),
             Err(failure) => outcome_of(failure),
         };
         match (plan.recorder(), outcome) {
-            (Some(recorder), AttemptOutcome::Succeeded) => recorder.succeeded_locally(),
-            (Some(recorder), AttemptOutcome::MethodError) => recorder.erred_locally(payload),
+            (Some(recorder), Outcome::Succeeded) => recorder.succeeded_locally(),
+            (Some(recorder), Outcome::MethodError) => recorder.erred_locally(payload),
             // The driver decides whether a failed attempt fails the call.
             _ => {}
         }
-        match (self.tracked.take(), self.own_node.as_ref().zip(plan.history.as_ref())) {
-            (Some(mut tracked), _) => tracked.outcome = Some(outcome),
-            (None, Some((_, history))) if outcome == AttemptOutcome::Succeeded => {
-                history.service.count_local_success();
-            }
-            (None, Some((own_node, history))) => {
-                let (method, call) =
-                    ((history, plan.method.wire_id()), (self.began, self.control.deadline()));
-                report_failure(own_node, method, call, plan.is_comparable(), outcome);
-            }
-            (None, None) => {}
+        if self.tracked.is_none() && outcome == Outcome::Succeeded {
+            plan.router().inspect(|router| router.count_local_success());
+        } else if let Some(mut tracked) =
+            self.tracked.take().map(|it| *it).or_else(|| self.track(plan))
+        {
+            tracked.set(outcome, Some(self.control.deadline()));
         }
         Poll::Ready(ended.map_err(|failure| self.failed(*failure, plan)))
     }

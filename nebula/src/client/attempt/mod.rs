@@ -2,12 +2,8 @@
 //!
 //! Attempts are type-erased. The call's types are in the payload that is passed to each poll.
 
-pub(crate) mod encoded_args;
-pub(crate) mod encoding;
-pub(crate) mod failed;
 pub(crate) mod local;
 mod local_handler;
-pub(crate) mod local_health;
 pub(crate) mod remote;
 pub(crate) mod request;
 mod round_trip;
@@ -17,13 +13,13 @@ use std::task::{Context, Poll};
 
 use macula::rpc::Headers;
 
-use self::encoded_args::EncodedArgs;
-use self::encoding::NegotiatedEncoding;
-use self::failed::FailedAttempt;
 use self::local::{LocalAttempt, LocalStart};
 use self::remote::{AttemptOptions, RemoteAttempt};
 use crate::client::calling_node::CallingNode;
+use crate::client::encoded_args::EncodedArgs;
+use crate::client::encoding::NegotiatedEncoding;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::client::failed::FailedAttempt;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;

@@ -15,27 +15,25 @@ use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::AttemptResult;
-use super::encoded_args::EncodedArgs;
-use super::encoding::{NegotiatedEncoding, check_replies};
-use super::failed::{FailedAttempt, FailureContext};
-use super::request::{RemoteRequest, outcome_of};
+use super::request::RemoteRequest;
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::counters;
-use crate::client::error::attempt::Executed;
+use crate::client::encoded_args::EncodedArgs;
+use crate::client::encoding::{NegotiatedEncoding, check_replies};
+use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::history::MethodHistory;
 use crate::client::observe::record_attempt;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::service_history::{AttemptOutcome, AttemptTicket};
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
-use crate::cluster::logic::instances::LoadReport;
+use crate::client::tracked::{self, TrackedAttempt, take_load_report};
 use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::cluster::outlier_detector::AttemptVerdict;
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
 use crate::payload::dropped_fields::DroppedFieldLog;
-use crate::payload::load_report::{self, LOAD_HEADER};
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
+use crate::routing::health::Ticket;
+use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 
@@ -49,7 +47,7 @@ pub(crate) struct RemoteAttempt {
     /// The history of the method, if one is kept.
     history: Option<Arc<MethodHistory>>,
     /// `None` once the end of the attempt is reported.
-    ticket: Option<AttemptTicket>,
+    ticket: Option<Ticket>,
     calling: ResponseFuture,
     /// Delays a keyed request that is not on the lane until the earlier requests have arrived.
     barrier: Option<BoxFuture<'static, ()>>,
@@ -69,6 +67,8 @@ pub(crate) struct AttemptOptions<'t, 'w> {
     /// Whether other candidates remain. If so, and the method may run twice, the call does not wait
     /// for an unresponsive node.
     pub(crate) can_fail_over: bool,
+    /// Whether the attempt may be dropped for another node until its request is sent.
+    pub(crate) is_raced: bool,
     /// Shares the deadline extension with other tasks.
     pub(crate) moved: Option<DeadlineExtension>,
     /// The polling task's context, needed to send the request immediately. If `None`, the request
@@ -91,13 +91,13 @@ impl RemoteAttempt {
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         record_attempt(&target.name);
-        let AttemptOptions { began, keeps_args, can_fail_over, moved, task } = options;
+        let AttemptOptions { began, keeps_args, can_fail_over, is_raced, moved, task } = options;
         let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
         let known =
             history.and_then(|known| known.encoding(&own_node.mesh, &target.id, plan.types));
         let may_ask = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
-        let ticket =
-            plan.service().map(|it| it.begin(&target.id, began, plan.is_comparable(), may_ask));
+        let ticket = Ticket::remote(began, plan.is_comparable(), may_ask);
+        let ticket = plan.router().map(|router| router.begin(&target.id, ticket));
         let asks_for_load = ticket.is_some_and(|ticket| ticket.asks_for_load);
         let mut request = RemoteRequest {
             own_node: Arc::clone(own_node),
@@ -109,16 +109,21 @@ impl RemoteAttempt {
             needs_same_types: false,
             asks_for_run_time: asks_for_load
                 || (can_fail_over
-                    && history.is_some_and(|known| known.batcher.asks_for_run_time())),
+                    && history.is_some_and(|known| known.router.batcher.asks_for_run_time())),
             asks_for_load,
             moved,
-            sent: plan.cancellation.as_ref().map(|_| SentFlag::default()),
+            sent: (is_raced || plan.cancellation.is_some()).then(SentFlag::default),
         };
         let now = task.map(|task| (began, task.waker()));
         let calling = request.send(plan, (args, payload), keeps_args, now).inspect_err(|_| {
-            if let Some((service, ticket)) = plan.service().zip(ticket) {
-                let unsent = Some(AttemptOutcome::Other(AttemptVerdict::Neither));
-                service.end(own_node, target, (ticket, plan.term.deadline()), unsent);
+            if let Some((router, ticket)) = plan.router().zip(ticket) {
+                tracked::report(
+                    router,
+                    target,
+                    ticket,
+                    plan.term.deadline(),
+                    Outcome::Inconclusive,
+                );
             }
         })?;
         let needs_barrier = plan.policy.is_keyed() && !calling.is_sent();
@@ -163,11 +168,17 @@ impl RemoteAttempt {
         }
         let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
         ready!(cancelled.as_mut().poll(task));
-        let failure = match self.request.sent.as_ref().is_some_and(SentFlag::yet) {
+        let failure = match self.has_sent() {
             true => Failure::Cancelled(Phase::Run, rpc::Executed::Unknown),
             false => Failure::Cancelled(Phase::Dial, rpc::Executed::No),
         };
         Poll::Ready(Err(self.failed(failure, plan)))
+    }
+
+    /// Whether the node may have received a request. Known only if the attempt is raced or can be
+    /// cancelled.
+    pub(crate) fn has_sent(&self) -> bool {
+        self.request.sent.as_ref().is_none_or(SentFlag::yet)
     }
 
     /// Whether the request is on the connection's lane, so that later requests cannot overtake it.
@@ -195,7 +206,7 @@ impl RemoteAttempt {
             return None;
         }
         self.request.term = term;
-        self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Failed));
+        self.report_outcome(Outcome::Lost);
         self.measure_unanswered();
         Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
     }
@@ -227,7 +238,7 @@ impl RemoteAttempt {
                             // The next call requests samples first.
                             self.keep_encoding(plan);
                         }
-                        self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Neither));
+                        self.report_outcome(Outcome::Inconclusive);
                         let theirs = theirs.unwrap_or(NO_KEY);
                         Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
                     }
@@ -282,7 +293,6 @@ impl RemoteAttempt {
         let Response { result, mut headers, term, load } = response;
         self.request.term = term;
         if let Some(items) = self.calling.take_items() {
-            self.report_outcome(AttemptOutcome::Succeeded);
             self.count_reply(plan, false, payload);
             self.open_stream(items, plan, payload);
             return Ok(headers);
@@ -291,22 +301,19 @@ impl RemoteAttempt {
             Ok(body) => match self.read_reply(&body, &mut headers, plan, payload) {
                 Ok(()) => {
                     let is_error = payload.is_error();
-                    self.report_outcome(match is_error {
-                        true => AttemptOutcome::MethodError,
-                        false => AttemptOutcome::Succeeded,
-                    });
+                    self.report_outcome(Outcome::from_reply(is_error));
                     self.count_reply(plan, is_error, payload);
                     return Ok(headers);
                 }
                 Err(reason) => {
-                    self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Answered));
+                    self.report_outcome(Outcome::Answered);
                     Failure::Undecodable(reason)
                 }
             },
             Err(error) => {
                 self.measure_unanswered();
                 // Only an actual reply from the node carries its load.
-                self.report_outcome(outcome_of(&error, load.is_some()));
+                self.report_outcome(Outcome::from_error(&error, load.is_some()));
                 match headers.get(REASON_HEADER).filter(|_| error == RpcError::Draining) {
                     Some(why) => *Failure::refused(Refusal::Unavailable(why.to_owned()), false),
                     None => self.failure(error, load.is_some()),
@@ -346,8 +353,16 @@ impl RemoteAttempt {
     }
 
     /// Hands the handler's reply stream to the caller.
-    fn open_stream(&self, items: Box<ReplyItems>, plan: &CallPlan, payload: &mut dyn CallPayload) {
+    fn open_stream(
+        &mut self,
+        items: Box<ReplyItems>,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) {
+        let track =
+            |(router, ticket)| TrackedAttempt::new(router, self.request.target.clone(), ticket);
         let origin = StreamOrigin {
+            tracked: plan.router().zip(self.ticket.take()).map(track),
             own_node: Some(Arc::clone(&self.request.own_node)),
             method: plan.method.clone(),
             node: self.request.target.clone(),
@@ -374,13 +389,10 @@ impl RemoteAttempt {
         headers.remove(HEADER);
         if let Some(history) = self.history.as_ref().filter(|_| self.request.asks_for_run_time) {
             let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
-            history.batcher.set_run_time(micros);
+            history.router.batcher.set_run_time(micros);
             headers.remove(RUN_TIME_HEADER);
             if self.request.asks_for_load {
-                let report = headers.get(LOAD_HEADER).and_then(load_report::read);
-                let report = report.map(|(calls, is_congested)| LoadReport { calls, is_congested });
-                history.service.set_report(&self.request.target.id, report);
-                headers.remove(LOAD_HEADER);
+                take_load_report(&history.router, &self.request.target.id, headers);
             }
         }
         let log = Some(&self.request.own_node.dropped_fields);
@@ -405,24 +417,21 @@ impl RemoteAttempt {
             waits: plan.waits(),
             // A request for samples runs no method.
             executed: matches!(self.request.encoding, NegotiatedEncoding::Samples(_))
-                .then_some(Executed::No),
+                .then_some(rpc::Executed::No),
         };
         let failed = FailedAttempt::new(failure, &asked);
         counters::failed(&self.request.own_node.name, &failed.attempt.outcome);
         failed
     }
 
-    /// Reports the end of the attempt to the service's history. `outcome` is `None` if the attempt
-    /// was dropped.
-    fn report(&mut self, outcome: Option<AttemptOutcome>, deadline: Instant) {
+    fn report(&mut self, outcome: Outcome, deadline: Instant) {
         if let (Some(ticket), Some(history)) = (self.ticket.take(), &self.history) {
-            let RemoteRequest { own_node, target, .. } = &self.request;
-            history.service.end(own_node, target, (ticket, deadline), outcome);
+            tracked::report(&history.router, &self.request.target, ticket, deadline, outcome);
         }
     }
 
-    fn report_outcome(&mut self, outcome: AttemptOutcome) {
-        self.report(Some(outcome), self.request.term.deadline());
+    fn report_outcome(&mut self, outcome: Outcome) {
+        self.report(outcome, self.request.term.deadline());
     }
 
     /// Adds the reply to the statistics and to the latency estimate of the method.
@@ -454,7 +463,8 @@ impl Drop for RemoteAttempt {
     fn drop(&mut self) {
         if self.ticket.is_some() {
             // The node may have extended the deadline.
-            self.report(None, self.calling.deadline().unwrap_or(self.request.term.deadline()));
+            let deadline = self.calling.deadline().unwrap_or(self.request.term.deadline());
+            self.report(Outcome::Dropped, deadline);
             self.measure_unanswered();
         }
     }

@@ -4,19 +4,15 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use futures_util::future::BoxFuture;
-use macula::rpc::{
-    DeadlineBudget, DeadlineExtension, Headers, Phase, Request, ResponseFuture, RpcError, SentFlag,
-};
+use macula::rpc::{DeadlineBudget, DeadlineExtension, Headers, Request, ResponseFuture, SentFlag};
 use tokio::time::{Instant, timeout_at};
 
-use super::encoded_args::EncodedArgs;
-use super::encoding::NegotiatedEncoding;
 use crate::client::calling_node::{CallingNode, in_runtime};
+use crate::client::encoded_args::EncodedArgs;
+use crate::client::encoding::NegotiatedEncoding;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::service_history::AttemptOutcome;
 use crate::client::streams::upload;
-use crate::cluster::outlier_detector::AttemptVerdict;
 use crate::contract::bridges::{CallHints, HINTS_HEADER, READABLE_TYPES_HEADER, VERSION_HEADER};
 use crate::payload::codec::RUN_TIME_HEADER;
 use crate::payload::load_report::WITH_LOAD;
@@ -36,11 +32,11 @@ pub(super) struct RemoteRequest {
     pub(super) needs_same_types: bool,
     /// Asks the node to report the method's run time in the reply, if the method did not wait.
     pub(super) asks_for_run_time: bool,
-    /// Asks for the load of the service as well.
+    /// Asks for the load of the method as well.
     pub(super) asks_for_load: bool,
     /// Shares the deadline extension with other tasks.
     pub(super) moved: Option<DeadlineExtension>,
-    /// Records whether the request was sent. Set for a call that can be cancelled.
+    /// Records whether the request was sent. Set for a call that can be cancelled or raced.
     pub(super) sent: Option<SentFlag>,
 }
 
@@ -128,36 +124,5 @@ impl RemoteRequest {
             // The request reports the timeout.
             let _ = timeout_at(deadline, own_node.mesh.flush(target)).await;
         }))
-    }
-}
-
-/// Classifies a failed request for the instance's health tracking. `Overloaded` is a rejection by
-/// the remote node only if `has_replied`.
-pub(super) fn outcome_of(error: &RpcError, has_replied: bool) -> AttemptOutcome {
-    match error {
-        RpcError::Panicked(_) => AttemptOutcome::Panicked,
-        RpcError::Overloaded { retry_after } if has_replied => {
-            AttemptOutcome::Rejected(*retry_after)
-        }
-        _ => AttemptOutcome::Other(verdict(error)),
-    }
-}
-
-/// Classifies an error for outlier detection.
-pub(crate) fn verdict(error: &RpcError) -> AttemptVerdict {
-    match error {
-        RpcError::Overran
-        | RpcError::Input(_)
-        | RpcError::Idle
-        | RpcError::ReplyTooLarge { .. }
-        | RpcError::ReplyUnwritable(_) => AttemptVerdict::Answered,
-        // The node is responsive, just busy.
-        RpcError::Deadline { phase: Phase::Queue } => AttemptVerdict::Neither,
-        RpcError::Unreachable(_)
-        | RpcError::Disconnected
-        | RpcError::Silent
-        | RpcError::Panicked(_)
-        | RpcError::Deadline { .. } => AttemptVerdict::Failed,
-        _ => AttemptVerdict::Neither,
     }
 }

@@ -20,6 +20,7 @@ use crate::contract::bridges::{
     BRIDGE_METHOD, CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA, bridged_method_id, is_bridged_name,
     method_id, versions_of, without_wildcard,
 };
+use crate::routing::route::Route;
 
 const BRIDGE_METHOD_ID: u64 = method_id(BRIDGE_METHOD.0, BRIDGE_METHOD.1);
 
@@ -115,13 +116,11 @@ impl Candidates {
         let prefix = name.strip_suffix('*');
         let is_called =
             |offered: &str| prefix.map_or(offered == name, |it| offered.starts_with(it));
-        let mut bridges = self.nodes.to_vec();
-        bridges.sort_by_cached_key(|bridge| {
-            let peer = own_node.mesh.peer(&bridge.id);
-            (peer.suspect, peer.in_flight)
-        });
+        let bridges = self.providers(Some(own_node), plan).map(|it| Route::preview(&it));
         let (mut targets, mut known) = (BTreeMap::new(), 0);
-        for record in bridges.iter().filter_map(|it| view.node(&it.id)?.record.as_deref()) {
+        for record in
+            bridges.iter().flatten().filter_map(|it| view.node(&it.node)?.record.as_deref())
+        {
             for service in &record.services {
                 let id = method_id(&service.name, method);
                 if prefix.is_some() && is_bridged_name(&service.name, name) {

@@ -1,12 +1,12 @@
 //! Finds the nodes to which a call may be sent.
 //!
 //! [`query`] finds candidates in one view of the cluster, or explains why there are none.
-//! [`waiting`] waits for a candidate to appear, [`order`] ranks the candidates, [`pick`] lets a
+//! [`waiting`] waits for a candidate to appear, [`providers`] feeds the router, [`pick`] lets a
 //! closure choose, and [`far`] finds bridges to other clusters.
 
 pub(crate) mod far;
-pub(crate) mod order;
 pub(crate) mod pick;
+mod providers;
 pub(crate) mod query;
 mod waiting;
 
@@ -14,10 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::directory::View;
-use macula::identity::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use self::order::{CandidateOrder, CandidateRanking};
 use self::query::{FoundProviders, ProviderQuery};
 use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
@@ -26,13 +24,10 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::strategy::batching::CallBatcher;
-use crate::cluster::choices::{CallRandom, RoundRobinKey};
 use crate::cluster::logic::snapshot::Path;
 use crate::cluster::{Selector, Topology};
 use crate::contract::ProviderWaitLimit;
 use crate::contract::method::SignatureKey;
-use crate::contract::policy::Policy;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name.
 #[derive(Debug, Default)]
@@ -227,86 +222,6 @@ impl Candidates {
         }
         *self = Self { complete: self.complete, ..Self::from_nodes(own_node, kept) };
     }
-
-    /// Draws the round-robin counter value and the random numbers for choosing a candidate. A call
-    /// that has no choice does not advance the counter.
-    pub(crate) fn draw(&self, own_node: &CallingNode, plan: &CallPlan) -> CallRandom {
-        let method = plan.method.wire_id();
-        let turns = match &plan.targets {
-            _ if plan.policy != Policy::RoundRobin || self.nodes.len() < 2 => None,
-            TargetFilter::AnyNode => Some(RoundRobinKey::for_method(method)),
-            TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
-            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
-        };
-        own_node.choices.draw(turns)
-    }
-
-    /// Sorts the candidates by the call's policy. Unresponsive nodes and nodes with recent failures
-    /// come last.
-    pub(crate) fn order(
-        &self,
-        own_node: &Arc<CallingNode>,
-        plan: &CallPlan,
-        draw: &mut Option<CallRandom>,
-    ) -> CandidateOrder {
-        if self.nodes.len() == 1 {
-            if let (Some(_), TargetFilter::AnyNode, Some(service)) =
-                (self.itself, &plan.targets, plan.service())
-            {
-                service.set_local_in_doubt(false);
-            }
-            return CandidateOrder::only(0);
-        }
-        if let Policy::Keyed(key) = plan.policy {
-            return CandidateOrder::for_key(own_node, &self.nodes, plan.method.names().0, key);
-        }
-        let context = CandidateRanking {
-            own_node,
-            nodes: &self.nodes,
-            itself: self.itself,
-            local: &plan.local,
-            history: &plan.history,
-            routing: plan.routing.as_deref().filter(|_| plan.bridged_id.is_none()),
-            uses_node_load: !plan.gets_load_reports(),
-        };
-        let has_failed = |node: &NodeId| plan.service().is_some_and(|it| it.has_failed(node));
-        // A call that restarts chooses a node independently instead of joining a batch.
-        let batcher = self.batcher(plan).filter(|_| draw.is_none());
-        let draw = draw.get_or_insert_with(|| self.draw(own_node, plan));
-        let joined = batcher.and_then(|batcher| batcher.join(plan.started));
-        if let Some((node, at)) = joined
-            && self.nodes.get(at).is_some_and(|one| one.id == node)
-            && can_join(own_node, &node)
-            && !has_failed(&node)
-        {
-            return CandidateOrder::starting_with(at, context, plan.policy, draw);
-        }
-        let order = CandidateOrder::new(context, plan.policy, draw);
-        if let (Some(batcher), Some(at)) = (batcher, order.peek())
-            && let Some(first) = self.nodes.get(at)
-            && !has_failed(&first.id)
-        {
-            batcher.start(first.id, at, plan.started);
-        }
-        order
-    }
-
-    /// Returns the method's batcher if the call may join a batch: its policy does not dictate a
-    /// node, and the method is fast.
-    fn batcher<'p>(&self, plan: &'p CallPlan) -> Option<&'p CallBatcher> {
-        let history = plan.history.as_ref().filter(|history| history.batcher.is_quick())?;
-        let is_open = matches!(plan.policy, Policy::LocalFirst | Policy::LeastLoaded)
-            && self.itself.is_none()
-            && plan.routing.is_none();
-        is_open.then_some(&history.batcher)
-    }
-}
-
-/// Whether a call may be batched with the calls in flight to `node`. With none in flight, there are
-/// no packets to share.
-fn can_join(own_node: &CallingNode, node: &NodeId) -> bool {
-    let peer = own_node.mesh.peer(node);
-    peer.in_flight > 0 && !peer.suspect
 }
 
 /// Resolves when the call is cancelled, if ever.

@@ -1,53 +1,30 @@
 //! Lets the application's closure pick among the candidates, with their current load and health.
 
-// Released programs pass `FnOnce` closures to `pick`, so it cannot be called again on failover, nor
-// be asked about the healthy nodes first. `pick_with_failover` takes an `FnMut` for that. `pick`
-// does not hide ejected nodes, because the closure may need that very node.
-
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use macula::directory::NodeView;
-use macula::identity::NodeId;
 use nebula_util::panics::panic_message;
 use tokio::time::Instant;
 
 use super::{Candidates, NoCandidates};
 use crate::client::calling_node::CallingNode;
 use crate::client::error::candidate_report::CandidateReport;
+use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::cluster::live::{info, remote_load};
-use crate::cluster::logic::order::Candidate;
 use crate::cluster::{NodeInfo, Nodes};
-
-/// A closure that picks nodes.
-pub(crate) enum NodePicker<'a> {
-    Once(Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>),
-    Repeated(Box<RepeatedPick>),
-}
-
-/// A closure that picks one node, and picks again on failover.
-pub(crate) struct RepeatedPick {
-    choose: Box<dyn FnMut(Nodes) -> Option<NodeInfo> + Send>,
-    /// The nodes that the closure has picked in this round.
-    pub(crate) tried: Vec<NodeId>,
-    /// Whether untried candidates remain after the last pick.
-    pub(crate) has_others: bool,
-}
+use crate::routing::candidate::{Candidate, Health};
 
 impl RepeatedPick {
-    pub(crate) fn new(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Box<Self> {
-        Box::new(Self { choose: Box::new(choose), tried: Vec::new(), has_others: false })
-    }
-
     /// Offers the untried healthy nodes, and then all untried nodes.
     fn pick(&mut self, mut offers: Vec<Offer>) -> Vec<NodeInfo> {
         offers.retain(|offer| !self.tried.contains(&offer.info.id()));
         let infos = |keep: fn(&&Offer) -> bool| {
             Vec::from_iter(offers.iter().filter(keep).map(|offer| offer.info.clone()))
         };
-        let (healthy, all) = (infos(|offer| offer.health == Health::Good), infos(|_| true));
+        let (healthy, all) = (infos(|offer| offer.candidate.is_available()), infos(|_| true));
         let fallback = (healthy.len() < all.len()).then_some(all);
         let sets = [healthy].into_iter().chain(fallback).filter(|set| !set.is_empty());
         let chosen = sets.map(Nodes::new).find_map(&mut self.choose);
@@ -60,14 +37,7 @@ impl RepeatedPick {
 /// A candidate as the closure sees it.
 struct Offer {
     info: NodeInfo,
-    health: Health,
-}
-
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum Health {
-    Good,
-    Ejected,
-    Unresponsive,
+    candidate: Candidate,
 }
 
 /// Builds the snapshot for a one-shot closure, which cannot be offered the healthy nodes first.
@@ -75,11 +45,11 @@ enum Health {
 /// comparison of load, CPU or memory. Unresponsive nodes are found only by lookups.
 fn single_snapshot(offers: Vec<Offer>) -> Nodes {
     let (mut listed, mut unresponsive) = (Vec::new(), Vec::new());
-    for Offer { info, health } in offers {
-        match health {
+    for Offer { info, candidate } in offers {
+        match candidate.health {
+            _ if candidate.is_unreachable => unresponsive.push(info),
             Health::Good => listed.push(info),
-            Health::Ejected => listed.push(info.ejected()),
-            Health::Unresponsive => unresponsive.push(info),
+            Health::Deferred | Health::Ejected => listed.push(info.ejected()),
         }
     }
     Nodes::with_fallback(listed, unresponsive)
@@ -155,31 +125,31 @@ impl Candidates {
         let infos = self.nodes.iter().filter_map(|node| {
             snapshot.get(node.id).or_else(|| unlisted(own_node, view.node(&node.id)?))
         });
-        let Some(service) = plan.service().filter(|service| service.is_adaptive()) else {
-            return infos.map(|info| Offer { info, health: Health::Good }).collect();
-        };
-        let offer = |info: NodeInfo| {
-            let id = info.id();
-            let (load, suspect) = match info.is_self() {
-                true => (plan.local.as_ref().map_or(0, |it| it.load()).max(mesh.serving()), false),
-                false => {
-                    let peer = mesh.peer(&id);
-                    let own = peer.in_flight.max(service.in_flight(&id) as usize);
-                    (remote_load(mesh, &id, own, info.runtime()), peer.suspect)
-                }
+        let (mut infos, mut candidates): (Vec<_>, Vec<_>) = infos
+            .enumerate()
+            .map(|(at, info)| (info.clone(), Candidate::new(at, info.id())))
+            .unzip();
+        if let Some(router) = plan.router().filter(|router| router.is_adaptive) {
+            let now = Instant::now();
+            let with_load = |(info, candidate): (NodeInfo, &mut Candidate)| {
+                let load = if info.is_self() {
+                    plan.local.as_ref().map_or(0, |it| it.load()).max(mesh.serving())
+                } else {
+                    let peer = mesh.peer(&info.id());
+                    candidate.is_unreachable = peer.suspect;
+                    let own = peer.in_flight.max(router.status(&info.id(), now).in_flight as usize);
+                    remote_load(mesh, &info.id(), own, info.runtime())
+                };
+                info.with_load(load)
             };
-            let health = if suspect { Health::Unresponsive } else { Health::Good };
-            let candidate = Candidate { suspect, ..Candidate::new(id) };
-            (Offer { info: info.with_load(load), health }, candidate)
-        };
-        let (mut offers, mut candidates): (Vec<_>, Vec<_>) = infos.map(offer).unzip();
-        service.mark_failing(&mut candidates, Instant::now());
-        for (offer, candidate) in offers.iter_mut().zip(candidates) {
-            if candidate.suspect && offer.health == Health::Good {
-                offer.health = Health::Ejected;
-            }
+            infos = infos.into_iter().zip(&mut candidates).map(with_load).collect();
+            router.mark_failing(&mut candidates, now);
         }
-        offers
+        infos
+            .into_iter()
+            .zip(candidates)
+            .map(|(info, candidate)| Offer { info, candidate })
+            .collect()
     }
 }
 

@@ -1,62 +1,58 @@
-//! Finds a candidate that is alive, after a node was lost.
+//! Finds a candidate that is alive: after a node was lost, or while a dial is slow.
 
-use std::time::Duration;
+use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 
 use super::{CallDriver, CandidateSearch};
-use crate::client::calling_node::in_runtime;
+use crate::client::attempt::RunningAttempt;
+use crate::client::calling_node::{enter, in_runtime};
 use crate::client::candidates::cancelled;
 use crate::client::error::CallError;
-
-/// How many candidates are pinged first after a node was lost, and how many are pinged concurrently
-/// if none of those responds.
-const PING_BATCH_SIZES: (usize, usize) = (3, 32);
-/// The timeout of these pings.
-const PING_TIMEOUT: Duration = Duration::from_millis(500);
+use crate::client::peers;
 
 impl CallDriver {
-    /// Continues with the next candidate that answers a ping, because node failures may be
-    /// correlated. An attempt on another dead node would waste time, and would be counted as lost
-    /// mid-call although the node never received the request.
+    /// Continues with the next candidate that answers a ping, or else with bridges.
     pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         let node = self.own_node.clone();
         let confirm = async move {
-            let mut are_all_silent = false;
-            if let (Some(own_node), Some(order)) = (&self.own_node, &mut self.order) {
-                let nodes = &self.candidates.nodes;
-                let token = self.plan.cancellation.as_ref();
-                let (mut silent, mut most) = (Vec::new(), PING_BATCH_SIZES.0);
-                while order.len() > 0 {
-                    let mut next: Vec<_> = order.by_ref().take(most).collect();
-                    most = PING_BATCH_SIZES.1;
-                    let id = |at: &usize| nodes.get(*at).map(|node| node.id);
-                    let ids: Vec<_> = next.iter().filter_map(id).collect();
-                    let patience = PING_TIMEOUT.min(self.plan.remaining());
-                    let alive = tokio::select! {
-                        biased;
-                        () = cancelled(token) => {
-                            return Err(CallError::Cancelled(self.log.take(&self.plan.method)));
-                        }
-                        alive = own_node.mesh.answering(&ids, patience) => alive,
-                    };
-                    if !alive.is_empty() {
-                        next.sort_by_key(|at| !id(at).is_some_and(|id| alive.contains(&id)));
-                        order.put_back(next);
-                        break;
+            let Self { own_node, plan, candidates, route, log, .. } = &mut *self;
+            let own_node = own_node.as_deref();
+            if let Some((own_node, providers)) = own_node.zip(candidates.providers(own_node, plan))
+            {
+                let race = peers::confirm(&own_node.mesh, route, &providers, plan.term.deadline());
+                let has_answer = tokio::select! {
+                    biased;
+                    () = cancelled(plan.cancellation.as_ref()) => {
+                        return Err(CallError::Cancelled(log.take(&plan.method)));
                     }
-                    silent.extend(next);
+                    has_answer = race => has_answer,
+                };
+                // Before the first attempt, silence only means that the connections were stale.
+                if !has_answer && !log.attempts().is_empty() {
+                    self.switch_to_bridges();
                 }
-                are_all_silent = order.len() == 0;
-                // These nodes may just be slow, so they are tried if no other candidate is left.
-                order.append(silent);
-            }
-            if are_all_silent && let Some(bridges) = self.switch_to_bridges() {
-                self.failover.recount(bridges);
             }
             self.starts_next = true;
             Ok(self)
         };
         in_runtime(node, confirm).boxed()
+    }
+
+    /// Drops the attempt if it still waits for its dial while another candidate has answered.
+    #[inline]
+    pub(super) fn loses_dial_race(&mut self, task: &mut Context<'_>) -> bool {
+        let Some(race) = &mut self.dial_race else { return false };
+        if matches!(&self.running, Some(RunningAttempt::Remote(attempt)) if !attempt.has_sent()) {
+            let _entered = enter(self.own_node.as_deref());
+            let Poll::Ready(winner) = race.poll_unpin(task) else { return false };
+            if let Some(index) = winner {
+                self.running = None;
+                self.route.switch_to(index);
+                self.starts_next = true;
+            }
+        }
+        self.dial_race = None;
+        self.starts_next
     }
 }

@@ -1,11 +1,10 @@
 //! Runs a call's pick closure, and runs it again on failover if the closure is repeatable.
 
 use super::CallDriver;
-use crate::client::candidates::order::CandidateOrder;
-use crate::client::candidates::pick::NodePicker;
 use crate::client::candidates::{Candidates, NoCandidates};
+use crate::client::picker::NodePicker;
 use crate::client::plan::TargetFilter;
-use crate::client::strategy::retry::{RetryFacts, may_retry};
+use crate::routing::failover::{RetryFacts, may_retry};
 
 impl CallDriver {
     /// Narrows the candidates to those that the closure picks. A no-op without a closure.
@@ -39,11 +38,7 @@ impl CallDriver {
         let picked = std::mem::replace(&mut self.plan.targets, TargetFilter::PickPending);
         let found = Candidates::now(own_node, &self.plan);
         match self.pick(found, Some(NodePicker::Repeated(pick))) {
-            Ok(next) => {
-                (self.candidates, self.order) = (next, Some(CandidateOrder::only(0)));
-                // The attempt that has failed is the first of this round.
-                self.failover.recount(2);
-            }
+            Ok(next) => self.begin_round(next),
             Err(_) => self.plan.targets = picked,
         }
     }

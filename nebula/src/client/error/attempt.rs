@@ -9,7 +9,7 @@ use macula::identity::NodeId;
 use macula::rpc::STREAMING_CALLS;
 use macula::text::Safe;
 
-use crate::client::reply::NodeRef;
+use crate::cluster::logic::snapshot::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::status::Status;
 

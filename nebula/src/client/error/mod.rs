@@ -9,11 +9,8 @@ pub(crate) mod attempt;
 pub(crate) mod attempt_log;
 pub(crate) mod candidate_report;
 mod convert;
-pub(crate) mod fanout_error;
 mod sentence;
 mod serialized;
-mod status;
-pub(crate) mod topology_mismatch;
 
 use std::convert::Infallible;
 use std::fmt;

@@ -17,7 +17,6 @@ mod deadlines;
 pub(crate) mod multicast;
 pub(crate) mod quorum;
 pub(crate) mod rolling;
-pub(crate) mod scatter;
 pub(crate) mod targets;
 
 use std::any::Any;
@@ -40,8 +39,8 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::error::topology_mismatch::TopologyMismatch;
 use crate::client::reply::NodeRef;
+use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::Stragglers;
@@ -209,7 +208,9 @@ fn split_headers(reply: AttemptReply) -> (Result<Box<dyn CallPayload>, CallError
     }
 }
 
-fn decode_typed<M: Method>(payload: Box<dyn CallPayload>) -> Result<Value<M>, CallError<Error<M>>> {
+pub(super) fn decode_typed<M: Method>(
+    payload: Box<dyn CallPayload>,
+) -> Result<Value<M>, CallError<Error<M>>> {
     let payload: Box<dyn Any> = payload;
     match payload.downcast::<CallValues<M>>() {
         Ok(mut values) => values.answer(Ok(())),

@@ -6,8 +6,8 @@ use futures_util::future::BoxFuture;
 
 use super::{FanoutCall, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
-use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::not_a_future::not_a_future;
+use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Reply, Votes};
 use crate::client::strategy::threshold::sealed::Required;
 use crate::payload::method::{Error, Method, Value};

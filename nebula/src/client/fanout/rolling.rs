@@ -15,9 +15,9 @@ use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::error::fanout_error::{without_values, write_outcome};
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::within;
+use crate::client::reply::fanout_error::{without_values, write_outcome};
 use crate::client::reply::{Entry, QuorumTally, Replies, ReplyHeadersByNode};
 use crate::error::Error;
 

@@ -12,19 +12,19 @@ use tokio::time::Instant;
 use super::deadlines::{AttemptDeadline, OpenDeadlines};
 use super::{FanoutAttemptResult, FanoutCall};
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::encoded_args::EncodedArgs;
 use crate::client::attempt::remote::AttemptOptions;
 use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::{Candidates, NoCandidates, WaitUntil};
+use crate::client::encoded_args::EncodedArgs;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::error::topology_mismatch::TopologyMismatch;
 use crate::client::observe::{CallObservers, span_of, within};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
+use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::client::state::ClientHome;
 use crate::cluster::Selector;
 use crate::contract::Stragglers;
@@ -77,7 +77,7 @@ impl PreparedCall {
     }
 
     /// Merges single-target calls, each paired with its target node, into one call.
-    pub(super) fn merge(parts: Vec<(NodeRef, Self)>, why: CandidateReport) -> Self {
+    pub(crate) fn merge(parts: Vec<(NodeRef, Self)>, why: CandidateReport) -> Self {
         let stragglers = parts.first().map_or(Stragglers::Finish, |(_, it)| it.call.stragglers);
         let why =
             if parts.is_empty() { why.fault("the list of nodes to call is empty") } else { why };
@@ -138,6 +138,7 @@ impl PreparedCall {
             keeps_args: true,
             can_fail_over: false,
             moved: Some(moved.clone()),
+            is_raced: false,
             task: None,
         };
         let (node, values) = (&self.call.targets[index], (args, &mut **payload));
@@ -234,9 +235,9 @@ impl FanoutCall {
             (self.targets, self.configured) = (bridges.nodes.to_vec(), 1);
             return;
         }
+        let clusters = bridges.per_cluster(own_node, plan, &own_node.mesh.view());
         // The history is kept per node, and would mix up the clusters behind one bridge.
         plan.history = None;
-        let clusters = bridges.per_cluster(own_node, plan, &own_node.mesh.view());
         (self.targets, self.bridged_ids) = (clusters.nodes, clusters.method_ids);
         self.configured = clusters.known;
     }

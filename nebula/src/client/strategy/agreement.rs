@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::client::error::CallError;
-use crate::client::error::fanout_error::{QuorumError, brief};
+use crate::client::reply::fanout_error::{QuorumError, brief};
 use crate::client::reply::{Entry, NodeRef, Reply};
 use crate::error::Error;
 

@@ -15,7 +15,7 @@ use macula::rpc::Headers;
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
-use crate::client::error::fanout_error::{FirstError, QuorumError};
+use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{
     Entry, NodeRef, QuorumTally, Replies, Reply, ReplyHeadersByNode, Votes,
 };

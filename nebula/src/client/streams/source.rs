@@ -12,24 +12,25 @@ use futures_util::future::{BoxFuture, MaybeDone};
 use futures_util::{FutureExt, Stream};
 #[cfg(feature = "json")]
 use macula::rpc::ItemBuffer;
-use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
+use macula::rpc::{DeadlineBudget, Executed, ReplyItems, RpcError};
 #[cfg(feature = "json")]
 use nebula_codec::wire::Wire;
 use tokio::time::Instant;
 
-use crate::client::attempt::failed::{FailedAttempt, FailureContext};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::CallError;
-use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
+use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
+use crate::client::tracked::{TrackedAttempt, outcome_of};
 use crate::cluster::logic::snapshot::Path;
 use crate::payload::codec::CallCodec;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::shape::ShapeOf;
 use crate::payload::streams::item::read_item;
 use crate::payload::streams::output::{EncodeItems, HandlerItems};
+use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
 use crate::service::stream_stop::IdleTimer;
 
@@ -59,11 +60,21 @@ pub(crate) struct StreamOrigin {
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
     pub(crate) began: Instant,
+    /// The attempt lasts as long as its stream, and has the outcome of the last item.
+    pub(crate) tracked: Option<TrackedAttempt>,
 }
 
 impl StreamOrigin {
+    fn set_outcome(&mut self, outcome: Outcome) {
+        if let Some(tracked) = &mut self.tracked {
+            tracked.set(outcome, None);
+        }
+    }
+
     /// Converts a failure that terminates the stream into its error. The method has certainly run.
-    fn failed(&self, failure: Failure) -> CallError {
+    fn failed(&mut self, failure: Failure) -> CallError {
+        let is_idle = matches!(failure, Failure::Rpc(RpcError::Idle));
+        self.set_outcome(if is_idle { Outcome::TimedOut } else { outcome_of(&failure) });
         let asked = FailureContext {
             node: self.node.clone(),
             path: self.path,
@@ -120,7 +131,8 @@ enum ItemSource<F: ItemFormat> {
 
 impl<F: ItemFormat> ReplyStream<F> {
     pub(super) fn new(opened: OpenedStream) -> Self {
-        let OpenedStream { items, origin, idle } = opened;
+        let OpenedStream { items, mut origin, idle } = opened;
+        origin.set_outcome(Outcome::Inconclusive);
         let source = match items {
             OpenedItems::Remote { items, codec } => ItemSource::Remote { items, codec },
             OpenedItems::Local { items, call } => match F::here(items) {
@@ -197,13 +209,23 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
         };
         self.idle.reset();
         let error = match item {
-            Ok(Some(Ok(item))) => return Poll::Ready(Some(item.map_err(CallError::App))),
+            Ok(Some(Ok(item))) => {
+                self.origin.set_outcome(Outcome::from_reply(item.is_err()));
+                return Poll::Ready(Some(item.map_err(CallError::App)));
+            }
             Ok(Some(Err(reason))) => Some(self.origin.failed(Failure::Undecodable(reason))),
-            Ok(None) => None,
+            Ok(None) => {
+                if self.origin.tracked.as_ref().is_some_and(|it| it.outcome != Outcome::MethodError)
+                {
+                    self.origin.set_outcome(Outcome::Succeeded);
+                }
+                None
+            }
             Err(failure) => Some(self.origin.failed(*failure)),
         };
         // The handler is dropped, if it still runs.
         self.source = ItemSource::Over;
+        self.origin.tracked = None;
         Poll::Ready(error.map(|error| Err(error.widen())))
     }
 }

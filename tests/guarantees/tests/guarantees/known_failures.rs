@@ -14,41 +14,10 @@ pub(crate) struct KnownFailure {
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
-        fault: "a bridge takes the least loaded provider, whatever its health",
-        rule: Rule::Avoidance,
-        cells: &[
-            "unary,idempotent,cast,stream,upload/bridged/*errors,*panics",
-            "job/bridged/*errors",
-        ],
-        sometimes: &[
-            "unary,idempotent,cast,stream,upload,job/bridged/*hangs",
-            "job/bridged/*panics",
-        ],
-    },
-    KnownFailure {
-        fault: "a stream counts as a success as soon as it opens",
-        rule: Rule::Avoidance,
-        cells: &["stream/!cold,bridged/*errors,*panics,zone_hangs"],
-        sometimes: &["stream/!cold,bridged/hangs"],
-    },
-    KnownFailure {
-        fault: "calls stay on a preferred or local node that returns errors, if another node does \
-                too",
-        rule: Rule::Avoidance,
-        cells: &["unary,idempotent,cast,upload,job/preferred/zone_errors"],
-        sometimes: &["unary,idempotent,cast,upload,job/local/zone_errors"],
-    },
-    KnownFailure {
         fault: "a queue group keeps giving events to a worker that fails them all",
         rule: Rule::Avoidance,
         cells: &["*group/*/*errors,*panics"],
         sometimes: &[],
-    },
-    KnownFailure {
-        fault: "without a connection, a call waits for each dial to a lost provider in turn",
-        rule: Rule::Failover,
-        cells: &["idempotent/cold/majority_crash"],
-        sometimes: &["idempotent/cold/partition"],
     },
     KnownFailure {
         fault: "a gateway without the service's contract treats no method as idempotent",

@@ -30,6 +30,8 @@ const STANDING_QUEUE: u32 = 8;
 /// `MIN_STARVED_CONCURRENCY` calls in flight.
 const STARVED_INSTANTS: u32 = 3;
 const MIN_STARVED_CONCURRENCY: usize = 16;
+/// For how long after its last slow call a method counts as slow.
+const SLOWNESS_TTL: Duration = Duration::from_secs(10);
 /// Cooldown after the first refuted trial, in multiples of the timeout.
 const COOLDOWN_TIMEOUTS: u32 = 24;
 /// After this many refuted trials in a row, the cooldown stops doubling.
@@ -65,6 +67,8 @@ pub(super) struct Detector {
     late: Streak,
     /// The number of calls in a row that took much longer than the best latency.
     slow_calls: u32,
+    /// When the last of them ended.
+    slow_at: Duration,
     /// How often calls were starved since the last success, and when that last happened.
     starved: (u32, Duration),
     failures: u32,
@@ -125,6 +129,13 @@ impl Detector {
         self.slow_calls >= STANDING_QUEUE
     }
 
+    /// Callers avoid a slow method, so no faster call may come to clear the signal.
+    pub(super) fn expire_slowness(&mut self, now: Duration) {
+        if self.is_slow() && now >= self.slow_at + SLOWNESS_TTL {
+            self.slow_calls = 0;
+        }
+    }
+
     pub(super) fn started(&mut self, now: Duration, in_flight: usize) {
         self.period.started.get_or_insert(now);
         self.period.peak = self.period.peak.max(in_flight);
@@ -147,6 +158,7 @@ impl Detector {
         if outcome != Outcome::Cancelled {
             let is_slow = self.exceeds_best(took, 4) && took > ticket.timeout / 10;
             self.slow_calls = if is_slow { self.slow_calls.saturating_add(1) } else { 0 };
+            self.slow_at = now;
         }
         match outcome {
             Outcome::Completed => self.completed(now, ticket, took),

@@ -146,6 +146,10 @@ impl<T> Limiter<T> {
         self.controller.is_some() || self.detector.is_slow()
     }
 
+    pub(super) fn expire_slowness(&mut self, now: Duration) {
+        self.detector.expire_slowness(now);
+    }
+
     pub(super) fn queued(&self) -> usize {
         self.queue.len()
     }

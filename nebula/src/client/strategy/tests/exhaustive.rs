@@ -14,7 +14,7 @@
 use std::fmt::Debug;
 
 use crate::client::error::candidate_report::NoTarget;
-use crate::client::error::fanout_error::{FirstError, QuorumError};
+use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::strategy::fanout::FanoutDecision;
 use crate::client::strategy::tests::harness::{End, FinalResult, Kind, ReplyKind, Strategy, why};
 

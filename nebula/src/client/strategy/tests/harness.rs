@@ -7,7 +7,7 @@ use crate::client::error::attempt::Executed;
 use crate::client::error::attempt::tests::attempt;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
-use crate::client::error::fanout_error::{FirstError, QuorumError};
+use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::tests::node;
 use crate::client::reply::{Entry, NodeRef, Replies};
 use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine};

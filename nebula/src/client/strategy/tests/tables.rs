@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::error::fanout_error::{FirstError, QuorumError};
+use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::strategy::fanout::FanoutDecision;
 use crate::client::strategy::tests::harness::{End, FinalResult, Kind, ReplyKind, Strategy};
 use crate::client::strategy::threshold::sealed::Required;

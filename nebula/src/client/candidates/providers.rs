@@ -1,0 +1,126 @@
+//! Describes the candidates of a call to the routing engine.
+
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use super::Candidates;
+use crate::client::calling_node::CallingNode;
+use crate::client::peers;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::routing::CallRouting;
+use crate::cluster::logic::snapshot::{Path, path_to};
+use crate::contract::policy::Policy;
+use crate::routing::candidate::{Candidate, Providers};
+use crate::routing::random::RoundRobinKey;
+use crate::routing::router::Router;
+
+/// Added to the round-trip time of a relayed path, so that every directly connected node ranks
+/// closer.
+const RELAYED_PENALTY: Duration = Duration::from_secs(10);
+
+pub(crate) struct CallProviders<'a> {
+    own_node: &'a CallingNode,
+    plan: &'a CallPlan,
+    candidates: &'a Candidates,
+    router: &'a Router,
+}
+
+impl Candidates {
+    /// `None` only for a client without a node.
+    pub(crate) fn providers<'a>(
+        &'a self,
+        own_node: Option<&'a CallingNode>,
+        plan: &'a CallPlan,
+    ) -> Option<CallProviders<'a>> {
+        Some(CallProviders { own_node: own_node?, plan, candidates: self, router: plan.router()? })
+    }
+}
+
+impl CallProviders<'_> {
+    /// Rules apply neither to bridges nor to actors.
+    fn rules(&self) -> Option<&CallRouting> {
+        let rules = self.plan.routing.as_deref()?;
+        (self.candidates.bridged_id.is_none() && !self.plan.policy.is_keyed()).then_some(rules)
+    }
+
+    fn describe_local(&self, index: usize) -> Candidate {
+        let Self { own_node, plan, router, .. } = self;
+        let local = plan.local.as_ref().and_then(|it| Some((it, plan.method.position_in(it)?)));
+        let (load, is_congested) = match local {
+            Some((served, position)) if router.is_adaptive => served.method_load(position),
+            _ => (local.map_or(0, |(served, _)| served.load()).max(own_node.mesh.serving()), false),
+        };
+        let load = u32::try_from(load).unwrap_or(u32::MAX);
+        Candidate { is_local: true, load, is_congested, ..Candidate::new(index, self.id(index)) }
+    }
+}
+
+impl Providers for CallProviders<'_> {
+    fn router(&self) -> &Router {
+        self.router
+    }
+
+    fn policy(&self) -> Policy {
+        let Self { own_node, plan, .. } = self;
+        match (plan.policy, self.candidates.nodes.first()) {
+            (Policy::Keyed(key), Some(first)) => {
+                Policy::Keyed(peers::placement_key(&own_node.mesh, &first.id, plan.wire_id(), key))
+            }
+            (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn count(&self) -> usize {
+        self.candidates.nodes.len()
+    }
+
+    fn id(&self, index: usize) -> NodeId {
+        self.candidates.nodes[index].id
+    }
+
+    fn describe(&self, index: usize) -> Candidate {
+        let mesh = &self.own_node.mesh;
+        let mut candidate = if self.local() == Some(index) {
+            self.describe_local(index)
+        } else {
+            peers::describe(mesh, index, self.id(index))
+        };
+        if self.plan.policy == Policy::Closest && path_to(mesh, &candidate.node) == Path::Relayed {
+            candidate.trip = candidate.trip.map(|trip| trip + RELAYED_PENALTY);
+        }
+        if let Some(rules) = self.rules() {
+            rules.apply(self.own_node, &mut candidate);
+        }
+        candidate
+    }
+
+    fn has_rules(&self) -> bool {
+        self.rules().is_some()
+    }
+
+    fn local(&self) -> Option<usize> {
+        self.candidates.itself
+    }
+
+    fn shares_packets(&self, index: usize) -> bool {
+        let peer = self.own_node.mesh.peer(&self.id(index));
+        peer.in_flight > 0 && !peer.suspect
+    }
+
+    /// A call that has no choice advances no counter.
+    fn round_robin_key(&self) -> Option<RoundRobinKey> {
+        let method = self.plan.method.wire_id();
+        match &self.plan.targets {
+            _ if self.plan.policy != Policy::RoundRobin || self.count() < 2 => None,
+            TargetFilter::AnyNode => Some(RoundRobinKey::for_method(method)),
+            TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
+            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! Classifies a failed attempt: its log entry, whether the call is retried, and the error that the
+//! caller sees. [`consequences`] has one row per cause.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::rpc::{self, DeadlineBudget, RpcError};
+
+use crate::client::error::CallError;
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::method::CalledMethod;
+use crate::client::reply::NodeRef;
+use crate::cluster::logic::snapshot::Path;
+use crate::contract::method::SignatureKey;
+use crate::routing::failover::RetryFacts;
+use crate::service::failure::Failure;
+use crate::service::plugin::Refusal;
+use crate::status::Status;
+
+/// An attempt that finished without a reply from the method.
+pub(crate) struct FailedAttempt {
+    pub(crate) attempt: Attempt,
+    /// The call's remaining time budget for another attempt.
+    pub(crate) term: DeadlineBudget,
+    /// Input to the retry rule. `None` if the call fails even when other candidates remain.
+    pub(crate) retry: Option<RetryFacts>,
+    error: MakeCallError,
+}
+
+/// Creates the error of a call from the log of all its attempts.
+type MakeCallError = Box<dyn FnOnce(AttemptLog, &CalledMethod) -> CallError + Send>;
+
+/// The context of a failed attempt.
+pub(crate) struct FailureContext {
+    pub(crate) node: NodeRef,
+    pub(crate) path: Path,
+    pub(crate) elapsed: Duration,
+    pub(crate) term: DeadlineBudget,
+    /// The signature key of the requested method.
+    pub(crate) key: [u8; 8],
+    /// Whether the call waits until a node accepts it.
+    pub(crate) waits: bool,
+    /// Whether the method ran, if that is known regardless of the failure.
+    pub(crate) executed: Option<rpc::Executed>,
+}
+
+impl FailedAttempt {
+    #[cold]
+    pub(crate) fn new(failure: Failure, asked: &FailureContext) -> Box<Self> {
+        let (phase, executed) = failure.progress();
+        let executed = asked.executed.unwrap_or(executed);
+        let phase = match failure {
+            Failure::Unwritable(_) => Phase::Resolve,
+            _ => phase_of(phase),
+        };
+        let retry = retry_facts(&failure, executed, asked);
+        let (outcome, error) = consequences(failure, asked);
+        let executed = executed_of(executed);
+        let attempt =
+            Attempt::ended(&asked.node, asked.path, asked.elapsed, (phase, outcome, executed));
+        Box::new(Self { attempt, term: asked.term, retry, error })
+    }
+
+    /// Blames the arguments if a node could not decode a call by name, since the caller is untyped.
+    pub(crate) fn explain(&mut self, method: &CalledMethod) {
+        if let (CalledMethod::Named(_), Outcome::Unreadable(why)) =
+            (method, &mut self.attempt.outcome)
+            && method.stored_signature().is_none()
+        {
+            self.attempt.outcome = Outcome::Untaken(std::mem::take(why));
+        }
+    }
+
+    /// Returns the call's error when this is its last attempt. `log` holds the earlier attempts.
+    pub(crate) fn into_call_error(self, method: &CalledMethod, mut log: AttemptLog) -> CallError {
+        log.push(self.attempt);
+        (self.error)(log, method)
+    }
+}
+
+fn retry_facts(
+    failure: &Failure,
+    executed: rpc::Executed,
+    asked: &FailureContext,
+) -> Option<RetryFacts> {
+    let other_node = RetryFacts::new(executed, asked.waits);
+    let refused = RetryFacts { refused: true, ..other_node };
+    let facts = match failure {
+        Failure::Refused { refusal, executed: ran } => match (refusal, *ran) {
+            (_, false) if refusal.activation_failure().is_some() => return None,
+            (Refusal::Denied(_), false) => return None,
+            (Refusal::Unavailable(_), false) => {
+                return Some(RetryFacts { again: asked.waits, ..refused });
+            }
+            (_, ran) => {
+                RetryFacts::from_error(&refusal.clone().into_rpc_error(ran), executed, asked.waits)
+            }
+        },
+        Failure::Cancelled(..) | Failure::TooLarge { .. } => return None,
+        // Treated as executed: there is no retry, and a hedged attempt may still reply.
+        Failure::Late(..) => return Some(RetryFacts::new(rpc::Executed::Yes, asked.waits)),
+        Failure::Rpc(RpcError::Deadline { .. }) => return Some(other_node),
+        Failure::Rpc(error) => RetryFacts::from_error(error, executed, asked.waits),
+        Failure::TooManyStreams { retry_after } => {
+            RetryFacts { busy: Some(*retry_after), ..other_node }
+        }
+        Failure::OtherArguments { .. } | Failure::OtherReplies { .. } => refused,
+        Failure::Unwritable(_) => other_node,
+        // The method finished, but its reply is lost, as in a node crash.
+        Failure::Undecodable(_) => RetryFacts::new(rpc::Executed::Unknown, asked.waits),
+    };
+    // The answer of the local service is final, unless it cannot take calls now.
+    (asked.path != Path::Local || facts.again || facts.busy.is_some()).then_some(facts)
+}
+
+fn consequences(failure: Failure, asked: &FailureContext) -> (Outcome, MakeCallError) {
+    use CallError::{Cancelled, Deadline, Denied, Disconnected, Protocol};
+    use Failure::Rpc;
+
+    let incompatible = |theirs| {
+        let (ours, theirs) =
+            (SignatureKey::from_bytes(asked.key), SignatureKey::from_bytes(theirs));
+        with(move |log| CallError::Incompatible { ours, theirs, log })
+    };
+    let too_large = |limit| with(move |log| CallError::TooLarge { limit, log });
+    let overloaded = |retry_after| with(move |log| CallError::Overloaded { retry_after, log });
+    let no_provider = |reason: &str| no_provider(Arc::clone(&asked.node.name), reason.to_owned());
+    match failure {
+        Rpc(RpcError::Unreachable(why)) => (Outcome::Unreachable(why.into()), with(Disconnected)),
+        Rpc(parted @ RpcError::Parted { .. }) => {
+            (Outcome::Unreachable(parted.to_string().into()), with(Disconnected))
+        }
+        Rpc(lost @ (RpcError::Disconnected | RpcError::Silent)) => {
+            (Outcome::Reset(lost.to_string().into()), with(Disconnected))
+        }
+        Rpc(RpcError::OutcomeUnknown(why)) => (Outcome::LostBeyond(why.into()), with(Disconnected)),
+        Rpc(RpcError::Aborted) => (Outcome::Stopped, with(Disconnected)),
+
+        Rpc(RpcError::UnknownMethod) => (Outcome::NotServed, no_provider("no longer serves it")),
+        Rpc(RpcError::Draining) => (Outcome::Draining, no_provider("is not accepting calls")),
+        Failure::Refused { refusal, executed: false } if refusal.activation_failure().is_some() => {
+            (Outcome::Draining, no_provider(refusal.activation_failure().unwrap_or_default()))
+        }
+        Failure::Refused { refusal: Refusal::Unavailable(reason), executed: false } => {
+            (Outcome::Draining, no_provider(&reason))
+        }
+        Failure::Refused { refusal: Refusal::Denied(status), executed: false } => {
+            (Outcome::Denied(Some(status)), with(Denied))
+        }
+        Failure::Refused { refusal, executed: ran } => {
+            consequences(Rpc(refusal.into_rpc_error(ran)), asked)
+        }
+        Rpc(RpcError::Denied(why)) if why == macula::rpc::LEAF_DENIAL => {
+            let reason = "the caller is a leaf, and the service does not have `open_to_leaves()`";
+            (Outcome::Denied(Some(Status::forbidden(reason))), with(Denied))
+        }
+        Rpc(RpcError::Denied(why)) => {
+            (Outcome::Denied(Status::from_bytes(&why).ok()), with(Denied))
+        }
+        Rpc(RpcError::Overloaded { retry_after }) => (Outcome::Overloaded, overloaded(retry_after)),
+        Failure::TooManyStreams { retry_after } => {
+            (Outcome::TooManyStreams, overloaded(retry_after))
+        }
+
+        Rpc(RpcError::Deadline { .. }) | Failure::Late(..) => (Outcome::TimedOut, with(Deadline)),
+        Rpc(RpcError::Overran) => (Outcome::Overran, with(Deadline)),
+        Rpc(RpcError::Idle) => (Outcome::Idle, with(Deadline)),
+        Failure::Cancelled(..) => (Outcome::Cancelled, with(Cancelled)),
+        Rpc(RpcError::Panicked(message)) => {
+            let error = with(|log| CallError::Panicked { message: message.into(), log });
+            (Outcome::Panicked, error)
+        }
+
+        Rpc(RpcError::Incompatible { theirs }) => (Outcome::Incompatible, incompatible(theirs)),
+        Failure::OtherArguments { theirs, why } => {
+            (Outcome::Unreadable(why.into()), incompatible(theirs))
+        }
+        Failure::OtherReplies { theirs, why } => {
+            (Outcome::UnreadableReply(why.into()), incompatible(theirs))
+        }
+        Failure::TooLarge { limit } => (Outcome::RequestTooLarge, too_large(limit)),
+        Rpc(RpcError::RequestTooLarge { limit }) => (Outcome::RequestTooLarge, too_large(limit)),
+        Rpc(RpcError::ReplyTooLarge { limit }) => (Outcome::ReplyTooLarge, too_large(limit)),
+        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), with(Protocol)),
+        Rpc(RpcError::Malformed(why)) => (Outcome::Unreadable(why.into()), with(Protocol)),
+        Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), with(Protocol)),
+        Rpc(RpcError::ReplyUnwritable(why)) => {
+            (Outcome::ReplyUnwritable(why.into()), with(Protocol))
+        }
+        Failure::Undecodable(why) => (Outcome::Malformed(why.into()), with(Protocol)),
+        Rpc(other) => (Outcome::Reset(other.to_string().into()), with(Disconnected)),
+    }
+}
+
+fn with(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeCallError {
+    Box::new(|log, _| error(log))
+}
+
+/// The error for a node that does not accept the call. Never hides an earlier attempt that may have
+/// run.
+fn no_provider(node: Arc<str>, reason: String) -> MakeCallError {
+    Box::new(move |log, method| match log.executed() {
+        Executed::No => {
+            let (service, method) = method.names();
+            let why = CandidateReport::new(service, method).with_attempts(&log);
+            CallError::NoProvider(why.replace_reason(&node, &reason))
+        }
+        Executed::Yes | Executed::Unknown => CallError::Disconnected(log),
+    })
+}
+
+fn executed_of(executed: rpc::Executed) -> Executed {
+    match executed {
+        rpc::Executed::No => Executed::No,
+        rpc::Executed::Yes => Executed::Yes,
+        rpc::Executed::Unknown => Executed::Unknown,
+    }
+}
+
+fn phase_of(phase: rpc::Phase) -> Phase {
+    match phase {
+        rpc::Phase::Dial => Phase::Dial,
+        rpc::Phase::Queue => Phase::Queue,
+        rpc::Phase::Run => Phase::Run,
+        rpc::Phase::Reply => Phase::Reply,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::any::TypeId;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::client::error::attempt::tests::attempt as made;
+    use crate::client::method::ClientType;
+    use crate::client::reply::tests::node;
+    use crate::contract::{MethodInfo, ServiceInfo};
+
+    /// An attempt on `node` that failed with `failure`.
+    fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {
+        let asked = FailureContext {
+            node,
+            path: Path::Direct,
+            elapsed: Duration::ZERO,
+            term: DeadlineBudget::fixed(Instant::now()),
+            key: [1; 8],
+            waits: false,
+            executed: None,
+        };
+        FailedAttempt::new(Failure::Rpc(failure), &asked)
+    }
+
+    fn attempt_error(failure: RpcError) -> Box<FailedAttempt> {
+        failed_on(NodeRef { name: "db@h1".into(), ..node(1) }, failure)
+    }
+
+    fn error(failure: RpcError, before: AttemptLog) -> CallError {
+        const INFO: &MethodInfo = &MethodInfo::new("Users", "find", "()->u8");
+        const SERVICE: &ServiceInfo = &ServiceInfo::new("Users", &[INFO]);
+        const USERS: &ClientType = &ClientType { service: SERVICE, client: TypeId::of::<()>() };
+        let method = CalledMethod::Typed(USERS, INFO);
+        attempt_error(failure).into_call_error(&method, before)
+    }
+
+    #[test]
+    fn call_is_retryable_when_the_node_had_declared_the_caller_dead() {
+        let failure = RpcError::Parted { held_for_dead: true };
+        let error = error(failure.clone(), AttemptLog::default());
+        assert_eq!(error.executed(), Executed::No);
+        let text = format!("{error:#}");
+        assert!(text.contains("remote node considered this node dead"), "{text}");
+        assert!(attempt_error(failure).retry.unwrap().again);
+    }
+
+    #[test]
+    fn denial_keeps_its_status() {
+        let status = Status::forbidden("not at night");
+        for (bytes, status, shown) in [
+            (status.to_bytes(), Some(status), "denied: forbidden (403): not at night"),
+            (vec![3, 0xff], None, "denied"),
+        ] {
+            let failure = RpcError::Denied(bytes.into());
+            assert!(
+                !attempt_error(failure.clone()).retry.unwrap().again,
+                "a denial must be reported to the caller"
+            );
+            let error = error(failure, AttemptLog::default());
+            assert!(matches!(error, CallError::Denied(_)));
+            assert_eq!(error.executed(), Executed::No);
+            assert_eq!(error.denial(), status.as_ref());
+            assert_eq!(error.attempts()[0].outcome.to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn error_is_no_provider_when_the_method_was_withdrawn_and_nothing_ran() {
+        let before = |executed| AttemptLog::from(made("db@h2", executed));
+        for (failure, reason) in [
+            (RpcError::UnknownMethod, "no longer serves it"),
+            (RpcError::Draining, "is not accepting calls"),
+        ] {
+            let text = format!("{:#}", error(failure.clone(), before(Executed::No)));
+            assert!(text.contains(&format!("\n  db@h1: {reason}")), "{text}");
+            assert!(text.contains("\n  db@h2: unreachable"), "{text}");
+            // An earlier attempt may have run, and the error must show that.
+            let unknown = error(failure, before(Executed::Unknown));
+            assert!(matches!(unknown, CallError::Disconnected(_)));
+            assert_eq!(unknown.executed(), Executed::Unknown);
+        }
+    }
+}

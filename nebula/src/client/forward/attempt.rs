@@ -1,0 +1,132 @@
+//! One attempt of a forwarded call, and what it says about its node.
+
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use macula::rpc::{Answer, DeadlineExtension, Request, RpcError, SentFlag};
+use macula::sync::Mutex;
+use tokio::time::Instant;
+
+use super::replies::{ReplyForm, resembles_error};
+use super::{ForwardedCall, Target};
+use crate::client::reply::NodeRef;
+use crate::client::tracked::{log, take_load_report};
+use crate::payload::codec::{HEADER, RUN_TIME_HEADER};
+use crate::payload::load_report::WITH_LOAD;
+use crate::routing::health::Ticket;
+use crate::routing::outcome::Outcome;
+
+/// Reports the attempt when it is dropped.
+pub(super) struct ForwardedAttempt<'a> {
+    pub(super) call: &'a ForwardedCall<'a>,
+    pub(super) target: &'a Target,
+    ticket: Ticket,
+    /// The time that the call had left at the start.
+    pub(super) timeout: Duration,
+    /// The outcome if the attempt is dropped in time.
+    outcome: Mutex<Outcome>,
+    /// When the caller times out, once streams have lifted the deadline, and the length of that wait.
+    expected: Mutex<Option<(Instant, Duration)>>,
+    pub(super) has_reply_stream: AtomicBool,
+    has_ended: bool,
+}
+
+impl ForwardedCall<'_> {
+    pub(super) async fn attempt(
+        &self,
+        target: &Target,
+        began: Instant,
+        can_fail_over: bool,
+        sent: Option<SentFlag>,
+    ) -> Result<(Answer, Outcome), RpcError> {
+        let Self { incoming, hints, .. } = self;
+        let term = incoming.lease.budget();
+        let is_comparable =
+            self.forwarder.is_last_hop && !self.policy.is_keyed() && self.hop.targets().len() > 1;
+        let ticket = Ticket::remote(began, is_comparable, is_comparable && !hints.has_streams);
+        let mut attempt = ForwardedAttempt {
+            call: self,
+            target,
+            ticket: self.router.begin(&target.node, ticket),
+            timeout: term.deadline().saturating_duration_since(began),
+            outcome: Mutex::new(Outcome::Inconclusive),
+            expected: Mutex::default(),
+            has_reply_stream: AtomicBool::new(false),
+            has_ended: false,
+        };
+        let extension = || DeadlineExtension::passed_to(incoming.lease.clone());
+        let mut request = Request {
+            method: target.method,
+            key: self.key,
+            body: incoming.body.clone(),
+            headers: incoming.headers.clone(),
+            term,
+            moved: (term.extensions() > 0).then(extension),
+            sent,
+            leave_if_silent: (can_fail_over && hints.is_idempotent) || hints.leaves_if_silent,
+        };
+        let asks_for_load = attempt.ticket.asks_for_load
+            && request.headers.get(RUN_TIME_HEADER).is_none()
+            && request.headers.insert_optional(RUN_TIME_HEADER, WITH_LOAD);
+        let result = if hints.has_streams {
+            Box::pin(attempt.run_with_streams(request)).await
+        } else {
+            let response = self.mesh().call_to(target.node, request).await;
+            response.result.map(|body| Answer { body, headers: response.headers })
+        };
+        attempt.has_ended = true;
+        let mut answer =
+            result.inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, true))?;
+        if asks_for_load {
+            take_load_report(self.router, &target.node, &mut answer.headers);
+            answer.headers.remove(RUN_TIME_HEADER);
+        }
+        self.hop.charge(answer.body.len());
+        let mut outcome = attempt.outcome.lock();
+        // The last item of a stream has already decided.
+        if *outcome == Outcome::Inconclusive {
+            let is_error = attempt.is_error(&answer.body, |form| form.reply_is_result);
+            *outcome = Outcome::from_reply(is_error);
+        }
+        Ok((answer, *outcome))
+    }
+}
+
+impl ForwardedAttempt<'_> {
+    pub(super) fn reply_form(&self) -> Option<ReplyForm> {
+        let replies = &self.call.forwarder.replies;
+        self.ticket.is_comparable.then(|| replies.get_or_request(self.call, self.target))?
+    }
+
+    fn is_error(&self, value: &[u8], is_result: fn(ReplyForm) -> bool) -> bool {
+        resembles_error(value, self.call.incoming.headers.get(HEADER))
+            && self.reply_form().is_some_and(is_result)
+    }
+
+    /// Records an item of the reply stream, which starts with a format byte.
+    pub(super) fn note_item(&self, item: &[u8]) {
+        let is_error = self.is_error(item.get(1..).unwrap_or_default(), |it| it.item_is_result);
+        *self.outcome.lock() = Outcome::from_reply(is_error);
+    }
+
+    /// Records for how long the caller will wait for the node from now on, if that is limited.
+    pub(super) fn expect_within(&self, timeout: Option<Duration>) {
+        *self.expected.lock() = timeout.and_then(|it| Some((Instant::now().checked_add(it)?, it)));
+    }
+}
+
+impl Drop for ForwardedAttempt<'_> {
+    fn drop(&mut self) {
+        let Self { call, target, ticket, .. } = *self;
+        let (deadline, wait) =
+            self.expected.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
+        // A caller that times out cancels the call, which may arrive just before the deadline here.
+        let is_late = !self.has_ended && Instant::now() + wait / 20 >= deadline;
+        let outcome = if is_late { Outcome::TimedOut } else { *self.outcome.lock() };
+        if let Some(change) = call.router.end(&target.node, ticket, deadline, outcome, Instant::now)
+        {
+            let name = call.mesh().record(&target.node).map(|record| record.name.as_str().into());
+            log(call.router, &NodeRef { id: target.node, name: name.unwrap_or_default() }, change);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Recognizes method errors without knowing a method's types.
+//!
+//! In postcard, `Err` starts like `Some` or `true`. A reply therefore counts as an error only if the
+//! service's description, which a provider is asked for once, says that the method returns a `Result`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use macula::rpc::{DeadlineBudget, Headers, Request};
+use macula::sync::Mutex;
+use nebula_codec::Format;
+use nebula_codec::wire::decode;
+use tokio::time::Instant;
+
+use super::{ForwardedCall, Target};
+use crate::contract::description::{DESCRIBE, MethodDescription, ServiceDescription};
+use crate::payload::codec::{HEADER, JSON};
+
+/// The timeout of a request for the description, and the interval between such requests.
+const DESCRIBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Whether a value starts like an `Err`. A reply may be in CBOR, whatever the call's `codec`.
+pub(super) fn resembles_error(value: &[u8], codec: Option<&str>) -> bool {
+    match codec {
+        Some(JSON) => value.starts_with(br#"{"Err""#),
+        _ => value.starts_with(b"\xa1\x63Err") || (codec.is_none() && value.starts_with(&[1])),
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReplyForm {
+    pub(super) reply_is_result: bool,
+    pub(super) item_is_result: bool,
+    pub(super) idle: Option<Duration>,
+}
+
+impl ReplyForm {
+    fn new(method: &MethodDescription) -> Self {
+        let (_, stream) = method.returns.split_once("Stream").unwrap_or_default();
+        let (_, item) = stream.split_once('<').unwrap_or_default();
+        Self {
+            reply_is_result: method.error.is_some() || is_result(&method.returns),
+            item_is_result: is_result(item),
+            idle: method.idle,
+        }
+    }
+}
+
+/// Whether the first generic type in this text is named `Result`.
+fn is_result(text: &str) -> bool {
+    text.split(['<', '(', '[']).next().and_then(|it| it.rsplit([':', ' ', '=']).next())
+        == Some("Result")
+}
+
+/// The reply forms of a service's methods, by name.
+#[derive(Debug, Default)]
+pub(super) struct ReplyForms {
+    known: OnceLock<BTreeMap<String, ReplyForm>>,
+    requested: Mutex<Option<Instant>>,
+}
+
+impl ReplyForms {
+    /// Returns `None` until the description has arrived.
+    pub(super) fn get_or_request(
+        self: &Arc<Self>,
+        call: &ForwardedCall<'_>,
+        target: &Target,
+    ) -> Option<ReplyForm> {
+        if let Some(known) = self.known.get() {
+            return known.get(call.name).copied();
+        }
+        let now = Instant::now();
+        let mut requested = self.requested.lock();
+        if requested.is_some_and(|at| now < at + DESCRIBE_INTERVAL) {
+            return None;
+        }
+        *requested = Some(now);
+        let mut headers = Headers::new();
+        headers.insert(HEADER, DESCRIBE).ok()?;
+        let request = Request {
+            method: target.method,
+            key: call.key,
+            body: Bytes::from_static(br#""describe""#),
+            headers,
+            term: DeadlineBudget::fixed(now + DESCRIBE_INTERVAL),
+            moved: None,
+            sent: None,
+            leave_if_silent: true,
+        };
+        let forms = Arc::clone(self);
+        let store = call.mesh().call_to(target.node, request).map(move |response| {
+            let read = |body: Bytes| decode(&body, Format::Cbor).map_err(|it| it.to_string());
+            match response.result.map_err(|error| error.to_string()).and_then(read) {
+                Ok(ServiceDescription { methods, .. }) => {
+                    let methods = methods.iter().map(|it| (it.name.clone(), ReplyForm::new(it)));
+                    forms.known.get_or_init(|| methods.collect());
+                }
+                Err(error) => tracing::debug!(
+                    target: "nebula::cluster::choices",
+                    ?error,
+                    "cannot describe a forwarded service; its method errors eject no node yet"
+                ),
+            }
+        });
+        tokio::spawn(store.boxed());
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_result;
+
+    #[test]
+    fn only_an_outermost_result_is_recognized() {
+        for text in ["Result<u8, E>", "io::Result<()>", "Item = Result<u8>>", "'a, Result<u8>>"] {
+            assert!(is_result(text), "{text}");
+        }
+        for text in ["", "SearchResult<u8>", "Option<Result<u8>>", "(bool, Result<u8>)"] {
+            assert!(!is_result(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Forwards the stream items of a call in both directions. Backpressure propagates end to end.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::rpc::{
+    Answer, CallInput, Headers, ItemBuffer, ItemWriter, ReplyItems, Request, RpcError,
+};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::attempt::ForwardedAttempt;
+
+/// Stream items shorter than this are copied. Longer items keep their own buffer.
+const COPY_THRESHOLD_BYTES: usize = 4 << 10;
+/// During shutdown, a result stream that is idle for this long is aborted.
+const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reason that stream forwarding stopped early.
+enum Interrupted<E> {
+    /// The source stream failed.
+    Source(E),
+    /// The receiver stopped reading.
+    Unread,
+}
+
+impl ForwardedAttempt<'_> {
+    /// Makes one attempt at a call that may take or return a stream.
+    pub(super) async fn run_with_streams(&self, request: Request) -> Result<Answer, RpcError> {
+        let (sender, input) = oneshot::channel();
+        let start = Box::new(move |input: CallInput| drop(sender.send(input)));
+        let mut calling = self.call.mesh().open_to(self.target.node, request, Some(start));
+        let upload = async {
+            if let Ok(input) = input.await {
+                self.forward_input(input).await;
+            }
+            pending::<Infallible>().await
+        };
+        let reply = async {
+            let response = (&mut calling).await;
+            match calling.take_items() {
+                Some(items) => self.forward_result(items, &response.headers).await,
+                None => Ok(Answer { body: response.result?, headers: response.headers }),
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = reply => answer,
+            never = upload => match never {},
+        }
+    }
+
+    /// Requests the caller's input stream only once the handler reads it, so that the call can fail
+    /// over until then.
+    async fn forward_input(&self, mut input: CallInput) {
+        if poll_fn(|task| input.writer.poll_wanted(task)).await.is_err() {
+            return;
+        }
+        let Some(mut items) = self.call.incoming.lease.input_items() else { return };
+        self.call.has_items.store(true, Ordering::Relaxed);
+        // From here on the caller enforces the deadline, and cancels the call when it expires.
+        self.call.incoming.lease.lift_deadline();
+        input.begin();
+        let next = |writer: &mut ItemWriter, task: &mut Context<'_>| match items.poll_next(task) {
+            Poll::Pending => writer.poll_done(task).map(|_| Err(Interrupted::Unread)),
+            ready => ready.map_err(Interrupted::Source),
+        };
+        let passed = self.forward_items(next, &mut input.writer, &AtomicBool::default()).await;
+        drop(items);
+        match passed {
+            Ok(()) => {
+                // The reply reports a failure.
+                let _ = poll_fn(|task| input.writer.poll_done(task)).await;
+                if !self.has_reply_stream.load(Ordering::Relaxed) {
+                    self.expect_within(Some(self.timeout));
+                }
+            }
+            // The handler must not mistake a truncated input for a complete one.
+            Err(Interrupted::Source(error)) => input.fail(RpcError::Input(error.to_string())),
+            Err(Interrupted::Unread) => {}
+        }
+    }
+
+    async fn forward_result(
+        &self,
+        mut items: Box<ReplyItems>,
+        headers: &Headers,
+    ) -> Result<Answer, RpcError> {
+        self.call.has_items.store(true, Ordering::Relaxed);
+        self.has_reply_stream.store(true, Ordering::Relaxed);
+        self.expect_within(None);
+        for (key, value) in headers.iter() {
+            let set = self.call.incoming.lease.reply_header(key, value);
+            set.map_err(|error| RpcError::ReplyUnwritable(error.to_string()))?;
+        }
+        let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
+        let has_moved = AtomicBool::new(false);
+        let quiet_at_stop = async {
+            self.call.hop.stopping().cancelled().await;
+            sleep(SHUTDOWN_IDLE_TIMEOUT).await;
+            while has_moved.swap(false, Ordering::Relaxed) {
+                sleep(SHUTDOWN_IDLE_TIMEOUT).await;
+            }
+        };
+        let idle = self.reply_form().and_then(|form| form.idle);
+        let mut is_waiting = false;
+        let next = |_: &mut ItemWriter, task: &mut Context<'_>| {
+            let polled = items.poll_next(task);
+            if let Poll::Ready(Ok(Some(item))) = &polled {
+                self.note_item(item);
+            }
+            if idle.is_some() && is_waiting != polled.is_pending() {
+                is_waiting = !is_waiting;
+                self.expect_within(idle.filter(|_| is_waiting));
+            }
+            polled.map_err(Interrupted::Source)
+        };
+        let passed = tokio::select! {
+            biased;
+            passed = self.forward_items(next, &mut writer, &has_moved) => passed,
+            () = quiet_at_stop => Err(Interrupted::Unread),
+        };
+        match passed {
+            Ok(()) if writer.finish().await.is_ok() => Ok(Answer::default()),
+            Err(Interrupted::Source(error)) => Err(error),
+            Ok(()) | Err(Interrupted::Unread) => Err(RpcError::Aborted),
+        }
+    }
+
+    /// Writes the items that `next` returns, followed by the end-of-stream marker.
+    async fn forward_items<E>(
+        &self,
+        mut next: impl FnMut(
+            &mut ItemWriter,
+            &mut Context<'_>,
+        ) -> Poll<Result<Option<Bytes>, Interrupted<E>>>,
+        writer: &mut ItemWriter,
+        has_moved: &AtomicBool,
+    ) -> Result<(), Interrupted<E>> {
+        // The first write starts the result stream, even if it carries no item yet.
+        let (mut buffer, mut is_first) = (ItemBuffer::default(), true);
+        loop {
+            let mut bytes = 0;
+            let gather = poll_fn(|task| {
+                while !buffer.is_full() {
+                    match next(writer, task) {
+                        Poll::Ready(Ok(Some(item))) => {
+                            bytes += item.len();
+                            push(&mut buffer, item);
+                        }
+                        Poll::Ready(end) => return Poll::Ready(Some(end.map(drop))),
+                        Poll::Pending if buffer.is_empty() && !is_first => return Poll::Pending,
+                        Poll::Pending => break,
+                    }
+                }
+                Poll::Ready(None)
+            });
+            let end = gather.await;
+            is_first = false;
+            if let Some(Ok(())) = end {
+                buffer.push_end();
+            }
+            let flushed = poll_fn(|task| writer.poll_flush(&mut buffer, task)).await;
+            flushed.map_err(|_| Interrupted::Unread)?;
+            has_moved.store(true, Ordering::Relaxed);
+            let delay = self.call.hop.charge(bytes);
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            if let Some(end) = end {
+                return end;
+            }
+            // Yield cooperatively, since both sides may always be ready.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+fn push(buffer: &mut ItemBuffer, item: Bytes) {
+    let Ok(()) = buffer.push(|out| {
+        if item.len() > COPY_THRESHOLD_BYTES {
+            return Ok::<_, Infallible>(Some(item));
+        }
+        out.extend_from_slice(&item);
+        Ok(None)
+    });
+}

@@ -1,0 +1,121 @@
+//! What the drivers of the [routing engine](crate::routing) need from the mesh: the state of peers,
+//! and races for the first peer that answers.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use macula::Mesh;
+use macula::identity::NodeId;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::contract::sticky_key::StickyKey;
+use crate::routing::candidate::{Candidate, Providers};
+use crate::routing::route::Route;
+
+/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
+/// keys to nodes.
+#[doc(hidden)]
+pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
+
+/// The head start of a dial, as in Happy Eyeballs (RFC 8305), and in round trips on a long path.
+const DIAL_HEAD_START: Duration = Duration::from_millis(250);
+const DIAL_ROUND_TRIPS: u32 = 4;
+/// The head start of a ping, beyond its round-trip time.
+const PING_HEAD_START: Duration = Duration::from_millis(50);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most peers that join a race together, or from which the length of a path is estimated.
+const MAX_BATCH: usize = 32;
+
+/// Describes a remote node, with the load of all its services.
+pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
+    let peer = mesh.peer(&node);
+    let in_flight = u32::try_from(peer.in_flight).unwrap_or(u32::MAX);
+    Candidate {
+        load: in_flight.saturating_add(peer.foreign_load.into()),
+        trip: peer.round_trip,
+        is_unreachable: peer.suspect,
+        ..Candidate::new(index, node)
+    }
+}
+
+/// The key by which the providers of `method`, such as `node`, place an actor.
+pub(crate) fn placement_key(mesh: &Mesh, node: &NodeId, method: u64, key: StickyKey) -> StickyKey {
+    let is_exclusive = mesh.with_view(|view| {
+        let record = view.node(node).and_then(|node| node.record.as_deref());
+        record.into_iter().flat_map(|record| &record.services).any(|service| {
+            service.methods.iter().any(|it| it.id == method)
+                && service.metadata.get(EXCLUSIVE_METADATA).is_some()
+        })
+    });
+    if is_exclusive { key.of_part() } else { key }
+}
+
+/// If the route's current candidate needs a dial, returns a race among its rivals, which begins once
+/// that dial is slow. The driver may [switch](Route::switch_to) to the winner until it has sent.
+#[inline]
+pub(crate) fn race_dial(
+    mesh: &Mesh,
+    route: &Route,
+    deadline: Instant,
+) -> Option<BoxFuture<'static, Option<usize>>> {
+    let rivals = Some(route.dial_rivals()).filter(|rivals| !rivals.is_empty())?.to_vec();
+    let mesh = mesh.clone();
+    Some(Box::pin(async move {
+        sleep(dial_head_start(&mesh)).await;
+        first_to_answer(&mesh, &rivals, deadline.saturating_duration_since(Instant::now())).await
+    }))
+}
+
+/// Makes a candidate that answers a ping the next of the route. Node failures may be correlated, and
+/// an attempt on another dead node would count as lost although the node never got the request.
+///
+/// Returns false if no untried candidate answers. They may just be slow, so they stay in the route.
+pub(crate) async fn confirm(
+    mesh: &Mesh,
+    route: &mut Route,
+    providers: &impl Providers,
+    deadline: Instant,
+) -> bool {
+    let untried = route.untried(providers).to_vec();
+    for group in untried.chunk_by(|a, b| a.exceeds_share == b.exceeds_share) {
+        let race = timeout_at(deadline, first_to_answer(mesh, group, PING_TIMEOUT));
+        if let Ok(Some(index)) = race.await {
+            route.demote(|candidate| candidate.index != index);
+            return true;
+        }
+    }
+    false
+}
+
+/// Pings or dials the candidates from the front, in growing batches of which each has a head start.
+async fn first_to_answer(mesh: &Mesh, mut rest: &[Candidate], patience: Duration) -> Option<usize> {
+    let ask = |Candidate { node, index, .. }| async move {
+        mesh.answering(&[node], patience).await.first().map(|_| index)
+    };
+    let mut asked = FuturesUnordered::new();
+    let mut batch = 1;
+    while !rest.is_empty() || !asked.is_empty() {
+        let head_start = rest.first().map_or(patience, |first| {
+            first.trip.map_or_else(|| dial_head_start(mesh), |trip| trip + PING_HEAD_START)
+        });
+        for candidate in rest.split_off(..batch.min(rest.len()))? {
+            asked.push(ask(*candidate));
+        }
+        batch = (batch * 4).min(MAX_BATCH);
+        let until = Instant::now() + head_start;
+        while let Ok(Some(answer)) = timeout_at(until, asked.next()).await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+    }
+    None
+}
+
+/// The path to an unconnected node is assumed to be as long as the longest known one.
+fn dial_head_start(mesh: &Mesh) -> Duration {
+    let view = mesh.view();
+    let trips = view.nodes().iter().filter_map(|node| mesh.peer(&node.id).round_trip);
+    DIAL_HEAD_START.max(trips.take(MAX_BATCH).max().unwrap_or_default() * DIAL_ROUND_TRIPS)
+}

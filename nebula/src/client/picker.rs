@@ -1,0 +1,30 @@
+//! The closures with which an application picks nodes.
+
+// Released programs pass `FnOnce` closures to `pick`, so it cannot be called again on failover, nor
+// be asked about the healthy nodes first. `pick_with_failover` takes an `FnMut` for that. `pick`
+// does not hide ejected nodes, because the closure may need that very node.
+
+use macula::identity::NodeId;
+
+use crate::cluster::{NodeInfo, Nodes};
+
+/// A closure that picks nodes.
+pub(crate) enum NodePicker<'a> {
+    Once(Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>),
+    Repeated(Box<RepeatedPick>),
+}
+
+/// A closure that picks one node, and picks again on failover.
+pub(crate) struct RepeatedPick {
+    pub(super) choose: Box<dyn FnMut(Nodes) -> Option<NodeInfo> + Send>,
+    /// The nodes that the closure has picked in this round.
+    pub(crate) tried: Vec<NodeId>,
+    /// Whether untried candidates remain after the last pick.
+    pub(crate) has_others: bool,
+}
+
+impl RepeatedPick {
+    pub(crate) fn new(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Box<Self> {
+        Box::new(Self { choose: Box::new(choose), tried: Vec::new(), has_others: false })
+    }
+}

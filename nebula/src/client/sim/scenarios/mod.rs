@@ -1,9 +1,0 @@
-mod leases;
-mod overload;
-mod same;
-mod sick;
-mod slow;
-mod spread;
-mod sticky;
-mod tables;
-mod votes;

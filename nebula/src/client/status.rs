@@ -1,0 +1,211 @@
+//! Converts the errors of calls into statuses.
+//!
+//! The message of a failed call names nodes, tags and services, which must not leak outside the
+//! cluster, so external callers get the status code's default message instead. The `executed` field
+//! in the data (`no`, `yes` or `unknown`) tells both internal and external callers whether the
+//! method ran.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use crate::client::error::CallError;
+use crate::client::error::attempt::Executed;
+use crate::client::error::candidate_report::NoTarget;
+use crate::client::reply::Replies;
+use crate::client::reply::fanout_error::{FirstError, QuorumError};
+use crate::status::{IntoStatus, Status};
+
+/// The status of the application error, or else a status for the call failure.
+///
+/// No candidate or no connection maps to `service_not_available`, and an expired deadline to
+/// `timeout`. A rejection maps to `too_many_requests` (with `retry_after` in whole seconds),
+/// `forbidden` or `too_large`. Incompatible types, protocol errors and panics are internal.
+impl<E: IntoStatus> IntoStatus for CallError<E> {
+    fn status(&self) -> Status {
+        match self {
+            Self::App(error) => error.status(),
+            // The status of the plugin that rejected the call is more precise.
+            other if other.denial().is_some() => call_status(other),
+            other => call_status(other).with_internal_message(other.sentence()),
+        }
+    }
+
+    fn shown(&self) -> Option<Status> {
+        match self {
+            Self::App(error) => error.shown(),
+            other => Some(call_status(other)).filter(Status::is_public),
+        }
+    }
+}
+
+/// `service_not_available`.
+impl IntoStatus for NoTarget {
+    fn status(&self) -> Status {
+        unavailable(Executed::No).with_internal_message(self)
+    }
+
+    fn shown(&self) -> Option<Status> {
+        Some(unavailable(Executed::No))
+    }
+}
+
+/// The application error's status if all nodes, except cancelled stragglers, returned application
+/// errors with the same code; otherwise `service_not_available`.
+impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
+    fn status(&self) -> Status {
+        match unanimous_of_first(self) {
+            Some(error) => error.status(),
+            None => first_status(self).with_internal_message(self),
+        }
+    }
+
+    fn shown(&self) -> Option<Status> {
+        match unanimous_of_first(self) {
+            Some(error) => error.shown(),
+            None => Some(first_status(self)),
+        }
+    }
+}
+
+/// The application error's status if all nodes, except cancelled stragglers, returned application
+/// errors with the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is an
+/// internal error.
+impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
+    fn status(&self) -> Status {
+        match unanimous_of_quorum(self) {
+            Some(error) => error.status(),
+            None => quorum_status(self).with_internal_message(self),
+        }
+    }
+
+    fn shown(&self) -> Option<Status> {
+        match unanimous_of_quorum(self) {
+            Some(error) => error.shown(),
+            None => Some(quorum_status(self)).filter(Status::is_public),
+        }
+    }
+}
+
+/// Lets `?` convert the error in a function that returns a [`Status`]. Nothing is redacted yet.
+impl<E: IntoStatus> From<CallError<E>> for Status {
+    fn from(error: CallError<E>) -> Self {
+        error.status()
+    }
+}
+
+impl<T, E: IntoStatus + Display> From<FirstError<T, E>> for Status {
+    fn from(error: FirstError<T, E>) -> Self {
+        error.status()
+    }
+}
+
+impl<T, E: IntoStatus + Display> From<QuorumError<T, E>> for Status {
+    fn from(error: QuorumError<T, E>) -> Self {
+        error.status()
+    }
+}
+
+impl From<NoTarget> for Status {
+    fn from(error: NoTarget) -> Self {
+        error.status()
+    }
+}
+
+/// Maps an error to a status that carries the code's default message.
+fn call_status<E>(error: &CallError<E>) -> Status {
+    let internal = |code: &'static str| Status::new(code, 500, "").internal();
+    let status = match error {
+        CallError::App(_) => Status::internal_error(""),
+        CallError::NoProvider(_) | CallError::Disconnected(_) => Status::service_not_available(""),
+        CallError::Deadline(_) => Status::timeout(""),
+        CallError::Cancelled(_) => Status::cancelled(""),
+        CallError::Overloaded { retry_after, .. } => {
+            Status::too_many_requests("").with("retry_after", seconds(*retry_after))
+        }
+        CallError::Denied(_) => error.denial().cloned().unwrap_or_else(|| Status::forbidden("")),
+        CallError::TooLarge { limit, .. } if error.reply_is_too_large() => {
+            internal("reply_too_large").with("limit", limit)
+        }
+        CallError::TooLarge { limit, .. } => Status::too_large("").with("limit", limit),
+        CallError::Incompatible { .. } => internal("incompatible"),
+        CallError::Panicked { .. } => internal("panicked"),
+        CallError::Protocol(_) => internal("protocol"),
+    };
+    with_executed(status, error.executed())
+}
+
+fn first_status<T, E>(error: &FirstError<T, E>) -> Status {
+    unavailable(match error {
+        FirstError::NoTarget(_) => Executed::No,
+        FirstError::NoSuccess(replies) => executed(replies),
+    })
+}
+
+fn quorum_status<T, E>(error: &QuorumError<T, E>) -> Status {
+    match error {
+        QuorumError::Unreachable { required: 0, .. } => {
+            with_executed(Status::internal_error(""), Executed::No)
+        }
+        QuorumError::Unreachable { .. }
+        | QuorumError::NoTarget(_)
+        | QuorumError::TopologyMismatch { .. } => unavailable(Executed::No),
+        QuorumError::NotReached(replies) => unavailable(executed(replies)),
+        QuorumError::Deadline(replies) => with_executed(Status::timeout(""), executed(replies)),
+    }
+}
+
+fn unavailable(executed: Executed) -> Status {
+    with_executed(Status::service_not_available(""), executed)
+}
+
+fn with_executed(status: Status, executed: Executed) -> Status {
+    let executed = match executed {
+        Executed::No => "no",
+        Executed::Yes => "yes",
+        Executed::Unknown => "unknown",
+    };
+    status.with("executed", executed)
+}
+
+/// Returns whole seconds, as HTTP requires: rounded up, and at least 1.
+fn seconds(time: Duration) -> u64 {
+    let more = u64::from(time.subsec_nanos() > 0);
+    time.as_secs().saturating_add(more).max(1)
+}
+
+fn executed<T, E>(replies: &Replies<T, E>) -> Executed {
+    replies.iter().fold(Executed::No, |so_far, entry| {
+        so_far.or(entry.result.as_ref().map_or_else(CallError::executed, |_| Executed::Yes))
+    })
+}
+
+fn unanimous_of_first<T, E: IntoStatus>(error: &FirstError<T, E>) -> Option<&E> {
+    match error {
+        FirstError::NoTarget(_) => None,
+        FirstError::NoSuccess(replies) => unanimous(replies),
+    }
+}
+
+fn unanimous_of_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Option<&E> {
+    match error {
+        QuorumError::NotReached(replies) => unanimous(replies),
+        _ => None,
+    }
+}
+
+/// Returns the first application error if there are no other errors and no successes, and all have
+/// the same code. Any success yields `None`, since the status would hide its side effects.
+/// Cancelled stragglers are ignored.
+fn unanimous<T, E: IntoStatus>(replies: &Replies<T, E>) -> Option<&E> {
+    let mut first: Option<(&E, Status)> = None;
+    for entry in replies {
+        match (&entry.result, &first) {
+            (Err(CallError::Cancelled(_)), _) => {}
+            (Err(CallError::App(error)), None) => first = Some((error, error.status())),
+            (Err(CallError::App(error)), Some((_, status)))
+                if error.status().code() == status.code() => {}
+            _ => return None,
+        }
+    }
+    first.map(|(error, _)| error)
+}

@@ -1,0 +1,124 @@
+//! Reports the outcomes of attempts to their [`Router`], and logs ejections.
+
+use std::sync::Arc;
+
+use macula::identity::NodeId;
+use macula::rpc::{Headers, Phase};
+use macula::text::Safe;
+use tokio::time::Instant;
+
+use crate::client::calling_node::CallingNode;
+use crate::client::reply::NodeRef;
+use crate::payload::load_report::{self, LOAD_HEADER};
+use crate::routing::health::{Cause, HealthChange, LoadReport, Ticket};
+use crate::routing::outcome::Outcome;
+use crate::routing::router::Router;
+use crate::service::failure::Failure;
+use crate::service::plugin::Refusal;
+
+/// An attempt that reports its outcome when it is dropped.
+pub(crate) struct TrackedAttempt {
+    pub(crate) router: Arc<Router>,
+    pub(crate) node: NodeRef,
+    pub(crate) ticket: Ticket,
+    /// `None` for an open stream.
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) outcome: Outcome,
+}
+
+impl TrackedAttempt {
+    /// Tracks an attempt that has [begun](Router::begin).
+    pub(crate) fn new(router: &Arc<Router>, node: NodeRef, ticket: Ticket) -> Self {
+        let router = Arc::clone(router);
+        Self { router, node, ticket, deadline: None, outcome: Outcome::Inconclusive }
+    }
+
+    /// Begins to track a local attempt, if another node could take the calls of `method`. A healthy
+    /// instance needs this only for streams and failures.
+    #[cold]
+    pub(crate) fn local(
+        own_node: &CallingNode,
+        router: &Arc<Router>,
+        method: u64,
+        ticket: Ticket,
+    ) -> Option<Self> {
+        (router.is_adaptive && has_peers(own_node, method))
+            .then(|| Self::new(router, own_node.node_ref(), router.begin(&own_node.id(), ticket)))
+    }
+
+    /// Sets what is reported.
+    pub(crate) fn set(&mut self, outcome: Outcome, deadline: Option<Instant>) {
+        self.outcome = outcome;
+        self.deadline = deadline;
+    }
+}
+
+impl Drop for TrackedAttempt {
+    fn drop(&mut self) {
+        let deadline = self.deadline.unwrap_or_else(Instant::now);
+        report(&self.router, &self.node, self.ticket, deadline, self.outcome);
+    }
+}
+
+/// Whether another node serves the method.
+#[cold]
+pub(crate) fn has_peers(own_node: &CallingNode, method: u64) -> bool {
+    let own = own_node.id();
+    own_node.mesh.with_view(|view| view.providers(method).iter().any(|it| it.node != own))
+}
+
+#[inline]
+pub(crate) fn report(
+    router: &Router,
+    node: &NodeRef,
+    ticket: Ticket,
+    deadline: Instant,
+    outcome: Outcome,
+) {
+    if let Some(change) = router.end(&node.id, ticket, deadline, outcome, Instant::now) {
+        log(router, node, change);
+    }
+}
+
+#[cold]
+pub(crate) fn log(router: &Router, NodeRef { id: node, name }: &NodeRef, change: HealthChange) {
+    let name = Safe(&**name);
+    let service = Safe(router.service_name());
+    match change {
+        HealthChange::Recovered => tracing::info!(
+            target: "nebula::cluster::choices",
+            %name, %node, %service,
+            "ejected node has recovered"
+        ),
+        HealthChange::Ejected(Cause::ErrorRate, time) => tracing::warn!(
+            target: "nebula::cluster::choices",
+            %name, %node, %service, ?time,
+            "node ejected for returning far more errors than its peers; temporarily trying it last"
+        ),
+        HealthChange::Ejected(Cause::Failures | Cause::Timeouts, time) => tracing::warn!(
+            target: "nebula::cluster::choices",
+            %name, %node, %service, ?time,
+            "node ejected after consecutive call failures; temporarily trying it last"
+        ),
+    }
+}
+
+/// Moves the load report that an attempt asked for from the reply's headers to the router.
+pub(crate) fn take_load_report(router: &Router, node: &NodeId, headers: &mut Headers) {
+    let report = headers.get(LOAD_HEADER).and_then(load_report::read);
+    let report = report.map(|(calls, is_congested)| LoadReport { calls, is_congested });
+    router.set_report(node, Instant::now(), report);
+    headers.remove(LOAD_HEADER);
+}
+
+/// Classifies the failure of a local attempt or of a stream.
+pub(crate) fn outcome_of(failure: &Failure) -> Outcome {
+    match failure {
+        Failure::Rpc(error) => Outcome::from_error(error, true),
+        Failure::Refused { refusal: Refusal::Overloaded { retry_after }, .. } => {
+            Outcome::Rejected(*retry_after)
+        }
+        Failure::Late(Phase::Run, _) => Outcome::TimedOut,
+        _ => Outcome::Inconclusive,
+    }
+}

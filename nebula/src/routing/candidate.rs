@@ -1,0 +1,114 @@
+//! The input of the engine: the nodes that can serve a call.
+
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use super::random::RoundRobinKey;
+use super::router::Router;
+use crate::contract::policy::Policy;
+
+/// The eligible nodes of one call, by index. The engine asks only for what it needs, so a call
+/// without a choice reads neither the clock nor the state of a peer.
+pub(crate) trait Providers {
+    fn router(&self) -> &Router;
+    fn policy(&self) -> Policy;
+    fn now(&self) -> Instant;
+    fn count(&self) -> usize;
+    fn id(&self, index: usize) -> NodeId;
+    /// Everything that the driver knows about a node. The engine adds its health.
+    fn describe(&self, index: usize) -> Candidate;
+    /// Whether the nodes may differ in share, preference or score, so that all must be compared.
+    fn has_rules(&self) -> bool;
+
+    /// The index of the local node.
+    fn local(&self) -> Option<usize> {
+        None
+    }
+
+    /// Whether the node is responsive and has calls in flight, with which a call can be batched.
+    fn shares_packets(&self, _index: usize) -> bool {
+        false
+    }
+
+    fn round_robin_key(&self) -> Option<RoundRobinKey> {
+        None
+    }
+}
+
+/// A node that a call may go to.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Candidate {
+    /// The index among the [`Providers`].
+    pub(crate) index: usize,
+    pub(crate) node: NodeId,
+    pub(crate) is_local: bool,
+    /// Whether the node is unresponsive, or its last dials have failed.
+    pub(crate) is_unreachable: bool,
+    /// Whether the node is in the group of a share, and the call is not.
+    pub(crate) exceeds_share: bool,
+    pub(crate) health: Health,
+    /// The distance from the call's preference; 0 if the node is preferred.
+    pub(crate) preference: u8,
+    /// Running and queued calls.
+    pub(crate) load: u32,
+    /// Whether the method falls behind on this node.
+    pub(crate) is_congested: bool,
+    /// The smoothed round-trip time, if there is a connection.
+    pub(crate) trip: Option<Duration>,
+    /// Higher is better.
+    pub(crate) score: Option<f64>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Health {
+    Good,
+    /// The node should get this call only if the good nodes cannot take it.
+    Deferred,
+    Ejected,
+}
+
+impl Candidate {
+    /// Creates an idle, healthy remote node.
+    pub(crate) fn new(index: usize, node: NodeId) -> Self {
+        Self {
+            index,
+            node,
+            is_local: false,
+            is_unreachable: false,
+            exceeds_share: false,
+            health: Health::Good,
+            preference: 0,
+            load: 0,
+            is_congested: false,
+            trip: None,
+            score: None,
+        }
+    }
+
+    /// The first four stages of the [precedence](super). The lowest level is tried first.
+    pub(super) fn level(&self) -> (bool, bool, Health, u8) {
+        (self.is_unreachable, self.exceeds_share, self.health, self.preference)
+    }
+
+    /// Whether the stages before health leave the node in front.
+    pub(super) fn is_contender(&self) -> bool {
+        !self.is_unreachable && !self.exceeds_share
+    }
+
+    /// Whether the stages before preference leave the node in front.
+    pub(crate) fn is_available(&self) -> bool {
+        self.is_contender() && self.health == Health::Good
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_unreachable || self.health == Health::Ejected
+    }
+
+    pub(super) fn defer_if(&mut self, is_deferred: bool) {
+        if is_deferred {
+            self.health = self.health.max(Health::Deferred);
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Retry and failover rules: decides whether a call that failed on one node is tried on the next.
+//!
+//! Guarantee: a non-idempotent method is never retried once it ran or may have run, so it runs at
+//! most once. The rule: *not executed* → the next candidate; *unknown* → the next candidate, for
+//! idempotent methods only; *executed* → never. A handler that was aborted before it returned
+//! counts as *unknown*.
+//!
+//! Limits: a retry budget caps a service's failed retries at a share of its calls, one call makes
+//! at most [`MAX_ATTEMPTS`] attempts, and no attempt starts after the deadline.
+//!
+//! If a node is lost while it may have been running a call, the call is sent to one other node but
+//! never to a third, because the call itself may be the cause.
+//!
+//! Failover to another node is immediate. A new round over the same nodes uses exponential backoff
+//! with full jitter (up to 10 ms, 20 ms and so on, capped at 500 ms), plus the delay that an
+//! overloaded node among them requested. A call whose backoff would pass its deadline fails with
+//! its last error. A call that every node rejected as overloaded also fails fast, so that its
+//! caller sees the overload immediately.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use macula::rpc::{Executed, RpcError};
+use rand::{Rng, RngExt};
+
+/// The maximum number of attempts of one call, including the first.
+pub(crate) const MAX_ATTEMPTS: u32 = 32;
+
+/// The number of nodes that may be lost while they run one call.
+const MAX_LOST: u32 = 2;
+
+/// The maximum backoff before the first new round. It doubles with each round.
+const BACKOFF_BASE: Duration = Duration::from_millis(10);
+/// The cap on the backoff.
+const BACKOFF_CAP: Duration = Duration::from_millis(500);
+
+/// The properties of a failed attempt that decide whether the call is retried.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct RetryFacts {
+    /// Whether the method ran in this attempt.
+    pub(crate) executed: Executed,
+    /// Whether the same node is worth another attempt. False if the node denies the caller, serves
+    /// a different signature, has a limit that the arguments exceed, or is overloaded.
+    pub(crate) again: bool,
+    /// The delay that an overloaded node requested before the next attempt. It also applies if the
+    /// call starts a new round because of another node.
+    pub(crate) busy: Option<Duration>,
+    /// The node does not accept such calls, and rejected this call immediately. Trying the next
+    /// node then adds no more load than trying it first, so it is not charged to the retry budget.
+    pub(crate) refused: bool,
+    /// The call waits until a node accepts it, so a new round after a rejection is not a retry and
+    /// is not charged to the budget either.
+    pub(crate) waits: bool,
+    /// The node was lost while the method may have run there. The call may be the cause.
+    pub(crate) lost: bool,
+}
+
+impl RetryFacts {
+    /// A failure after which only another node is worth an attempt.
+    pub(crate) fn new(executed: Executed, waits: bool) -> Self {
+        Self { executed, again: false, busy: None, refused: false, waits, lost: false }
+    }
+
+    pub(crate) fn from_error(error: &RpcError, executed: Executed, waits: bool) -> Self {
+        let other_node = Self::new(executed, waits);
+        let any_node = Self { again: true, ..other_node };
+        match error {
+            RpcError::Unreachable(_) | RpcError::Parted { .. } => any_node,
+            RpcError::Disconnected | RpcError::Silent | RpcError::OutcomeUnknown(_) => {
+                Self { lost: executed != Executed::No, ..any_node }
+            }
+            // Treated like a node crash. The node is no longer processing the call, so a call that
+            // waits for a provider keeps waiting.
+            RpcError::Aborted => Self { executed: Executed::Unknown, refused: waits, ..any_node },
+            RpcError::UnknownMethod | RpcError::Draining => Self { refused: true, ..any_node },
+            RpcError::Overloaded { retry_after } => Self { busy: Some(*retry_after), ..other_node },
+            RpcError::Incompatible { .. } | RpcError::RequestTooLarge { .. } => {
+                Self { refused: true, ..other_node }
+            }
+            _ => other_node,
+        }
+    }
+}
+
+/// The next step after a failed attempt.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum RetryDecision {
+    /// Try the next candidate now.
+    TryNext,
+    /// All candidates were tried: back off, then start a new round with the first candidate.
+    StartOver {
+        /// The backoff, which elapses before the deadline.
+        after: Duration,
+    },
+    /// The call fails with its last error.
+    GiveUp,
+}
+
+/// The state of one call's retries and failover.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FailoverMachine {
+    pub(crate) idempotent: bool,
+    attempts: u32,
+    round: u32,
+    /// Whether a node of this round is worth another attempt.
+    again: bool,
+    /// The shortest delay that an overloaded node requested in this round.
+    busy: Option<Duration>,
+    /// The call failed because the retry budget was exhausted.
+    lacks_budget: bool,
+    /// The number of nodes that were lost while they may have run the call.
+    lost: u32,
+    /// The retries charged to the budget, excluding hedges.
+    charged: u32,
+}
+
+impl FailoverMachine {
+    pub(super) fn new(idempotent: bool) -> Self {
+        Self { idempotent, attempts: 1, ..Self::default() }
+    }
+
+    /// Whether the call failed only because the retry budget was exhausted.
+    pub(crate) fn lacks_budget(&self) -> bool {
+        self.lacks_budget
+    }
+
+    /// The number of retries charged to the budget, excluding hedges.
+    pub(crate) fn charged(&self) -> u32 {
+        self.charged
+    }
+
+    /// Whether the call stops retrying because it may be crashing the nodes that run it.
+    pub(crate) fn has_lost_too_many(&self) -> bool {
+        self.lost >= MAX_LOST && !cfg!(mutant = "call_ends_all_nodes")
+    }
+
+    /// Whether the call would continue if the node of its current attempt were lost now.
+    pub(crate) fn may_lose_another(&self, budget: &RetryBudget) -> bool {
+        let has_retry = budget.tokens.load(Ordering::Relaxed) >= TOKEN;
+        !self.is_on_last_node() && self.attempts < MAX_ATTEMPTS && has_retry
+    }
+
+    /// Whether losing one more node would fail the call.
+    pub(crate) fn is_on_last_node(&self) -> bool {
+        self.lost + 1 >= MAX_LOST
+    }
+
+    /// Charges a hedged attempt to the budget. Returns false if a limit is reached.
+    pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
+        let granted = || budget.withdraw() || cfg!(mutant = "hedge_is_free");
+        let may_start = !self.has_lost_too_many() && self.attempts < MAX_ATTEMPTS;
+        let fine = may_start && granted();
+        self.attempts += u32::from(fine);
+        fine
+    }
+
+    /// Records a failed attempt, without deciding the next step.
+    pub(crate) fn note(&mut self, failed: RetryFacts) {
+        self.again |= failed.again;
+        self.lost += u32::from(failed.lost);
+        self.busy = match (self.busy, failed.busy) {
+            (Some(a), Some(b)) => Some(a.min(b)),
+            (a, b) => a.or(b),
+        };
+    }
+
+    /// Handles the failure of the only attempt in flight, with `remaining` left until the deadline.
+    /// Any step other than `GiveUp` takes one retry from the budget, unless a node rejected the
+    /// call.
+    pub(crate) fn on_failure(
+        &mut self,
+        failed: RetryFacts,
+        has_next: bool,
+        remaining: Duration,
+        budget: &RetryBudget,
+        rng: &mut impl Rng,
+    ) -> RetryDecision {
+        self.note(failed);
+        if !may_retry(failed.executed, self.idempotent)
+            || self.attempts >= MAX_ATTEMPTS
+            || self.has_lost_too_many()
+            || remaining.is_zero()
+        {
+            return RetryDecision::GiveUp;
+        }
+        let step = if has_next {
+            RetryDecision::TryNext
+        } else {
+            if !self.again {
+                return RetryDecision::GiveUp;
+            }
+            // Jitter applies here too, so that calls with the same requested delay do not retry in
+            // lockstep.
+            let after = self.busy.unwrap_or_default().saturating_add(backoff(self.round, rng));
+            if after >= remaining {
+                return RetryDecision::GiveUp;
+            }
+            RetryDecision::StartOver { after }
+        };
+        let waits = failed.waits && !cfg!(mutant = "waiting_takes_from_the_budget");
+        let is_free = failed.refused && (waits || step == RetryDecision::TryNext);
+        if !is_free && !budget.withdraw() {
+            self.lacks_budget = true;
+            return RetryDecision::GiveUp;
+        }
+        self.attempts += 1;
+        self.charged += u32::from(!is_free);
+        if !has_next {
+            self.round += 1;
+            (self.again, self.busy) = (false, None);
+        }
+        step
+    }
+}
+
+/// The retry rule, without its limits.
+pub(crate) fn may_retry(executed: Executed, idempotent: bool) -> bool {
+    match executed {
+        Executed::No => true,
+        Executed::Unknown => idempotent || cfg!(mutant = "retries_what_may_have_run"),
+        Executed::Yes => false,
+    }
+}
+
+/// Exponential backoff with full jitter for the `round`th restart, counted from 0: a random time
+/// between zero and 10 ms, 20 ms, 40 ms … 500 ms. The jitter keeps callers that failed together
+/// from retrying together.
+pub(crate) fn backoff(round: u32, rng: &mut impl Rng) -> Duration {
+    let doubled = BACKOFF_BASE.saturating_mul(2_u32.saturating_pow(round));
+    let most = doubled.min(BACKOFF_CAP).as_micros() as u64;
+    Duration::from_micros(rng.random_range(0..=most))
+}
+
+/// Retry budget: limits the retries of a service's calls to a share of the traffic, so that they cannot
+/// multiply the load on a failing cluster.
+///
+/// It is a token bucket: each call adds `ratio` of a token, each retry takes one. It holds at most
+/// the reserve, and starts full: after n calls at most `reserve + ratio × n` retries were granted,
+/// plus those that were [refunded](Self::refund).
+/// Shared by reference, without a lock.
+#[derive(Debug)]
+pub(crate) struct RetryBudget {
+    /// In thousandths of a token, like the next two fields.
+    tokens: AtomicU32,
+    deposit: u32,
+    cap: u32,
+}
+
+const TOKEN: u32 = 1000;
+
+impl RetryBudget {
+    /// Creates a budget of `permille` retries per thousand calls, with a burst of `reserve`
+    /// retries. `permille` is capped at 1000, and `reserve` is clamped to between 1 and a million.
+    pub(crate) fn new(permille: u32, reserve: u32) -> Self {
+        let cap = reserve.clamp(1, 1_000_000) * TOKEN;
+        Self { tokens: AtomicU32::new(cap), deposit: permille.min(TOKEN), cap }
+    }
+
+    /// Deposits a call's fraction of a token. Called once per call, on its first attempt.
+    pub(crate) fn deposit(&self) {
+        self.add(self.deposit);
+    }
+
+    /// Refunds the retries of a call that has succeeded, since they put no load on a failing
+    /// service.
+    pub(crate) fn refund(&self, retries: u32) {
+        self.add(retries.saturating_mul(TOKEN));
+    }
+
+    fn add(&self, amount: u32) {
+        let add =
+            |tokens: u32| (tokens < self.cap).then(|| tokens.saturating_add(amount).min(self.cap));
+        // An error means that the bucket is full. That is the usual case, and writes nothing.
+        let _ = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+    }
+
+    /// Takes one retry. Returns false if the budget is exhausted.
+    pub(crate) fn withdraw(&self) -> bool {
+        let take = |tokens: u32| match tokens.checked_sub(TOKEN) {
+            None if cfg!(mutant = "retry_budget_is_endless") => Some(0),
+            left => left,
+        };
+        self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests;

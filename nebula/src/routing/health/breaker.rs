@@ -1,0 +1,113 @@
+//! A circuit breaker, which ejects a node after consecutive failures.
+//!
+//! Guarantee: two failures in a row eject the node for two seconds. Each further ejection lasts
+//! twice as long, up to a minute, ± 10 %. One call then probes the node. If the probe succeeds, the
+//! failures are forgotten; if it fails, the node is ejected again. Failures are also forgotten when
+//! the last one is three minutes old.
+
+use std::time::Duration;
+
+use rand::{Rng, RngExt};
+use tokio::time::Instant;
+
+const MIN_EJECTION: Duration = Duration::from_secs(2);
+const MAX_EJECTION: Duration = Duration::from_secs(60);
+/// Exceeds the longest ejection with its probe.
+const FAILURE_TTL: Duration = Duration::from_secs(180);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Cause {
+    /// The node was lost, or panicked.
+    Failures,
+    Timeouts,
+    /// The node returns far more errors than its peers. One more error ejects it.
+    ErrorRate,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Breaker {
+    /// The time of the last failure, unless a call has succeeded since.
+    failed: Option<Instant>,
+    pub(super) ejection: Option<Box<Ejection>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Ejection {
+    pub(super) cause: Cause,
+    /// The number of ejections in a row before this one.
+    pub(super) repeats: u32,
+    at: Instant,
+    pub(super) until: Instant,
+    /// The start time of the probe in flight.
+    probe: Option<Instant>,
+}
+
+impl Ejection {
+    pub(super) fn is_active(&self, now: Instant) -> bool {
+        // A probe may be a long poll or a stream. Only a node that hangs is worth a long wait.
+        let patience =
+            if self.cause == Cause::Timeouts { MAX_EJECTION } else { self.until - self.at };
+        now < self.until
+            || self.probe.is_some_and(|began| now < began + patience)
+            || cfg!(mutant = "outlier_never_returns")
+    }
+}
+
+impl Breaker {
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.is_some()
+    }
+
+    /// Records the start of a call, and returns whether it is the probe.
+    pub(super) fn begin(&mut self, now: Instant) -> bool {
+        let due = self.ejection.as_mut().filter(|ejection| !ejection.is_active(now));
+        let probe = (!cfg!(mutant = "all_try_the_ejected")).then_some(now);
+        due.map(|ejection| ejection.probe = probe).is_some()
+    }
+
+    /// Records the end of the probe that started at `began`, whatever its result.
+    pub(super) fn end_probe(&mut self, began: Instant) {
+        if let Some(ejection) = &mut self.ejection {
+            ejection.probe.take_if(|probe| *probe == began);
+        }
+    }
+
+    /// Records a success, and returns whether that ends an ejection.
+    pub(super) fn succeed(&mut self, began: Instant) -> bool {
+        // A node with a high error rate also has successes, so only a probe counts there.
+        let is_ignored = |it: &Ejection| it.cause == Cause::ErrorRate && began < it.until;
+        self.has_failed()
+            && !self.ejection.as_deref().is_some_and(is_ignored)
+            && std::mem::take(self).ejection.is_some()
+    }
+
+    /// Records a failure, and returns the ejection time if that ejects the node. Ignores calls that
+    /// were in flight when the node was ejected.
+    pub(super) fn fail(
+        &mut self,
+        cause: Cause,
+        began: Instant,
+        now: Instant,
+        rng: &mut impl Rng,
+    ) -> Option<Duration> {
+        let is_first = self.failed.replace(now).is_none() && cause != Cause::ErrorRate;
+        if is_first || self.ejection.as_ref().is_some_and(|it| began < it.at || now < it.until) {
+            return None;
+        }
+        let repeats = self.ejection.as_ref().map_or(0, |last| last.repeats.saturating_add(1));
+        let time = MIN_EJECTION.saturating_mul(2_u32.saturating_pow(repeats)).min(MAX_EJECTION);
+        // Jitter keeps callers from returning simultaneously.
+        let time = time * rng.random_range(900..=1100) / 1000;
+        let ejection = Ejection { cause, repeats, at: now, until: now + time, probe: None };
+        self.ejection = Some(Box::new(ejection));
+        Some(time)
+    }
+
+    /// Forgets old failures, and returns whether any remain.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        if self.failed.is_some_and(|at| now >= at + FAILURE_TTL) {
+            *self = Self::default();
+        }
+        self.has_failed()
+    }
+}

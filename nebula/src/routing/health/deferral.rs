@@ -1,0 +1,122 @@
+//! Defers the instances that work, but should not get the next call.
+
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use rand::{Rng, RngExt};
+use tokio::time::Instant;
+
+use super::HealthTable;
+use crate::contract::policy::Policy;
+use crate::routing::candidate::Candidate;
+
+/// The slack, in calls, of a bound on an instance's load.
+const LOAD_MARGIN: u32 = 2;
+/// The duration of the slow start, and a new instance's initial fraction of its normal traffic.
+const SLOW_START: Duration = Duration::from_secs(10);
+const INITIAL_SHARE: f64 = 0.1;
+/// The maximum number of calls per interval that are diverted to sample the peers of an instance.
+const MAX_EXPLORED: u32 = 16;
+const EXPLORATION_INTERVAL: Duration = Duration::from_secs(30);
+
+impl HealthTable {
+    /// Sets the load of the remote candidates, and marks the candidates that are deferred.
+    pub(in crate::routing) fn defer(
+        &mut self,
+        candidates: &mut [Candidate],
+        method: u64,
+        policy: Policy,
+        now: Instant,
+        rng: &mut impl Rng,
+    ) {
+        let mut has_errors = false;
+        let mut has_new = false;
+        for candidate in &mut *candidates {
+            let instance = self.instance(&candidate.node, now);
+            let state = instance.find(method);
+            if !candidate.is_local {
+                (candidate.load, candidate.is_congested) =
+                    state.map_or((0, false), |state| state.load(candidate.load, now));
+            }
+            candidate.defer_if(state.is_some_and(|state| state.is_shedding(now)));
+            has_errors |= instance.errors.is_alarming();
+            has_new |= now < instance.first_seen + SLOW_START;
+        }
+        if let Policy::StickyBounded(_) = policy {
+            return bound_load(candidates);
+        }
+        if has_errors {
+            self.explore(candidates, now);
+        }
+        if candidates.iter().any(|candidate| candidate.is_congested) {
+            spill_over(candidates, policy);
+        } else if has_new && !matches!(policy, Policy::RoundRobin | Policy::Random) {
+            self.slow_start(candidates, now, rng);
+        }
+    }
+
+    /// Whether most calls of the instance fail, and its peers are not known to do better.
+    pub(super) fn needs_exploration(&self, node: &NodeId, now: Instant) -> bool {
+        self.errors(node, now).is_alarming()
+            && self.exploration(now).1 < MAX_EXPLORED
+            && !self.is_error_outlier(node, now)
+    }
+
+    fn exploration(&self, now: Instant) -> (Instant, u32) {
+        self.explored.filter(|(since, _)| now < *since + EXPLORATION_INTERVAL).unwrap_or((now, 0))
+    }
+
+    /// Diverts this call from all candidates with many errors, if one of them needs a comparison.
+    /// A preferred zone gets all calls, so nothing else would show that other nodes do better.
+    pub(in crate::routing) fn explore(&mut self, candidates: &mut [Candidate], now: Instant) {
+        if candidates.iter().any(|it| it.is_available() && self.needs_exploration(&it.node, now)) {
+            let (since, calls) = self.exploration(now);
+            self.explored = Some((since, calls + 1));
+            for candidate in candidates {
+                candidate.defer_if(self.errors(&candidate.node, now).is_suspicious());
+            }
+        }
+    }
+
+    /// Defers each remote candidate with a probability proportional to how much newer it is than
+    /// the oldest. Only the best level competes, so that no call is diverted to a fallback.
+    fn slow_start(&self, candidates: &mut [Candidate], now: Instant, rng: &mut impl Rng) {
+        let age = |candidate: &Candidate| {
+            let since = self.instances.get(&candidate.node).map_or(now, |it| it.first_seen);
+            now.saturating_duration_since(since).min(SLOW_START)
+        };
+        let best = candidates.iter().map(Candidate::level).min();
+        let competes = |candidate: &Candidate| Some(candidate.level()) == best;
+        let oldest = candidates.iter().filter(|it| competes(it)).map(age).max();
+        for candidate in candidates.iter_mut().filter(|it| !it.is_local && competes(it)) {
+            let lag = oldest.unwrap_or_default().saturating_sub(age(candidate));
+            let probability = lag.div_duration_f64(SLOW_START) * (1.0 - INITIAL_SHARE);
+            candidate.defer_if(!lag.is_zero() && rng.random_bool(probability));
+        }
+    }
+}
+
+/// Defers congested candidates with clearly more load than another, unless balancing compares their
+/// load anyway, with less herding.
+fn spill_over(candidates: &mut [Candidate], policy: Policy) {
+    let least = candidates.iter().filter(|it| it.is_available()).map(|it| it.load).min();
+    let bound = least.map_or(u32::MAX, |least| least.saturating_add(LOAD_MARGIN));
+    let last = candidates.iter().map(|it| it.preference).max().unwrap_or_default();
+    for it in candidates {
+        let is_balanced_by_load = it.preference == last
+            && it.score.is_none()
+            && (policy == Policy::LeastLoaded || (policy == Policy::LocalFirst && !it.is_local));
+        it.defer_if(it.is_congested && it.load > bound && !is_balanced_by_load);
+    }
+}
+
+/// Defers the candidates with over 1.25 times the mean load, as in "Consistent hashing with bounded
+/// loads" (V. Mirrokni, M. Thorup and M. Zadimoghaddam, 2018).
+fn bound_load(candidates: &mut [Candidate]) {
+    let loads = candidates.iter().filter(|it| !it.is_failing()).map(|it| u64::from(it.load));
+    let (total, count) = loads.fold((0, 0), |(total, count), load| (total + load, count + 1));
+    let bound = (total * 5).div_ceil(4 * u64::max(count, 1)) + u64::from(LOAD_MARGIN);
+    for candidate in candidates {
+        candidate.defer_if(u64::from(candidate.load) >= bound);
+    }
+}

@@ -1,0 +1,88 @@
+//! The recent share of method errors among the calls of an instance.
+
+use std::iter::Sum;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The exponential decay factor per call, which gives an effective window of 32 calls.
+const DECAY: f32 = 31.0 / 32.0;
+/// A rate without a new call for this long is discarded.
+const TTL: Duration = Duration::from_secs(30);
+/// The minimum total weight for a rate to be significant. Eight calls just exceed it.
+const MIN_WEIGHT: f32 = 7.0;
+/// An outlier's rate exceeds that of its peers by this much, and by this many standard errors.
+const MIN_EXCESS: f32 = 0.2;
+const MIN_Z_SCORE: f32 = 3.5;
+
+/// Exponentially weighted counts of calls and errors.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ErrorRate {
+    calls: f32,
+    errors: f32,
+    updated: Option<Instant>,
+}
+
+impl ErrorRate {
+    pub(super) fn add(&mut self, now: Instant, is_error: bool) {
+        let Self { calls, errors, .. } = self.recent(now).unwrap_or_default();
+        let errors = errors * DECAY + f32::from(u8::from(is_error));
+        *self = Self { calls: calls * DECAY + 1.0, errors, updated: self.updated.max(Some(now)) };
+    }
+
+    pub(super) fn add_successes(&mut self, now: Instant, count: u32) {
+        let Self { calls, errors, .. } = self.recent(now).unwrap_or_default();
+        let decay = DECAY.powi(count.try_into().unwrap_or(i32::MAX));
+        let calls = calls * decay + (1.0 - decay) / (1.0 - DECAY);
+        *self = Self { calls, errors: errors * decay, updated: self.updated.max(Some(now)) };
+    }
+
+    /// Restarts the time to live.
+    pub(super) fn renew(&mut self, now: Instant) {
+        self.updated = Some(now);
+    }
+
+    /// Returns the rate, unless it has expired.
+    pub(super) fn recent(self, now: Instant) -> Option<Self> {
+        self.updated.is_some_and(|at| now.saturating_duration_since(at) < TTL).then_some(self)
+    }
+
+    fn is_significant(self) -> bool {
+        self.calls >= MIN_WEIGHT
+    }
+
+    pub(super) fn may_be_outlier(self) -> bool {
+        self.is_significant() && self.errors >= self.calls * MIN_EXCESS
+    }
+
+    pub(super) fn is_suspicious(self) -> bool {
+        self.errors > 1.0 && self.errors >= self.calls * 0.5
+    }
+
+    pub(super) fn is_mostly_errors(self) -> bool {
+        self.is_significant() && self.errors >= self.calls * 0.75
+    }
+
+    /// Whether the errors justify sampling other instances.
+    pub(super) fn is_alarming(self) -> bool {
+        self.calls >= 2.0 * MIN_WEIGHT && self.is_mostly_errors()
+    }
+
+    /// A one-sided two-proportion z-test, with a minimum effect size.
+    pub(super) fn is_far_above(self, peers: Self) -> bool {
+        let excess = self.errors / self.calls - peers.errors / peers.calls;
+        let pooled = (self.errors + peers.errors) / (self.calls + peers.calls);
+        let variance = pooled * (1.0 - pooled) * (self.calls.recip() + peers.calls.recip());
+        peers.is_significant() && excess >= MIN_EXCESS && excess >= MIN_Z_SCORE * variance.sqrt()
+    }
+}
+
+impl Sum for ErrorRate {
+    fn sum<I: Iterator<Item = Self>>(rates: I) -> Self {
+        rates.fold(Self::default(), |sum, rate| Self {
+            calls: sum.calls + rate.calls,
+            errors: sum.errors + rate.errors,
+            updated: sum.updated.max(rate.updated),
+        })
+    }
+}

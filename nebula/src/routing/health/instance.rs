@@ -1,0 +1,173 @@
+//! What a caller knows about one instance of a service.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::breaker::{Breaker, Ejection};
+use super::error_rate::ErrorRate;
+
+/// A method's load is asked for at most this often, and the report expires after the TTL. Otherwise
+/// a report of high load would keep callers away, so no reply would ever refresh it.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+const REPORT_TTL: Duration = Duration::from_secs(2);
+/// How long the load at which a method became congested is remembered. Reports lag, so without
+/// this callers would overload a preferred instance again each time that it recovers.
+const CAPACITY_TTL: Duration = Duration::from_secs(60);
+
+/// A method's running and queued calls on a node, and whether it falls behind there.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct LoadReport {
+    pub(crate) calls: u32,
+    pub(crate) is_congested: bool,
+}
+
+/// An attempt in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    pub(crate) began: Instant,
+    /// Whether the result counts towards the error rate. It does not if the caller chose the node
+    /// for its data, because the arguments then differ between nodes.
+    pub(crate) is_comparable: bool,
+    pub(crate) is_local: bool,
+    /// Whether the request asks for a load report. The router clears this if none is due.
+    pub(crate) asks_for_load: bool,
+    pub(in crate::routing) is_counted: bool,
+    is_probe: bool,
+}
+
+impl Ticket {
+    pub(crate) fn remote(began: Instant, is_comparable: bool, asks_for_load: bool) -> Self {
+        Self { is_local: false, asks_for_load, ..Self::local(began, is_comparable) }
+    }
+
+    pub(crate) fn local(began: Instant, is_comparable: bool) -> Self {
+        Self {
+            began,
+            is_comparable,
+            is_local: true,
+            asks_for_load: false,
+            is_counted: false,
+            is_probe: false,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::routing) struct Instance {
+    pub(super) first_seen: Instant,
+    pub(super) errors: ErrorRate,
+    pub(super) breaker: Breaker,
+    /// The start of the call that last ended an ejection.
+    pub(super) recovered: Option<Instant>,
+    /// The methods that were called here.
+    pub(super) methods: Vec<MethodState>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::routing) struct MethodState {
+    id: u64,
+    /// This caller's calls, including open streams and calls that wait for a connection.
+    pub(super) in_flight: u32,
+    pub(super) timeouts: Breaker,
+    pub(super) busy_until: Option<Instant>,
+    asked: Option<Instant>,
+    /// The last report, without this caller's calls, and its time.
+    report: Option<(LoadReport, Instant)>,
+    /// Half the load at which the method last became congested, and when that was.
+    capacity: Option<(u32, Instant)>,
+    /// The node runs a release that reports only its total load.
+    lacks_reports: bool,
+}
+
+impl Instance {
+    pub(super) fn new(first_seen: Instant) -> Self {
+        let (errors, breaker) = Default::default();
+        Self { first_seen, errors, breaker, recovered: None, methods: Vec::new() }
+    }
+
+    pub(super) fn find(&self, id: u64) -> Option<&MethodState> {
+        self.methods.iter().find(|method| method.id == id)
+    }
+
+    pub(in crate::routing) fn method(&mut self, id: u64) -> &mut MethodState {
+        let at = self.methods.iter().position(|method| method.id == id).unwrap_or_else(|| {
+            self.methods.reserve_exact(1);
+            self.methods.push(MethodState { id, ..MethodState::default() });
+            self.methods.len() - 1
+        });
+        &mut self.methods[at]
+    }
+
+    /// The ejections that concern a method, until a probe has succeeded.
+    pub(super) fn ejections(&self, method: u64) -> impl Iterator<Item = &Ejection> {
+        let timeouts = self.find(method).and_then(|method| method.timeouts.ejection.as_deref());
+        self.breaker.ejection.as_deref().into_iter().chain(timeouts)
+    }
+
+    /// Records successes that were counted elsewhere.
+    pub(in crate::routing) fn add_successes(&mut self, now: Instant, count: u32) {
+        if count > 0 {
+            self.errors.add_successes(now, count);
+        }
+    }
+
+    pub(in crate::routing) fn begin(&mut self, method: u64, ticket: &mut Ticket) {
+        let now = ticket.began;
+        if self.breaker.begin(now) {
+            // The probe continues the error rate, however long the ejection was.
+            self.errors.renew(now);
+            ticket.is_probe = true;
+        }
+        let method = self.method(method);
+        method.in_flight += 1;
+        ticket.is_counted = true;
+        ticket.is_probe |= method.timeouts.begin(now);
+        ticket.asks_for_load =
+            ticket.asks_for_load && method.asked.is_none_or(|at| now >= at + REPORT_INTERVAL);
+        if ticket.asks_for_load {
+            method.asked = Some(now);
+        }
+    }
+
+    /// Undoes [`begin`](Self::begin).
+    pub(super) fn release(&mut self, method: u64, ticket: Ticket) {
+        let method = self.method(method);
+        method.in_flight = method.in_flight.saturating_sub(ticket.is_counted.into());
+        if ticket.is_probe {
+            method.timeouts.end_probe(ticket.began);
+            self.breaker.end_probe(ticket.began);
+        }
+    }
+}
+
+impl MethodState {
+    fn report(&self, now: Instant) -> Option<LoadReport> {
+        self.report.filter(|(_, at)| now < *at + REPORT_TTL).map(|(report, _)| report)
+    }
+
+    pub(in crate::routing) fn set_report(&mut self, now: Instant, report: Option<LoadReport>) {
+        let was_congested = self.report(now).is_some_and(|last| last.is_congested);
+        if let Some(report) = report.filter(|report| report.is_congested && !was_congested) {
+            self.capacity = Some((report.calls.div_ceil(2), now));
+        }
+        let foreign = |report: LoadReport| report.calls.saturating_sub(self.in_flight);
+        self.report = report.map(|it| (LoadReport { calls: foreign(it), ..it }, now));
+        self.lacks_reports = report.is_none();
+    }
+
+    /// The load of a remote instance, and whether it is congested.
+    pub(super) fn load(&self, node_load: u32, now: Instant) -> (u32, bool) {
+        if self.lacks_reports {
+            return (node_load, false);
+        }
+        let report = self.report(now);
+        let load = self.in_flight.saturating_add(report.map_or(0, |report| report.calls));
+        let is_full = |(calls, at)| load >= calls && now < at + CAPACITY_TTL;
+        (load, report.is_some_and(|it| it.is_congested) || self.capacity.is_some_and(is_full))
+    }
+
+    pub(super) fn is_shedding(&self, now: Instant) -> bool {
+        self.busy_until.is_some_and(|until| now < until)
+    }
+}

@@ -1,0 +1,198 @@
+//! The health of the instances of one service, as one calling node sees it.
+//!
+//! Being broken concerns the whole instance, whereas being slow concerns one method, because a long
+//! poll says nothing about the other methods. Every signal expires.
+//!
+//! | signal | concerns | effect |
+//! |---|---|---|
+//! | lost connections, panics, an [`error_rate`] far above the peers' | the instance | ejected by its [`breaker`] |
+//! | timeouts | the method | the same |
+//! | mostly errors, and no verdict yet | the instance | deferred for a few calls, which sample its peers |
+//! | a rejection | the method | deferred until its `retry_after` |
+//! | congestion | the method | deferred while a peer has clearly less load |
+//! | being new | the instance | deferred with a probability that falls to zero (slow start) |
+
+mod breaker;
+mod deferral;
+mod error_rate;
+mod instance;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+pub(crate) use self::breaker::Cause;
+use self::error_rate::ErrorRate;
+use self::instance::Instance;
+pub(crate) use self::instance::{LoadReport, Ticket};
+use super::candidate::{Candidate, Health};
+use super::outcome::Outcome;
+use super::random::CallRandomSource;
+
+/// The longest time for which a rejection defers an instance.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// The number of peers with which an instance's error rate is compared.
+const MAX_PEERS: usize = 16;
+/// An instance is stable once it has not been ejected for this long.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum HealthChange {
+    Ejected(Cause, Duration),
+    Recovered,
+}
+
+/// An instance, as it concerns the calls of one method.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct InstanceStatus {
+    /// This node's calls of all methods.
+    pub(crate) in_flight: u32,
+    pub(crate) has_failed: bool,
+    /// Whether the instance was ejected, and no probe has succeeded since.
+    pub(crate) is_ejected: bool,
+    pub(crate) is_shedding: bool,
+}
+
+/// Has an entry for each member that was ranked or called.
+#[derive(Debug, Default)]
+pub(super) struct HealthTable {
+    instances: BTreeMap<NodeId, Instance>,
+    /// The start of the current exploration interval, and its calls so far.
+    explored: Option<(Instant, u32)>,
+}
+
+impl HealthTable {
+    pub(super) fn instance(&mut self, node: &NodeId, now: Instant) -> &mut Instance {
+        self.instances.entry(*node).or_insert_with(|| Instance::new(now))
+    }
+
+    pub(super) fn end(
+        &mut self,
+        node: &NodeId,
+        method: u64,
+        ticket: Ticket,
+        outcome: Outcome,
+        clock: impl FnOnce() -> Instant,
+        random: &CallRandomSource,
+    ) -> Option<HealthChange> {
+        let began = ticket.began;
+        let is_error =
+            ticket.is_comparable && matches!(outcome, Outcome::MethodError | Outcome::Panicked);
+        let is_outlier = is_error && {
+            self.instance(node, began).errors.add(began, true);
+            self.is_error_outlier(node, began)
+        };
+        let instance = self.instance(node, began);
+        instance.release(method, ticket);
+        let (breaker, cause) = match outcome {
+            _ if is_outlier => (&mut instance.breaker, Cause::ErrorRate),
+            Outcome::Panicked | Outcome::Lost => (&mut instance.breaker, Cause::Failures),
+            Outcome::TimedOut => (&mut instance.method(method).timeouts, Cause::Timeouts),
+            Outcome::Rejected(retry_after) => {
+                instance.method(method).busy_until = Some(clock() + retry_after.min(MAX_BACKOFF));
+                return None;
+            }
+            Outcome::Dropped | Outcome::Inconclusive => return None,
+            Outcome::Succeeded | Outcome::MethodError | Outcome::Answered => {
+                if outcome == Outcome::Succeeded {
+                    instance.errors.add(began, false);
+                }
+                let had_timeouts = instance.method(method).timeouts.succeed(began);
+                return (instance.breaker.succeed(began) || had_timeouts).then(|| {
+                    instance.recovered = Some(began);
+                    HealthChange::Recovered
+                });
+            }
+        };
+        let time = breaker.fail(cause, began, clock(), &mut random.jitter())?;
+        Some(HealthChange::Ejected(cause, time))
+    }
+
+    fn errors(&self, node: &NodeId, now: Instant) -> ErrorRate {
+        self.instances.get(node).and_then(|it| it.errors.recent(now)).unwrap_or_default()
+    }
+
+    /// Whether the instance's error rate exceeds its peers' by a large and significant margin. Peers
+    /// that mostly fail are no standard, or the nodes of a broken zone would excuse each other.
+    fn is_error_outlier(&self, node: &NodeId, now: Instant) -> bool {
+        let own = self.errors(node, now);
+        let peers = self.instances.iter().filter(|(peer, _)| *peer != node);
+        let peers = peers.filter_map(|(_, peer)| peer.errors.recent(now));
+        let peers = peers.filter(|peer| !peer.is_mostly_errors()).take(MAX_PEERS);
+        own.may_be_outlier() && own.is_far_above(peers.sum())
+    }
+
+    pub(super) fn status(&self, node: &NodeId, method: u64, now: Instant) -> InstanceStatus {
+        let Some(instance) = self.instances.get(node) else { return InstanceStatus::default() };
+        let state = instance.find(method);
+        InstanceStatus {
+            in_flight: instance.methods.iter().map(|method| method.in_flight).sum(),
+            has_failed: instance.breaker.has_failed()
+                || state.is_some_and(|state| state.timeouts.has_failed()),
+            is_ejected: instance.ejections(method).next().is_some(),
+            is_shedding: state.is_some_and(|state| state.is_shedding(now)),
+        }
+    }
+
+    /// Whether the outcomes of calls may make the instance less than good.
+    pub(super) fn is_in_doubt(&self, node: &NodeId, method: u64, now: Instant) -> bool {
+        let status = self.status(node, method, now);
+        status.has_failed || status.is_shedding || self.needs_exploration(node, now)
+    }
+
+    /// Marks the ejected candidates; those with a high error rate only `with_errors`.
+    ///
+    /// If no stable contender is left, the cause is probably overload or the caller's timeout, and
+    /// the last node to recover would get all calls. As in Envoy's panic mode, the calls are then
+    /// spread: only the worse half stays ejected, and the others merely lose their preference.
+    pub(super) fn eject(
+        &self,
+        candidates: &mut [Candidate],
+        method: u64,
+        with_errors: bool,
+        now: Instant,
+    ) {
+        let mut ejected = Vec::new();
+        for (at, candidate) in candidates.iter_mut().enumerate() {
+            let Some(instance) = self.instances.get(&candidate.node) else { continue };
+            let active = instance.ejections(method).filter(|it| it.is_active(now));
+            let active = active.filter(|it| with_errors || it.cause != Cause::ErrorRate);
+            if let Some(severity) = active.map(|it| (it.repeats, it.until)).max() {
+                candidate.health = Health::Ejected;
+                ejected.extend(candidate.is_contender().then_some((Reverse(severity), at)));
+            }
+        }
+        let is_stable = |instance: &Instance| {
+            instance.ejections(method).next().is_none()
+                && instance.recovered.is_none_or(|at| now >= at + STABLE_AFTER)
+        };
+        let mut contenders = candidates.iter().filter(|candidate| candidate.is_contender());
+        let half = contenders.clone().count() / 2;
+        if ejected.len() > half
+            && !contenders.any(|it| self.instances.get(&it.node).is_none_or(is_stable))
+        {
+            let last = candidates.iter().map(|it| it.preference).max().unwrap_or_default();
+            ejected.sort_unstable();
+            for (_, at) in ejected.drain(half..) {
+                candidates[at].health = Health::Good;
+                candidates[at].preference = last;
+            }
+        }
+    }
+
+    /// Forgets old failures and departed nodes. Returns whether any failure remains.
+    pub(super) fn expire(&mut self, now: Instant, is_member: impl Fn(&NodeId) -> bool) -> bool {
+        self.instances.retain(|node, _| is_member(node));
+        let breakers = self.instances.values_mut().flat_map(|instance| {
+            instance.methods.iter_mut().map(|it| &mut it.timeouts).chain([&mut instance.breaker])
+        });
+        breakers.fold(false, |any, breaker| breaker.expire(now) | any)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.instances.is_empty()
+    }
+}

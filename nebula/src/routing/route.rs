@@ -1,0 +1,255 @@
+//! The route of one call: its candidates in the order of their attempts, and its retries.
+
+use std::time::Duration;
+
+use rand::seq::index::sample;
+use tokio::time::Instant;
+
+use super::balance;
+use super::candidate::{Candidate, Providers};
+use super::failover::{FailoverMachine, RetryDecision, RetryFacts};
+use super::random::CallRandom;
+use super::router::Router;
+use crate::contract::policy::Policy;
+use crate::contract::sticky_key::StickyKey;
+
+/// Of more candidates than this, only a random sample is ranked until the whole sample has failed:
+/// comparing a thousand nodes reveals no more about which of two is less loaded.
+const SAMPLE_ABOVE: usize = 16;
+const SAMPLE_SIZE: usize = 8;
+/// The number of reachable nodes that a keyed call tries in one round.
+const KEY_CANDIDATES: usize = 3;
+
+/// Yields each candidate of a round once. All calls within a round must pass the same providers.
+pub(crate) struct Route {
+    /// The first candidate, if it was chosen without a ranking. That allocates nothing.
+    shortcut: Option<usize>,
+    /// The start of the order, which is extended on demand.
+    ranked: Vec<Candidate>,
+    /// The number of candidates in this round, and how many of them were taken.
+    count: usize,
+    taken: usize,
+    has_begun: bool,
+    /// `None` until there is something to choose.
+    random: Option<CallRandom>,
+    pub(crate) failover: FailoverMachine,
+}
+
+impl Route {
+    pub(crate) fn new(is_idempotent: bool) -> Self {
+        Self {
+            shortcut: None,
+            ranked: Vec::new(),
+            count: 0,
+            taken: 0,
+            has_begun: false,
+            random: None,
+            failover: FailoverMachine::new(is_idempotent),
+        }
+    }
+
+    /// The order in which a call would try the providers now.
+    pub(crate) fn preview(providers: &impl Providers) -> Vec<Candidate> {
+        let mut route = Self::new(false);
+        route.rank_first(providers);
+        route.rank_rest(providers);
+        route.ranked
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    /// Replaces the candidates. `started` is the start of the call.
+    pub(crate) fn begin_round(&mut self, providers: &impl Providers, started: Instant) {
+        let router = providers.router();
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        if is_first {
+            router.retries().deposit();
+        }
+        self.ranked.clear();
+        self.count = providers.count();
+        self.taken = 0;
+        self.shortcut = (self.count == 1).then_some(0);
+        if self.count < 2 {
+            return;
+        }
+        let may_batch = is_first
+            && router.batcher.is_quick()
+            && providers.local().is_none()
+            && !providers.has_rules()
+            && matches!(providers.policy(), Policy::LocalFirst | Policy::LeastLoaded);
+        if may_batch
+            && let Some((node, index)) = router.batcher.join(started)
+            && index < self.count
+            && providers.id(index) == node
+            && providers.shares_packets(index)
+            && !router.has_failed(&node, started)
+        {
+            self.shortcut = Some(index);
+            return;
+        }
+        self.rank_first(providers);
+        if let Some(first) = self.ranked.first().filter(|_| may_batch)
+            && !router.has_failed(&first.node, started)
+        {
+            router.batcher.start(first.node, first.index, started);
+        }
+    }
+
+    fn rank_first(&mut self, providers: &impl Providers) {
+        self.count = providers.count();
+        match providers.policy() {
+            Policy::Keyed(key) => {
+                self.ranked = owners(providers, key);
+                self.count = self.ranked.len();
+            }
+            policy @ (Policy::LocalFirst | Policy::LeastLoaded | Policy::Random)
+                if self.count > SAMPLE_ABOVE && !providers.has_rules() =>
+            {
+                let rng = &mut draw(&mut self.random, providers).rng;
+                let few = sample(rng, self.count, SAMPLE_SIZE);
+                let local = providers.local().filter(|_| policy == Policy::LocalFirst);
+                self.rank(providers, few.iter().filter(|at| Some(*at) != local).chain(local));
+                self.ranked.retain(|candidate| !candidate.is_failing());
+            }
+            _ => self.rank(providers, 0..self.count),
+        }
+    }
+
+    #[cold]
+    fn rank_rest(&mut self, providers: &impl Providers) {
+        self.ranked.extend(self.shortcut.take().map(|index| providers.describe(index)));
+        if self.ranked.len() < self.count {
+            let known = Vec::from_iter(self.ranked.iter().map(|candidate| candidate.index));
+            self.rank(providers, (0..self.count).filter(|index| !known.contains(index)));
+        }
+    }
+
+    /// The pipeline: appends these candidates in the order of the [precedence](super).
+    fn rank(&mut self, providers: &impl Providers, indices: impl Iterator<Item = usize>) {
+        let known = self.ranked.len();
+        self.ranked.extend(indices.map(|index| providers.describe(index)));
+        let candidates = &mut self.ranked[known..];
+        let policy = providers.policy();
+        let CallRandom { rng, turn } = draw(&mut self.random, providers);
+        providers.router().assess(candidates, policy, providers.now(), rng);
+        balance::sort(candidates, policy, *turn, rng);
+    }
+
+    pub(crate) fn has_next(&self) -> bool {
+        self.taken < self.count
+    }
+
+    pub(crate) fn has_reachable_next(&self) -> bool {
+        self.has_next() && self.ranked.get(self.taken).is_none_or(|next| !next.is_unreachable)
+    }
+
+    /// Takes the index of the provider for the next attempt.
+    pub(crate) fn next(&mut self, providers: &impl Providers) -> Option<usize> {
+        let index = match (self.shortcut, self.ranked.get(self.taken)) {
+            (Some(index), _) if self.taken == 0 => index,
+            (_, Some(candidate)) => candidate.index,
+            _ => self.untried(providers).first()?.index,
+        };
+        self.taken += 1;
+        Some(index)
+    }
+
+    /// The candidate that was taken last, if it was compared with others.
+    pub(crate) fn current(&self) -> Option<&Candidate> {
+        self.ranked.get(self.taken.checked_sub(1)?)
+    }
+
+    pub(crate) fn untried(&mut self, providers: &impl Providers) -> &[Candidate] {
+        self.rank_rest(providers);
+        &self.ranked[self.taken..]
+    }
+
+    /// The candidates that may take the call instead of the current one, if that needs a dial and
+    /// the dial is slow. Slowness is no reason to exceed a share, or to call a failing node.
+    pub(crate) fn dial_rivals(&self) -> &[Candidate] {
+        let Some(current) = self.current().filter(|it| it.trip.is_none() && !it.is_local) else {
+            return &[];
+        };
+        let is_rival = |it: &&Candidate| it.exceeds_share == current.exceeds_share;
+        let rest = &self.ranked[self.taken..];
+        &rest[..rest.iter().take_while(|it| is_rival(it) && !it.is_failing()).count()]
+    }
+
+    /// Returns the current candidate, to which nothing was sent, and makes `index` the next.
+    pub(crate) fn switch_to(&mut self, index: usize) {
+        self.taken -= 1;
+        self.demote(|candidate| candidate.index != index);
+    }
+
+    /// Moves the matching [untried](Self::untried) candidates behind the others.
+    pub(crate) fn demote(&mut self, matches: impl Fn(&Candidate) -> bool) {
+        self.ranked[self.taken..].sort_by_cached_key(matches);
+    }
+
+    /// Whether the driver must find a candidate that answers before the first attempt, because a
+    /// request on a stale connection would count as possibly executed.
+    pub(crate) fn must_confirm_first(router: &Router, started: Instant) -> bool {
+        router.is_adaptive && router.was_paused(started)
+    }
+
+    /// Reserves a retry for a hedged attempt. Returns false if there is none, or no candidate.
+    pub(crate) fn hedge(&mut self, router: &Router) -> bool {
+        self.has_next() && self.failover.hedge(router.retries())
+    }
+
+    /// Whether the call would continue if the node of its current attempt were lost now.
+    pub(crate) fn may_lose_another(&self, router: &Router) -> bool {
+        self.failover.may_lose_another(router.retries())
+    }
+
+    /// Decides what follows an attempt that has failed after `elapsed`. Returns `None` if the call
+    /// `is_waiting` for another attempt, which may still reply.
+    pub(crate) fn after_failure(
+        &mut self,
+        providers: &impl Providers,
+        mut failed: RetryFacts,
+        elapsed: Duration,
+        deadline: Instant,
+        is_waiting: bool,
+    ) -> Option<RetryDecision> {
+        let router = providers.router();
+        let now = providers.now();
+        failed.lost &= !router.was_paused(now - elapsed) && !router.was_paused(now);
+        let has_next = self.has_next();
+        if is_waiting && !has_next {
+            self.failover.note(failed);
+            return None;
+        }
+        let remaining = deadline.saturating_duration_since(now);
+        let rng = &mut draw(&mut self.random, providers).rng;
+        let step = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
+        (step != RetryDecision::GiveUp || !is_waiting).then_some(step)
+    }
+
+    /// Refunds the retries of a call that has succeeded. A method error is no success: it may come
+    /// from a failing dependency, whose load must not multiply along a chain of calls.
+    pub(crate) fn refund(&self, router: &Router) {
+        if router.is_adaptive {
+            router.retries().refund(self.failover.charged());
+        }
+    }
+}
+
+fn draw<'a>(random: &'a mut Option<CallRandom>, providers: &impl Providers) -> &'a mut CallRandom {
+    random.get_or_insert_with(|| providers.router().random.draw(providers.round_robin_key()))
+}
+
+/// The order of a keyed call: the key's top-ranked reachable nodes, then the unreachable nodes that
+/// rank above them. There is no health stage, because only one node hosts the actor.
+fn owners(providers: &impl Providers, key: StickyKey) -> Vec<Candidate> {
+    let has_rules = providers.has_rules();
+    let preference = |at| has_rules.then(|| providers.describe(at).preference);
+    let mut indices = Vec::from_iter(0..providers.count());
+    indices.sort_by_cached_key(|at| (preference(*at), balance::rendezvous(key, providers.id(*at))));
+    let mut all = indices.into_iter().map(|index| providers.describe(index)).peekable();
+    let above = std::iter::from_fn(|| all.next_if(|candidate| candidate.is_unreachable));
+    let above = Vec::from_iter(above.take(KEY_CANDIDATES));
+    all.filter(|candidate| !candidate.is_unreachable).take(KEY_CANDIDATES).chain(above).collect()
+}

@@ -1,0 +1,270 @@
+//! The routing state that the calls of a node share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use nebula_util::fnv::method_id;
+use rand::Rng;
+use tokio::time::Instant;
+
+use super::batching::CallBatcher;
+use super::candidate::Candidate;
+use super::failover::RetryBudget;
+use super::health::{HealthChange, HealthTable, InstanceStatus, LoadReport, Ticket};
+use super::outcome::Outcome;
+use super::pauses::PauseDetector;
+use super::random::CallRandomSource;
+use crate::contract::is_internal_service;
+use crate::contract::policy::Policy;
+
+/// The retry budget: retries per thousand calls, and the burst allowance for an outage.
+const RETRY_PERMILLE: u32 = 200;
+const RETRY_RESERVE: u32 = 1000;
+/// A timeout shorter than this does not count against the node.
+const MIN_TIMEOUT: Duration = Duration::from_millis(10);
+/// A timeout that is noticed this late is the fault of the local process.
+const MAX_DELAY: Duration = Duration::from_millis(500);
+/// Caps the stored service name, because a call by name may use any string.
+const MAX_NAME_BYTES: usize = 256;
+
+/// The routers of the methods that a node calls.
+#[derive(Debug)]
+pub(crate) struct Routers {
+    /// Both maps are keyed by the hash of the name.
+    methods: Mutex<BTreeMap<u64, Arc<Router>>>,
+    services: Mutex<BTreeMap<u64, Arc<ServiceState>>>,
+    /// Without overload protection, all services share one state.
+    has_overload_protection: bool,
+    pub(crate) random: Arc<CallRandomSource>,
+    pauses: Arc<PauseDetector>,
+}
+
+#[derive(Debug)]
+struct ServiceState {
+    name: Box<str>,
+    retries: RetryBudget,
+    health: Mutex<HealthTable>,
+    /// Whether any instance may have failures on record. Read without the lock.
+    has_failures: AtomicBool,
+    /// Local successes that are not yet in `health`. Concurrent calls may lose increments.
+    local_successes: AtomicU32,
+}
+
+/// What a node has learned from its calls of one method, and of that method's service.
+#[derive(Debug)]
+pub(crate) struct Router {
+    service: Arc<ServiceState>,
+    /// The method's key in the health table.
+    method: u64,
+    /// Whether load, rejections, panics and method errors count. Otherwise only lost nodes and
+    /// timeouts do, for all methods alike, and calls take no lock until one fails.
+    pub(crate) is_adaptive: bool,
+    is_local_in_doubt: AtomicBool,
+    pub(crate) batcher: CallBatcher,
+    pub(super) random: Arc<CallRandomSource>,
+    pauses: Arc<PauseDetector>,
+}
+
+impl Routers {
+    pub(crate) fn new(has_overload_protection: bool, seed: u64, now: Instant) -> Arc<Self> {
+        Arc::new(Self {
+            methods: Mutex::default(),
+            services: Mutex::default(),
+            has_overload_protection,
+            random: Arc::new(CallRandomSource::new(seed)),
+            pauses: Arc::new(PauseDetector::new(now)),
+        })
+    }
+
+    pub(crate) fn get(&self, service: &str, method: &str) -> Arc<Router> {
+        let id = method_id(service, method);
+        let new = || {
+            let is_adaptive = self.has_overload_protection && !is_internal_service(service);
+            Arc::new(Router {
+                service: self.service(if self.has_overload_protection { service } else { "" }),
+                method: if is_adaptive { id } else { 0 },
+                is_adaptive,
+                is_local_in_doubt: AtomicBool::new(false),
+                batcher: CallBatcher::default(),
+                random: Arc::clone(&self.random),
+                pauses: Arc::clone(&self.pauses),
+            })
+        };
+        Arc::clone(self.methods.lock().entry(id).or_insert_with(new))
+    }
+
+    fn service(&self, name: &str) -> Arc<ServiceState> {
+        let new = || {
+            Arc::new(ServiceState {
+                name: name[..name.floor_char_boundary(MAX_NAME_BYTES)].into(),
+                retries: RetryBudget::new(RETRY_PERMILLE, RETRY_RESERVE),
+                health: Mutex::default(),
+                has_failures: AtomicBool::new(false),
+                local_successes: AtomicU32::new(0),
+            })
+        };
+        Arc::clone(self.services.lock().entry(method_id(name, "")).or_insert_with(new))
+    }
+
+    /// Call every second. Forgets old failures, departed nodes and unused routers.
+    pub(crate) fn tick(&self, now: Instant, is_member: impl Fn(&NodeId) -> bool) {
+        self.pauses.tick(now);
+        self.methods.lock().retain(|_, it| Arc::strong_count(it) > 1 || it.is_local_in_doubt());
+        self.services.lock().retain(|_, service| {
+            let mut health = service.health.lock();
+            service.has_failures.store(health.expire(now, &is_member), Relaxed);
+            Arc::strong_count(service) > 1 || !health.is_empty() || service.name.is_empty()
+        });
+    }
+}
+
+impl Router {
+    /// The service, for logs. Empty if all services share their state.
+    pub(crate) fn service_name(&self) -> &str {
+        &self.service.name
+    }
+
+    pub(super) fn retries(&self) -> &RetryBudget {
+        &self.service.retries
+    }
+
+    /// Whether this process was frozen since shortly before `time`. Its connections may be stale
+    /// then, and their failures say nothing about a provider or a call.
+    pub(super) fn was_paused(&self, time: Instant) -> bool {
+        self.pauses.affects(time)
+    }
+
+    fn needs_table(&self) -> bool {
+        self.is_adaptive || self.service.has_failures.load(Relaxed)
+    }
+
+    /// Records the start of an attempt, whose ticket must be passed to [`end`](Self::end).
+    #[inline]
+    pub(crate) fn begin(&self, node: &NodeId, mut ticket: Ticket) -> Ticket {
+        ticket.asks_for_load &= self.is_adaptive;
+        if self.needs_table() {
+            let mut health = self.service.health.lock();
+            let instance = health.instance(node, ticket.began);
+            if ticket.is_local {
+                instance.add_successes(ticket.began, self.service.local_successes.swap(0, Relaxed));
+            }
+            instance.begin(self.method, &mut ticket);
+        }
+        ticket
+    }
+
+    /// Records the end of an attempt with this deadline. A success does not read the `clock`.
+    #[inline]
+    pub(crate) fn end(
+        &self,
+        node: &NodeId,
+        ticket: Ticket,
+        deadline: Instant,
+        outcome: Outcome,
+        clock: impl FnOnce() -> Instant,
+    ) -> Option<HealthChange> {
+        use Outcome::*;
+
+        let began = ticket.began;
+        let is_reply = matches!(outcome, Succeeded | MethodError | Answered);
+        let (now, clock) = if is_reply { (began, Some(clock)) } else { (clock(), None) };
+        let is_callers_fault = || {
+            let is_unfair = deadline < began + MIN_TIMEOUT || now >= deadline + MAX_DELAY;
+            (now >= deadline && is_unfair) || self.was_paused(began) || self.was_paused(now)
+        };
+        let outcome = match outcome {
+            Dropped if now < deadline => Inconclusive,
+            Dropped | TimedOut | Lost if is_callers_fault() => Inconclusive,
+            Dropped => TimedOut,
+            Succeeded | MethodError if !ticket.is_comparable => Answered,
+            Succeeded | MethodError | Panicked if !self.is_adaptive => Answered,
+            Rejected(_) if !self.is_adaptive => Inconclusive,
+            outcome => outcome,
+        };
+        let is_failure = matches!(outcome, Lost | TimedOut | Panicked);
+        if !is_failure && !ticket.is_counted && !self.needs_table() {
+            return None;
+        }
+        let mut health = self.service.health.lock();
+        let clock = || clock.map_or(now, |clock| clock());
+        let change = health.end(node, self.method, ticket, outcome, clock, &self.random);
+        if is_failure || change.is_some() {
+            self.service.has_failures.store(true, Relaxed);
+        }
+        if ticket.is_local && health.is_in_doubt(node, self.method, now) {
+            self.set_local_in_doubt(true);
+        }
+        change
+    }
+
+    /// Stores the load report that an attempt asked for, before the attempt [ends](Self::end).
+    /// `None` means that the reply had no report.
+    pub(crate) fn set_report(&self, node: &NodeId, now: Instant, report: Option<LoadReport>) {
+        self.service.health.lock().instance(node, now).method(self.method).set_report(now, report);
+    }
+
+    pub(crate) fn status(&self, node: &NodeId, now: Instant) -> InstanceStatus {
+        self.service.health.lock().status(node, self.method, now)
+    }
+
+    /// Whether the last call to this node has failed.
+    pub(super) fn has_failed(&self, node: &NodeId, now: Instant) -> bool {
+        self.service.has_failures.load(Relaxed) && self.status(node, now).has_failed
+    }
+
+    /// Sets the health of the candidates from their failures alone, for a closure that picks by load.
+    pub(crate) fn mark_failing(&self, candidates: &mut [Candidate], now: Instant) {
+        let mut health = self.service.health.lock();
+        health.eject(candidates, self.method, true, now);
+        health.explore(candidates, now);
+    }
+
+    /// The health stage: sets the health and the load of the candidates.
+    pub(super) fn assess(
+        &self,
+        candidates: &mut [Candidate],
+        policy: Policy,
+        now: Instant,
+        rng: &mut impl Rng,
+    ) {
+        // The errors and the load of a sticky key would only follow it to another node.
+        let is_adaptive = self.is_adaptive && !matches!(policy, Policy::Sticky(_));
+        if self.service.has_failures.load(Relaxed) {
+            self.service.health.lock().eject(candidates, self.method, is_adaptive, now);
+        }
+        if !is_adaptive {
+            return;
+        }
+        let mut health = self.service.health.lock();
+        health.defer(candidates, self.method, policy, now, rng);
+        if self.is_local_in_doubt()
+            && let Some(local) = candidates.iter().find(|candidate| candidate.is_local)
+        {
+            let is_in_doubt = health.is_in_doubt(&local.node, self.method, now);
+            self.set_local_in_doubt(is_in_doubt || local.is_congested);
+        }
+    }
+
+    /// Whether local-first calls must rank the local instance with the others. Otherwise they skip
+    /// the engine, and report only their failures.
+    #[inline]
+    pub(crate) fn is_local_in_doubt(&self) -> bool {
+        self.is_local_in_doubt.load(Relaxed)
+    }
+
+    pub(crate) fn set_local_in_doubt(&self, is_in_doubt: bool) {
+        self.is_local_in_doubt.store(is_in_doubt && self.is_adaptive, Relaxed);
+    }
+
+    /// Counts a successful local call that had no ticket.
+    #[inline]
+    pub(crate) fn count_local_success(&self) {
+        let successes = &self.service.local_successes;
+        successes.store(successes.load(Relaxed).wrapping_add(1), Relaxed);
+    }
+}
