@@ -14,6 +14,12 @@ pub(crate) struct KnownFailure {
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
+        fault: "a hung stream counts as a success if it is dropped before its idle timeout",
+        rule: Rule::Avoidance,
+        cells: &["stream/nested/zone_hangs"],
+        sometimes: &["stream/nested/hangs"],
+    },
+    KnownFailure {
         fault: "a queue group keeps giving events to a worker that fails them all",
         rule: Rule::Avoidance,
         cells: &["*group/*/*errors,*panics"],
