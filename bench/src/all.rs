@@ -31,12 +31,7 @@ struct BenchmarkCommand {
 }
 
 const BENCHMARKS: &[BenchmarkCommand] = &[
-    benchmark(
-        "calls",
-        "Calls",
-        ".",
-        "cargo run --release -- compare --chart results/calls.svg",
-    ),
+    benchmark("calls", "Calls", ".", "cargo run --release -- compare --chart results/calls.svg"),
     benchmark(
         "idle-nodes",
         "Idle nodes",
