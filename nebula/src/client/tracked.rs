@@ -82,7 +82,7 @@ pub(crate) fn report(
 
 #[cold]
 pub(crate) fn log(router: &Router, NodeRef { id: node, name }: &NodeRef, change: HealthChange) {
-    let name = Safe(&**name);
+    let name = Safe(name);
     let service = Safe(router.service_name());
     match change {
         HealthChange::Recovered => tracing::info!(

@@ -1,5 +1,3 @@
-#![expect(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 
 use serde::Deserialize;

@@ -25,7 +25,7 @@ const GENERATED: &str = "deferred timeout_ms max_concurrent queue max_extensions
     MethodInfo::idle_ms MethodInfo::version EventInfo::new";
 /// Items whose numbers are ids, versions, seeds or measurements.
 const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service \
-    EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit \
+    EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit Gate::backlog \
     Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
     MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run";

@@ -10,11 +10,14 @@ use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::testing::ms;
 use nebula::{Service, stream as files};
+use nebula_federation::Bridge;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Case, Cut, row};
-use crate::world::{MINUTE, SECOND, Shop as _, ShopClient, Store, VisitsClient, World, pages};
+use crate::world::{
+    MINUTE, SECOND, Shop as _, ShopClient, Store, VisitsClient, World, address, pages,
+};
 
 /// Drops a call whose handler takes a second, and checks that the handler is dropped too.
 async fn cancels<T>(w: &World, cut: &Cut, call: impl IntoFuture<Output = T>) {
@@ -69,6 +72,19 @@ pub(super) fn rows() -> Vec<Case> {
                 cancels(w, &cut, work().multicast().quorum(at_least(1))).await;
             },
         ),
+        // A bridge drops this future when its caller cancels.
+        row("Forwarder::forward", async |w, cut| {
+            let exporter = w.bridge().start().await.unwrap();
+            let outer = w.lone_builder("world", 4).seed(address(2).to_string());
+            let importer = Bridge::builder("branch", w.lone_builder("branch", 3), outer);
+            let importer = importer.import(["Shop@hq"]).start().await.unwrap();
+            let caller = w.lone_builder("branch", 5).seed(address(3).to_string());
+            let shop = ShopClient::new(&w.keep(caller.start().await.unwrap()));
+            shop.work(1).wait_for_provider().await.unwrap();
+            cancels(w, &cut, timeout(ms(cut.step.into()), shop.work(1000))).await;
+            importer.shutdown().await.unwrap();
+            exporter.shutdown().await.unwrap();
+        }),
         row("StoredCall::make StoredCall::make_with_headers", async |w, cut| {
             let call = StoredCall::try_from(w.shop.work(1000)).unwrap();
             cancels(w, &cut, call.make(&w.web, MINUTE)).await;
