@@ -72,7 +72,7 @@ impl MethodSchemas {
         definitions: &mut SchemaDefinitions,
     ) -> Option<Self> {
         if !cfg!(panic = "unwind") {
-            // A dry run, because a probe that panics would not give the definitions back.
+            // A dry run, because a probe that panics would not return the definitions.
             let subject = format!("schemas of {}.{}", info.service_name(), info.method_name());
             let types = types.clone();
             let dry_run = move || Self::infer(info, &types, &mut SchemaDefinitions::default());

@@ -48,7 +48,7 @@ use crate::service::serve::Dispatch;
 ///   under `intended`.
 /// - With `deny_dropped_fields`, no change may cause that option to reject a message.
 /// - A field that `skip_serializing_if` omits must keep its default. `None`, booleans, empty
-///   values, unit variants and the integers from -1 to 1000 are told apart.
+///   values, unit variants and the integers from -1 to 1000 are distinguished.
 ///
 /// # Limits
 ///
