@@ -39,27 +39,33 @@ pub(crate) const BIG_NEGATIVE: u8 = 0xc3;
 pub const SOME: u8 = 0xc6;
 
 /// Appends the head of a value: its major type, and its length or its number.
+#[inline]
 pub fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
-    let kind = kind << 5;
     match number {
-        0..=23 => out.push(kind | number as u8),
-        24..=0xff => out.extend([kind | 24, number as u8]),
-        0x100..=0xffff => {
-            out.push(kind | 25);
-            out.extend((number as u16).to_be_bytes());
-        }
-        0x1_0000..=0xffff_ffff => {
-            out.push(kind | 26);
-            out.extend((number as u32).to_be_bytes());
-        }
-        _ => {
-            out.push(kind | 27);
-            out.extend(number.to_be_bytes());
-        }
+        0..=23 => out.push((kind << 5) | number as u8),
+        24..=0xff => out.extend_from_slice(&[(kind << 5) | 24, number as u8]),
+        _ => put_long_head(kind << 5, number, out),
     }
 }
 
+fn put_long_head(kind: u8, number: u64, out: &mut Vec<u8>) {
+    match number {
+        0..=0xffff => put_fixed(kind | 25, (number as u16).to_be_bytes(), out),
+        0x1_0000..=0xffff_ffff => put_fixed(kind | 26, (number as u32).to_be_bytes(), out),
+        _ => put_fixed(kind | 27, number.to_be_bytes(), out),
+    }
+}
+
+/// Appends an initial byte and its argument.
+#[inline]
+pub(crate) fn put_fixed<const N: usize>(first: u8, argument: [u8; N], out: &mut Vec<u8>) {
+    let mut bytes = [first; 9];
+    bytes[1..=N].copy_from_slice(&argument);
+    out.extend_from_slice(&bytes[..=N]);
+}
+
 /// Appends a CBOR string (major type 3), including its head.
+#[inline]
 pub fn put_text(text: &str, out: &mut Vec<u8>) {
     put_head(TEXT, text.len() as u64, out);
     out.extend_from_slice(text.as_bytes());
@@ -89,6 +95,13 @@ pub enum CborToken<'de> {
 
 /// Decodes the next item, and removes it from `bytes`.
 pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
+    take_inline(bytes)
+}
+
+/// [`take`] for hot callers. Once inlined, the caller's `match` merges with the one here, and the
+/// token is never built.
+#[inline(always)]
+pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
     let first = take_array::<1>(bytes)?[0];
     let (kind, short) = (first >> 5, first & 31);
     if kind == SIMPLE_OR_FLOAT {
@@ -115,10 +128,7 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
         UNSIGNED => CborToken::Unsigned(number),
         NEGATIVE => CborToken::Negative(number),
         BYTES => CborToken::Bytes(take_slice(bytes, number)?),
-        TEXT => {
-            let text = std::str::from_utf8(take_slice(bytes, number)?);
-            CborToken::Text(text.map_err(|_| ReadError::new("invalid UTF-8 in string"))?)
-        }
+        TEXT => CborToken::Text(utf8(take_slice(bytes, number)?)?),
         // Each element has at least one byte.
         ARRAY | MAP if number > bytes.len() as u64 => return Err(ReadError::end()),
         ARRAY => CborToken::Array(Some(number as usize)),
@@ -131,6 +141,28 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
         },
         _ => return Err(unknown(first)),
     })
+}
+
+/// Decodes the number or the definite length in a head of this major type. Returns `None`, and
+/// consumes nothing, if `bytes` start with anything else.
+#[inline]
+pub(crate) fn try_take_head(kind: u8, bytes: &mut &[u8]) -> Option<u64> {
+    let (first, rest) = bytes.split_first()?;
+    let (number, length) = match first ^ (kind << 5) {
+        short @ 0..=23 => (short.into(), 0),
+        24 => ((*rest.first()?).into(), 1),
+        25 => (u16::from_be_bytes(*rest.first_chunk()?).into(), 2),
+        26 => (u32::from_be_bytes(*rest.first_chunk()?).into(), 4),
+        27 => (u64::from_be_bytes(*rest.first_chunk()?), 8),
+        _ => return None,
+    };
+    *bytes = rest.get(length..)?;
+    Some(number)
+}
+
+#[inline]
+pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, ReadError> {
+    str::from_utf8(bytes).map_err(|_| ReadError::new("invalid UTF-8 in string"))
 }
 
 /// Iterates over the tokens at all depths, with their offsets. Stops at the first malformed token.
@@ -166,6 +198,7 @@ fn big(bytes: &mut &[u8]) -> Result<u128, ReadError> {
     }
 }
 
+#[inline]
 pub(crate) fn take_slice<'de>(bytes: &mut &'de [u8], length: u64) -> Result<&'de [u8], ReadError> {
     let length = usize::try_from(length).map_err(|_| ReadError::end())?;
     let (taken, rest) = bytes.split_at_checked(length).ok_or_else(ReadError::end)?;
@@ -173,12 +206,14 @@ pub(crate) fn take_slice<'de>(bytes: &mut &'de [u8], length: u64) -> Result<&'de
     Ok(taken)
 }
 
+#[inline]
 pub(crate) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], ReadError> {
     let (taken, rest) = bytes.split_first_chunk::<N>().ok_or_else(ReadError::end)?;
     *bytes = rest;
     Ok(*taken)
 }
 
+#[cold]
 fn unknown(first: u8) -> ReadError {
     ReadError::new(format!("invalid CBOR initial byte {first:#04x}"))
 }

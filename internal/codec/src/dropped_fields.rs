@@ -132,9 +132,22 @@ impl<'b> Comparison<'b> {
     }
 
     fn maps(&mut self, sent: &'b [u8], kept: &'b [u8]) -> Option<DroppedField> {
-        let mut missing = BTreeMap::from_iter(entries(kept));
+        // The usual change: one type has more fields at its end.
+        let (sent_content, kept_content) = (map_content(sent)?, map_content(kept)?);
+        if kept_content.starts_with(sent_content) || sent_content.starts_with(kept_content) {
+            return None;
+        }
+        let mut sent_entries = entries(sent_content).peekable();
+        let mut kept_entries = entries(kept_content).peekable();
+        // Fields are usually in the same order. Once one side has none left, none was renamed.
+        while sent_entries.peek()?.0 == kept_entries.peek()?.0 {
+            if let Some(found) = self.values(sent_entries.next()?.1, kept_entries.next()?.1) {
+                return Some(found);
+            }
+        }
+        let mut missing = BTreeMap::from_iter(kept_entries);
         let mut unmatched = Vec::new();
-        for (key, value) in entries(sent) {
+        for (key, value) in sent_entries {
             if let Some(kept) = missing.remove(key) {
                 if let Some(found) = self.values(value, kept) {
                     return Some(found);
@@ -208,6 +221,14 @@ fn split_head(mut value: &[u8]) -> Option<(CborToken<'_>, &[u8])> {
     Some((cbor::take(&mut value).ok()?, value))
 }
 
+/// Returns the entries of a map, without its head and its end marker.
+fn map_content(map: &[u8]) -> Option<&[u8]> {
+    match split_head(map)? {
+        (CborToken::Map(None), content) => content.strip_suffix(&[cbor::BREAK]),
+        (_, content) => Some(content),
+    }
+}
+
 /// Splits the content of a list or a map into its values.
 fn items(mut content: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
@@ -217,8 +238,8 @@ fn items(mut content: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn entries(map: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-    let mut items = items(split_head(map).map_or(&[], |(_, content)| content));
+fn entries(content: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    let mut items = items(content);
     std::iter::from_fn(move || Some((items.next()?, items.next()?)))
 }
 

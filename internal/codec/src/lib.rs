@@ -23,6 +23,7 @@ pub mod shape;
 pub mod shared_body;
 pub mod text;
 mod type_graph;
+mod varint;
 pub mod vectored;
 pub mod wire;
 pub mod write;

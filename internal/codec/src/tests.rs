@@ -1,3 +1,4 @@
+mod fast_paths;
 mod shapes;
 
 use std::collections::BTreeMap;

@@ -4,9 +4,9 @@
 //! so they are rejected rather than ignored.
 //!
 //! An argument, value or error that *is* a byte string (`Vec<u8>`, `Bytes`, `Box<[u8]>`) is copied
-//! in bulk. If a `Vec<u8>` is nested in another value, serde passes it byte by byte. `Bytes` is
-//! always copied in bulk, and can be zero-copy if it is itself the argument, value or error: see
-//! [`vectored`] for encoding, and [`shared_body`] for decoding.
+//! in bulk. A `Vec<u8>` that is nested in another value is copied in bulk in postcard, but is a
+//! list of numbers in CBOR. `Bytes` is always copied in bulk, and can be zero-copy if it is itself
+//! the argument, value or error: see [`vectored`] for encoding, and [`shared_body`] for decoding.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 
 use crate::cbor::{self, put_head};
 use crate::read::{self, ReadError};
-use crate::write::{WriteError, put_varint, write};
-use crate::{Format, dropped_fields, shared_body, vectored};
+use crate::write::{WriteError, write};
+use crate::{Format, dropped_fields, shared_body, varint, vectored};
 
 /// A value that can be an argument, a reply or an error of a service method: owned, sendable, and
 /// serializable with serde. The trait is implemented for every such type.
@@ -106,26 +106,45 @@ impl From<ReadError> for Malformed {
     }
 }
 
-/// The maximum number of bytes to copy out of the thread's buffer. For longer output, the buffer
-/// itself is moved into the result.
+/// Output up to this length is copied out of the thread's buffer. Longer output takes the buffer
+/// with it, provided that it fills half of the buffer.
 const MAX_COPIED: usize = 4096;
+/// The maximum capacity of the buffer that a thread keeps.
+const MAX_KEPT: usize = 256 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    /// The capacity of the next buffer. A long value is usually followed by a similar one.
+    static NEXT_CAPACITY: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Returns the bytes that `write` appends to an empty buffer. The thread reuses the buffer, so that
 /// a short value needs only one allocation of its exact size.
+#[inline]
 pub fn encode_to_bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<Bytes, E> {
-    // The buffer is taken, not borrowed, so a reentrant call allocates its own.
-    let mut buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
-    buffer.clear();
-    let written = write(&mut buffer);
-    if buffer.len() > MAX_COPIED {
-        return written.map(|()| buffer.into());
+    let mut buffer = take_buffer();
+    write(&mut buffer)?;
+    Ok(finish_buffer(buffer))
+}
+
+/// The buffer is taken, not borrowed, so a reentrant call allocates its own.
+#[inline]
+fn take_buffer() -> Vec<u8> {
+    let buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
+    if buffer.capacity() == 0 { Vec::with_capacity(NEXT_CAPACITY.take()) } else { buffer }
+}
+
+#[inline]
+fn finish_buffer(mut buffer: Vec<u8>) -> Bytes {
+    let length = buffer.len();
+    if length > MAX_COPIED && length >= buffer.capacity() / 2 {
+        let capacity = length + length / 8;
+        NEXT_CAPACITY.set(if capacity <= MAX_KEPT { capacity } else { MAX_COPIED });
+        return buffer.into();
     }
-    let bytes = written.map(|()| Bytes::copy_from_slice(&buffer));
-    if buffer.capacity() <= MAX_COPIED {
+    let bytes = Bytes::copy_from_slice(&buffer);
+    if buffer.capacity() <= MAX_KEPT {
+        buffer.clear();
         // This fails only while the thread is being destroyed.
         let _ = BUFFER.try_with(|kept| kept.set(buffer));
     }
@@ -189,7 +208,7 @@ pub fn encode<T: Serialize + 'static>(
 #[inline]
 pub fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<u8>) {
     match format {
-        Format::Postcard => put_varint(length as u64, out),
+        Format::Postcard => varint::put(length as u64, out),
         Format::Cbor => put_head(cbor::BYTES, length as u64, out),
     }
 }
@@ -222,11 +241,13 @@ pub fn take<T: DeserializeOwned + 'static>(
 }
 
 /// Checks that there are no trailing bytes.
+#[inline]
 pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
-    match rest.len() {
-        0 => Ok(()),
-        left => Err(Malformed::of(format!("{left} trailing bytes"))),
+    #[cold]
+    fn trailing(bytes: usize) -> Malformed {
+        Malformed::of(format!("{bytes} trailing bytes"))
     }
+    if rest.is_empty() { Ok(()) } else { Err(trailing(rest.len())) }
 }
 
 /// Returns the encoding of the variant of a `Result`, without its content.
@@ -339,6 +360,19 @@ mod tests {
         });
         assert_eq!(refused, Err(()));
         assert_eq!(encode_to_bytes(|_| Ok::<(), ()>(())), Ok(Bytes::new()));
+    }
+
+    #[test]
+    fn short_output_does_not_retain_the_capacity_of_a_long_one() {
+        for size in [100_000, 10, 5000, 100_000, 2 * MAX_KEPT, 5000] {
+            let bytes = encode_to_bytes(|out| {
+                out.resize(size, 7);
+                Ok::<(), ()>(())
+            });
+            let bytes = Vec::from(bytes.unwrap());
+            assert_eq!(bytes, vec![7; size]);
+            assert!(bytes.capacity() <= 2 * size, "{size} bytes retain {}", bytes.capacity());
+        }
     }
 
     #[test]

@@ -1,27 +1,41 @@
-//! Implements serde's `Deserializer` for the reader, and converts numbers that were written with
-//! another type.
+//! Implements serde's `Deserializer` for the reader.
 
 use std::any::type_name;
+use std::hint::cold_path;
 
-use serde::de::value::SeqDeserializer;
-use serde::de::{Deserializer, Error as _, Visitor};
+use serde::de::{Deserializer, Error as _, Expected, Visitor};
 
 use super::entries::{EntryReader, VariantReader};
+use super::packed::{is_byte_array, visit_each_byte};
 use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
 use crate::cbor::{self, CborToken, take_array, unexpected};
 use crate::samples::TypeKind;
 use crate::{Format, dropped_fields};
 
-/// Scalars. Postcard encodes them without a type tag.
+/// Scalars. `$fast` is inlined, and reads valid postcard. If it returns `None`, it has consumed
+/// nothing, and a function that all fields of the type share handles CBOR, probing and errors.
 macro_rules! leaves {
-    ($($method:ident $kind:ident $visit:ident($reader:ident) $read:expr, $named:expr;)*) => {$(
+    ($($method:ident $kind:ident $visit:ident($reader:ident)
+        $fast:expr, $postcard:expr, $cbor:expr;)*) => {$(
+        #[inline]
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-            self.begin_leaf::<V>(TypeKind::$kind)?;
-            let $reader = &mut *self;
-            let value = visitor.$visit(if $reader.is_postcard() { $read } else { $named })?;
-            self.end_leaf();
-            Ok(value)
+            #[inline(never)]
+            fn general<'de, V: Visitor<'de>>(
+                $reader: &mut ValueReader<'de>,
+                visitor: V,
+            ) -> Result<V::Value> {
+                $reader.begin_leaf::<V>(TypeKind::$kind)?;
+                let value = visitor.$visit(if $reader.is_postcard() { $postcard } else { $cbor })?;
+                $reader.end_leaf();
+                Ok(value)
+            }
+            let $reader = self;
+            if $reader.is_plain && let Some(value) = $fast {
+                return visitor.$visit(value);
+            }
+            cold_path();
+            general($reader, visitor)
         }
     )*};
 }
@@ -31,17 +45,13 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if self.is_postcard() {
-            let reason = "type requires a self-describing format";
-            if let Some(probe) = &mut self.probe {
-                probe.give_up(reason);
-            }
-            return Err(ReadError::new(reason));
+            return Err(self.not_self_describing());
         }
         // serde buffers the input of `flatten`, `tag` and `untagged`, and decodes it out of sight.
         if type_name::<V>().starts_with("serde::") {
             dropped_fields::suspect();
         }
-        match cbor::take(&mut self.bytes)? {
+        match cbor::take_inline(&mut self.bytes)? {
             CborToken::Unsigned(number) => visitor.visit_u64(number),
             CborToken::Negative(number) => match i64::try_from(number) {
                 Ok(number) => visitor.visit_i64(!number),
@@ -69,30 +79,53 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     }
 
     leaves! {
-        deserialize_u8 U8 visit_u8(reader) reader.byte()?, reader.integer("u8")?;
-        deserialize_u16 U16 visit_u16(reader)
-            reader.varint(u16::BITS)? as u16, reader.integer("u16")?;
-        deserialize_u32 U32 visit_u32(reader)
-            reader.varint(u32::BITS)? as u32, reader.integer("u32")?;
-        deserialize_u64 U64 visit_u64(reader) reader.varint(u64::BITS)?, reader.integer("u64")?;
-        deserialize_u128 U128 visit_u128(reader)
-            reader.long_varint(u128::BITS)?, reader.integer("u128")?;
-        deserialize_i8 I8 visit_i8(reader) reader.byte()? as i8, reader.integer("i8")?;
-        deserialize_i16 I16 visit_i16(reader)
-            reader.signed(i16::BITS)? as i16, reader.integer("i16")?;
-        deserialize_i32 I32 visit_i32(reader)
-            reader.signed(i32::BITS)? as i32, reader.integer("i32")?;
-        deserialize_i64 I64 visit_i64(reader) reader.signed(i64::BITS)?, reader.integer("i64")?;
-        deserialize_i128 I128 visit_i128(reader) reader.signed_128()?, reader.integer("i128")?;
-        deserialize_f32 F32 visit_f32(reader) f32::from_le_bytes(take_array(&mut reader.bytes)?),
-            exact_f32(cbor::take(&mut reader.bytes)?)?;
-        deserialize_f64 F64 visit_f64(reader) f64::from_le_bytes(take_array(&mut reader.bytes)?),
-            exact_f64(cbor::take(&mut reader.bytes)?)?;
-        deserialize_bool Bool visit_bool(reader) reader.flag()?, reader.cbor_bool()?;
-        deserialize_char Char visit_char(reader) reader.character()?, reader.character()?;
-        deserialize_str Text visit_borrowed_str(reader) reader.text()?, reader.text()?;
+        deserialize_u8 U8 visit_u8(reader) reader.try_array().map(u8::from_le_bytes),
+            reader.byte()?, reader.integer("u8")?;
+        deserialize_u16 U16 visit_u16(reader) reader.try_varint::<16>().map(|n| n as u16),
+            reader.varint(16)? as u16, reader.integer("u16")?;
+        deserialize_u32 U32 visit_u32(reader) reader.try_varint::<32>().map(|n| n as u32),
+            reader.varint(32)? as u32, reader.integer("u32")?;
+        deserialize_u64 U64 visit_u64(reader) reader.try_varint::<64>(),
+            reader.varint(64)?, reader.integer("u64")?;
+        deserialize_u128 U128 visit_u128(reader) reader.try_varint::<64>().map(u128::from),
+            reader.varint_128()?, reader.integer("u128")?;
+        deserialize_i8 I8 visit_i8(reader) reader.try_array().map(i8::from_le_bytes),
+            reader.byte()? as i8, reader.integer("i8")?;
+        deserialize_i16 I16 visit_i16(reader) reader.try_signed::<16>().map(|n| n as i16),
+            reader.signed(16)? as i16, reader.integer("i16")?;
+        deserialize_i32 I32 visit_i32(reader) reader.try_signed::<32>().map(|n| n as i32),
+            reader.signed(32)? as i32, reader.integer("i32")?;
+        deserialize_i64 I64 visit_i64(reader) reader.try_signed::<64>(),
+            reader.signed(64)?, reader.integer("i64")?;
+        deserialize_i128 I128 visit_i128(reader) reader.try_signed::<64>().map(i128::from),
+            reader.signed_128()?, reader.integer("i128")?;
+        deserialize_f32 F32 visit_f32(reader) reader.try_array().map(f32::from_le_bytes),
+            f32::from_le_bytes(take_array(&mut reader.bytes)?), reader.cbor_f32()?;
+        deserialize_f64 F64 visit_f64(reader) reader.try_array().map(f64::from_le_bytes),
+            f64::from_le_bytes(take_array(&mut reader.bytes)?), reader.cbor_f64()?;
+        deserialize_bool Bool visit_bool(reader) reader.try_flag(),
+            reader.flag()?, reader.cbor_bool()?;
     }
 
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.begin_leaf::<V>(TypeKind::Char)?;
+        let value = visitor.visit_char(self.character()?)?;
+        self.end_leaf();
+        Ok(value)
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if self.probe.is_none() {
+            return visitor.visit_borrowed_str(self.text()?);
+        }
+        cold_path();
+        self.begin_leaf::<V>(TypeKind::Text)?;
+        let value = visitor.visit_borrowed_str(self.text()?)?;
+        self.end_leaf();
+        Ok(value)
+    }
+
+    #[inline]
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_str(visitor)
     }
@@ -112,16 +145,15 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         self.deserialize_bytes(visitor)
     }
 
+    #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.begin::<V>(TypeKind::Option, &[], 0)?;
-        let is_some = match (self.format, self.bytes.first()) {
-            (_, None) => return Err(ReadError::end()),
-            (Format::Cbor, Some(&(cbor::NULL | cbor::SOME))) => self.byte()? == cbor::SOME,
-            (Format::Cbor, Some(_)) => true,
-            (Format::Postcard, Some(0 | 1)) => self.byte()? == 1,
-            (Format::Postcard, Some(_)) => {
-                return Err(ReadError::new("invalid `Option` tag: expected 0 or 1"));
-            }
+        let is_some = if self.is_plain
+            && let Some(is_some) = self.try_flag()
+        {
+            is_some
+        } else {
+            self.begin::<V>(TypeKind::Option, &[], 0)?;
+            self.option_tag()?
         };
         let value = match is_some {
             true => {
@@ -131,8 +163,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             }
             false => visitor.visit_none()?,
         };
-        self.end();
-        Ok(value)
+        Ok(self.end(value))
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -152,6 +183,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         self.deserialize_unit(visitor)
     }
 
+    #[inline]
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
         name: &str,
@@ -166,32 +198,30 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if self.is_postcard() {
-            self.begin::<V>(TypeKind::List, &[], 0)?;
-            let length = self.length()?;
-            return self.fields(length, visitor);
-        }
-        match cbor::take(&mut self.bytes)? {
-            CborToken::Array(length) => self.list(length, visitor),
-            // A list of bytes may be encoded as a byte string.
-            CborToken::Bytes(bytes) => {
-                let mut each = SeqDeserializer::new(bytes.iter().copied());
-                let value = visitor.visit_seq(&mut each)?;
-                each.end()?;
-                Ok(value)
-            }
-            item => Err(ReadError::invalid_type(unexpected(item), &visitor)),
-        }
-    }
-
-    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
         if !self.is_postcard() {
-            return self.deserialize_seq(visitor);
+            return self.cbor_list(visitor);
         }
-        self.begin::<V>(TypeKind::Tuple, &[], length)?;
+        self.begin::<V>(TypeKind::List, &[], 0)?;
+        let length = self.length()?;
+        if let Some(value) = self.packed::<V>(length)? {
+            return Ok(value);
+        }
         self.fields(length, visitor)
     }
 
+    #[inline]
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
+        if self.is_plain {
+            if is_byte_array::<V>() {
+                return visit_each_byte(self.chunks::<1>(length)?.as_flattened(), visitor);
+            }
+            return self.entries(length, visitor);
+        }
+        cold_path();
+        self.general_tuple(length, visitor)
+    }
+
+    #[inline]
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
         _: &str,
@@ -207,26 +237,26 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             let length = self.length()?;
             let value = visitor.visit_map(&mut EntryReader::new(self.descend()?, Some(length)))?;
             self.ascend();
-            self.end();
-            return Ok(value);
+            return Ok(self.end(value));
         }
-        match cbor::take(&mut self.bytes)? {
-            CborToken::Map(length) => self.map(length, visitor),
-            // Fields are identified by their names only.
-            item => Err(ReadError::invalid_type(unexpected(item), &visitor)),
-        }
+        let length = self.map_head(&visitor)?;
+        self.map(length, visitor)
     }
 
+    #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &str,
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        if !self.is_postcard() {
-            return self.named_fields(fields.len(), visitor);
+        if !self.is_plain {
+            cold_path();
+            if !self.is_postcard() {
+                return self.named_fields(fields.len(), visitor);
+            }
+            self.begin::<V>(TypeKind::Struct, fields, fields.len())?;
         }
-        self.begin::<V>(TypeKind::Struct, fields, fields.len())?;
         self.fields(fields.len(), visitor)
     }
 
@@ -237,25 +267,16 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         visitor: V,
     ) -> Result<V::Value> {
         self.begin::<V>(TypeKind::Enum, variants, variants.len())?;
-        let has_content = match (self.format, self.bytes.first()) {
-            (Format::Postcard, _) => true,
-            (Format::Cbor, Some(first)) if first >> 5 == cbor::TEXT => false,
-            (Format::Cbor, _) => match cbor::take(&mut self.bytes)? {
-                CborToken::Map(Some(1)) => true,
-                CborToken::Map(Some(0)) => return Err(ReadError::new("missing enum variant")),
-                item => return Err(ReadError::invalid_type(unexpected(item), &visitor)),
-            },
-        };
+        let has_content = self.is_postcard() || self.cbor_variant_head(&visitor)?;
         let value = visitor.visit_enum(VariantReader { reader: &mut *self, has_content })?;
-        self.end();
-        Ok(value)
+        Ok(self.end(value))
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         match self.format {
-            Format::Postcard => self.deserialize_any(visitor),
+            Format::Postcard => Err(self.not_self_describing()),
+            Format::Cbor if self.is_at_text() => visitor.visit_borrowed_str(self.cbor_text()?),
             Format::Cbor => match cbor::take(&mut self.bytes)? {
-                CborToken::Text(name) => visitor.visit_borrowed_str(name),
                 // A map with number keys may be flattened into a struct.
                 CborToken::Unsigned(key) => visitor.visit_u64(key),
                 CborToken::Negative(key) if let Ok(key) = i64::try_from(key) => {
@@ -274,38 +295,50 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         value
     }
 
+    #[inline]
     fn is_human_readable(&self) -> bool {
         !self.is_postcard()
     }
 }
 
-/// Converts a number to `f64`. Fails if the conversion is lossy.
-pub(super) fn exact_f64(item: CborToken<'_>) -> Result<f64> {
-    let (number, is_exact) = match item {
-        CborToken::Float64(number) => (number, true),
-        CborToken::Float32(number) => (number.into(), true),
-        CborToken::Unsigned(number) => (number as f64, (number as f64) as u128 == number.into()),
-        CborToken::Negative(number) => {
-            let number = !i128::from(number);
-            (number as f64, (number as f64) as i128 == number)
+impl<'de> ValueReader<'de> {
+    #[cold]
+    fn not_self_describing(&mut self) -> ReadError {
+        let reason = "type requires a self-describing format";
+        if let Some(probe) = &mut self.probe {
+            probe.give_up(reason);
         }
-        item => return Err(ReadError::invalid_type(unexpected(item), &"a number")),
-    };
-    match is_exact {
-        true => Ok(number),
-        false => Err(ReadError::new("cannot convert number to `f64` without loss of precision")),
+        ReadError::new(reason)
     }
-}
 
-/// Converts a number to `f32`. Fails if the conversion is lossy.
-pub(super) fn exact_f32(item: CborToken<'_>) -> Result<f32> {
-    if let CborToken::Float32(number) = item {
-        return Ok(number);
+    /// Starts a variant in CBOR, and returns whether it has content.
+    fn cbor_variant_head(&mut self, expected: &dyn Expected) -> Result<bool> {
+        if self.is_at_text() {
+            return Ok(false);
+        }
+        match cbor::take(&mut self.bytes)? {
+            CborToken::Map(Some(1)) => Ok(true),
+            CborToken::Map(Some(0)) => Err(ReadError::new("missing enum variant")),
+            item => Err(ReadError::invalid_type(unexpected(item), expected)),
+        }
     }
-    let number = exact_f64(item)?;
-    let short = number as f32;
-    match f64::from(short) == number || number.is_nan() {
-        true => Ok(short),
-        false => Err(ReadError::new("cannot convert number to `f32` without loss of precision")),
+
+    /// Decodes a tuple in CBOR or for a probe.
+    #[inline(never)]
+    fn general_tuple<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
+        if !self.is_postcard() {
+            return self.cbor_list(visitor);
+        }
+        self.begin::<V>(TypeKind::Tuple, &[], length)?;
+        self.fields(length, visitor)
+    }
+
+    pub(super) fn cbor_list<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
+        match cbor::take(&mut self.bytes)? {
+            CborToken::Array(length) => self.list(length, visitor),
+            // A list of bytes may be encoded as a byte string.
+            CborToken::Bytes(bytes) => visit_each_byte(bytes, visitor),
+            item => Err(ReadError::invalid_type(unexpected(item), &visitor)),
+        }
     }
 }

@@ -2,9 +2,7 @@
 //! variants.
 
 use serde::de::value::U32Deserializer;
-use serde::de::{
-    self, DeserializeSeed, Deserializer, Error as _, IntoDeserializer as _, Unexpected, Visitor,
-};
+use serde::de::{self, DeserializeSeed, Error as _, IntoDeserializer as _, Unexpected, Visitor};
 
 use super::{ReadError, Result, ValueReader};
 use crate::Format;
@@ -14,56 +12,74 @@ use crate::cbor::{self, CborToken};
 /// that each visitor is monomorphized once.
 pub(super) struct EntryReader<'r, 'de> {
     reader: &'r mut ValueReader<'de>,
-    /// The number of remaining entries. `None` if an end marker follows the last one.
-    left: Option<usize>,
-    is_over: bool,
+    /// The number of remaining entries, or zero if the length is indefinite.
+    left: usize,
+    /// Whether the entries continue until an end marker.
+    is_open: bool,
     /// The input from the start of the last key.
     from_key: &'de [u8],
 }
 
 impl<'r, 'de> EntryReader<'r, 'de> {
-    pub(super) fn new(reader: &'r mut ValueReader<'de>, left: Option<usize>) -> Self {
-        Self { reader, left, is_over: false, from_key: &[] }
+    #[inline]
+    pub(super) fn new(reader: &'r mut ValueReader<'de>, length: Option<usize>) -> Self {
+        Self { reader, left: length.unwrap_or(0), is_open: length.is_none(), from_key: &[] }
     }
 
     /// Whether another entry follows.
-    fn has_next(&mut self) -> Result<bool> {
-        match &mut self.left {
-            Some(0) => Ok(false),
-            Some(left) => {
-                *left -= 1;
-                Ok(true)
-            }
-            None if self.is_over => Ok(false),
-            None if self.reader.bytes.first() == Some(&cbor::BREAK) => {
-                self.is_over = true;
-                self.reader.byte().map(|_| false)
-            }
-            None => Ok(true),
+    #[inline]
+    fn has_next(&mut self) -> bool {
+        if self.left > 0 {
+            self.left -= 1;
+            return true;
+        }
+        if self.is_open
+            && let [cbor::BREAK, rest @ ..] = self.reader.bytes
+        {
+            self.reader.bytes = rest;
+            self.is_open = false;
+        }
+        self.is_open
+    }
+
+    /// The number of remaining entries, if the input is long enough for them.
+    #[inline]
+    fn plausible_length(&self) -> Option<usize> {
+        (!self.is_open && self.left <= self.reader.bytes.len()).then_some(self.left)
+    }
+
+    /// Adds the last key to the path of an error in its value.
+    #[cold]
+    fn within_key(&mut self, error: ReadError) -> ReadError {
+        match (self.reader.format, cbor::take(&mut self.from_key)) {
+            (Format::Cbor, Ok(CborToken::Text(field))) => error.within(field),
+            _ => error,
         }
     }
 
     /// Checks that no entries are left.
     pub(super) fn finish(&mut self) -> Result<()> {
-        match self.has_next()? {
-            false => Ok(()),
-            true => Err(ReadError::new("too many elements for the expected type")),
+        if self.has_next() {
+            return Err(ReadError::new("too many elements for the expected type"));
         }
+        Ok(())
     }
 }
 
 impl<'de> de::SeqAccess<'de> for EntryReader<'_, 'de> {
     type Error = ReadError;
 
+    #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
-        match self.has_next()? {
-            true => seed.deserialize(&mut *self.reader).map(Some),
-            false => Ok(None),
+        if !self.has_next() {
+            return Ok(None);
         }
+        Ok(Some(seed.deserialize(&mut *self.reader)?))
     }
 
+    #[inline]
     fn size_hint(&self) -> Option<usize> {
-        self.left.filter(|left| *left <= self.reader.bytes.len())
+        self.plausible_length()
     }
 }
 
@@ -71,23 +87,21 @@ impl<'de> de::MapAccess<'de> for EntryReader<'_, 'de> {
     type Error = ReadError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
-        if !self.has_next()? {
+        if !self.has_next() {
             return Ok(None);
         }
         self.from_key = self.reader.bytes;
         seed.deserialize(&mut *self.reader).map(Some)
     }
 
+    #[inline(never)]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
-        let value = seed.deserialize(&mut *self.reader);
-        value.map_err(|error| match (self.reader.format, cbor::take(&mut self.from_key)) {
-            (Format::Cbor, Ok(CborToken::Text(field))) => error.within(field),
-            _ => error,
-        })
+        seed.deserialize(&mut *self.reader).map_err(|error| self.within_key(error))
     }
 
+    #[inline]
     fn size_hint(&self) -> Option<usize> {
-        self.left.filter(|left| *left <= self.reader.bytes.len())
+        self.plausible_length()
     }
 }
 
@@ -101,6 +115,7 @@ impl<'r, 'de> de::EnumAccess<'de> for VariantReader<'r, 'de> {
     type Error = ReadError;
     type Variant = Self;
 
+    #[inline]
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
         let variant = match self.reader.format {
             Format::Postcard => {
@@ -119,6 +134,7 @@ impl<'r, 'de> de::EnumAccess<'de> for VariantReader<'r, 'de> {
 }
 
 impl VariantReader<'_, '_> {
+    #[inline]
     fn check_content(&self, expected: &str) -> Result<()> {
         match self.has_content {
             true => Ok(()),
@@ -138,6 +154,7 @@ impl VariantReader<'_, '_> {
 impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
     type Error = ReadError;
 
+    #[inline]
     fn unit_variant(mut self) -> Result<()> {
         self.set_form("unit", &[]);
         match self.has_content && !self.reader.is_postcard() {
@@ -159,7 +176,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
         self.set_form("tuple", &[]);
         match self.reader.format {
             Format::Postcard => self.reader.entries(length, visitor),
-            Format::Cbor => self.reader.deserialize_seq(visitor),
+            Format::Cbor => self.reader.cbor_list(visitor),
         }
     }
 

@@ -11,7 +11,11 @@ const MAX_PATH: usize = 256;
 
 /// A decoding error, with the path to the field.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ReadError {
+pub struct ReadError(Box<Details>);
+
+/// Boxed, so that the result of reading a number fits in registers.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Details {
     reason: String,
     /// The path to the invalid value, outermost field first.
     path: String,
@@ -22,51 +26,64 @@ pub struct ReadError {
 
 impl ReadError {
     /// Creates an error with this reason.
+    #[cold]
     pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         // The reason may quote a string of any length.
         reason.truncate(reason.floor_char_boundary(MAX_REASON));
-        Self { reason, path: String::new(), is_other_type: false }
+        Self(Box::new(Details { reason, path: String::new(), is_other_type: false }))
     }
 
     fn type_mismatch(reason: impl Into<String>) -> Self {
-        Self { is_other_type: true, ..Self::new(reason) }
+        let mut error = Self::new(reason);
+        error.0.is_other_type = true;
+        error
     }
 
     /// Whether this is a type mismatch, as opposed to an invalid value of the expected type.
     pub(crate) fn is_other_type(&self) -> bool {
-        self.is_other_type
+        self.0.is_other_type
     }
 
     /// Unexpected end of input.
+    #[cold]
     pub(crate) fn end() -> Self {
         Self::new("unexpected end of input")
     }
 
+    #[cold]
+    pub(super) fn too_deep() -> Self {
+        Self::new(crate::too_deep())
+    }
+
     /// Adds the enclosing field to the path.
     pub(super) fn within(mut self, field: &str) -> Self {
-        if self.path.len() < MAX_PATH {
+        if self.0.path.len() < MAX_PATH {
             let field = &field[..field.floor_char_boundary(MAX_FIELD)];
-            let dot = if self.path.is_empty() { "" } else { "." };
-            self.path = format!("{field}{dot}{}", self.path);
+            let dot = if self.0.path.is_empty() { "" } else { "." };
+            self.0.path = format!("{field}{dot}{}", self.0.path);
         }
         self
     }
 }
 
 impl de::Error for ReadError {
+    #[cold]
     fn custom<T: fmt::Display>(reason: T) -> Self {
         Self::new(reason.to_string())
     }
 
+    #[cold]
     fn missing_field(field: &'static str) -> Self {
         Self::type_mismatch(format!("missing field `{field}`"))
     }
 
+    #[cold]
     fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
         Self::type_mismatch(format!("unknown field `{field}`"))
     }
 
+    #[cold]
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
         let reason = format!("invalid type: {found}, expected {expected}");
         match found {
@@ -79,9 +96,9 @@ impl de::Error for ReadError {
 
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.path.as_str() {
-            "" => f.write_str(&self.reason),
-            path => write!(f, "in `{path}`: {}", self.reason),
+        match self.0.path.as_str() {
+            "" => f.write_str(&self.0.reason),
+            path => write!(f, "in `{path}`: {}", self.0.reason),
         }
     }
 }

@@ -10,18 +10,21 @@
 mod deserializer;
 mod entries;
 pub(crate) mod error;
+mod packed;
 mod raw_json;
+mod scalars;
 
 use std::any::type_name;
+use std::mem::ManuallyDrop;
 
-use serde::de::{DeserializeOwned, Error as _, Visitor};
+use serde::de::{DeserializeOwned, Error as _, Expected, Visitor};
 
 use self::entries::EntryReader;
 pub use self::error::ReadError;
-use crate::cbor::{self, CborToken, take_array, take_slice, unexpected};
+use crate::cbor::{self, CborToken, unexpected};
 use crate::probe::TypeProbe;
 use crate::samples::TypeKind;
-use crate::{Format, MAX_DEPTH, dropped_fields, too_deep};
+use crate::{Format, MAX_DEPTH, dropped_fields};
 
 /// The maximum number of zero-byte elements in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
@@ -29,9 +32,9 @@ const MAX_EMPTY_ELEMENTS: usize = 4096;
 type Result<T> = std::result::Result<T, ReadError>;
 
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
+#[inline]
 pub fn take<T: DeserializeOwned>(bytes: &[u8], format: Format) -> Result<(T, &[u8])> {
-    let elements = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
-    let mut reader = ValueReader { bytes, format, depth: 0, elements, ignored: 0, probe: None };
+    let mut reader = ValueReader::new(bytes, format);
     let value = read_next(&mut reader)?;
     Ok((value, reader.bytes))
 }
@@ -52,8 +55,7 @@ pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u
         {
             return Ok(Some(short));
         }
-        let mut reader =
-            ValueReader { bytes, format, depth: 0, elements: 0, ignored: 0, probe: None };
+        let mut reader = ValueReader::new(bytes, format);
         return Ok(Some((reader.slice()?, reader.bytes)));
     }
     match cbor::take(&mut bytes)? {
@@ -74,6 +76,8 @@ pub fn take_map_head(mut bytes: &[u8]) -> Result<(usize, &[u8])> {
 pub(crate) struct ValueReader<'de> {
     bytes: &'de [u8],
     format: Format,
+    /// Whether the format is postcard and there is no probe: the only test on the fast paths.
+    is_plain: bool,
     depth: usize,
     /// The remaining budget of elements that the lists of this message may declare.
     elements: usize,
@@ -85,8 +89,8 @@ pub(crate) struct ValueReader<'de> {
 impl ValueReader<'static> {
     /// Creates a reader that decodes a probe's samples.
     pub(super) fn probing(probe: Box<TypeProbe>) -> Self {
-        let (format, elements) = (Format::Postcard, usize::MAX);
-        Self { bytes: &[], format, depth: 0, elements, ignored: 0, probe: Some(probe) }
+        let reader = Self::new(&[], Format::Postcard);
+        Self { is_plain: false, elements: usize::MAX, probe: Some(probe), ..reader }
     }
 
     /// Returns the probe with the types that it has recorded.
@@ -96,6 +100,13 @@ impl ValueReader<'static> {
 }
 
 impl<'de> ValueReader<'de> {
+    #[inline]
+    fn new(bytes: &'de [u8], format: Format) -> Self {
+        let is_plain = format == Format::Postcard;
+        let elements = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
+        Self { bytes, format, is_plain, depth: 0, elements, ignored: 0, probe: None }
+    }
+
     /// Starts a scalar.
     #[inline]
     fn begin_leaf<V: Visitor<'de>>(&mut self, kind: TypeKind) -> Result<()> {
@@ -129,128 +140,35 @@ impl<'de> ValueReader<'de> {
         Ok(())
     }
 
-    /// Finishes the value that [`begin`](Self::begin) started.
+    /// Finishes the value that [`begin`](Self::begin) started, and returns it.
     #[inline]
-    fn end(&mut self) {
+    fn end<T>(&mut self, value: T) -> T {
+        // If the value had to be dropped on unwinding, it would be built on the stack and copied.
+        let value = ManuallyDrop::new(value);
         if let Some(probe) = &mut self.probe {
             probe.leave();
         }
+        ManuallyDrop::into_inner(value)
     }
 
     /// Enters a nested value. Must be paired with [`ascend`](Self::ascend).
+    #[inline]
     fn descend(&mut self) -> Result<&mut Self> {
         // One level more than the writer allows, for an empty list in the innermost value.
         if self.depth > MAX_DEPTH {
-            return Err(ReadError::new(too_deep()));
+            return Err(ReadError::too_deep());
         }
         self.depth += 1;
         Ok(self)
     }
 
+    #[inline]
     fn ascend(&mut self) {
         self.depth -= 1;
     }
 
-    fn byte(&mut self) -> Result<u8> {
-        Ok(take_array::<1>(&mut self.bytes)?[0])
-    }
-
-    /// Decodes a postcard varint of at most `bits` bits: seven bits per byte, least significant
-    /// first.
-    fn varint(&mut self, bits: u32) -> Result<u64> {
-        match self.bytes.split_first() {
-            Some((byte @ 0..=0x7f, rest)) => {
-                self.bytes = rest;
-                Ok(u64::from(*byte))
-            }
-            _ => self.long_varint(bits).map(|number| number as u64),
-        }
-    }
-
-    fn long_varint(&mut self, bits: u32) -> Result<u128> {
-        let (mut number, mut shift) = (0_u128, 0);
-        loop {
-            let byte = self.byte()?;
-            let part = u128::from(byte & 0x7f);
-            if shift + 7 > bits && part >> (bits - shift) != 0 {
-                return Err(ReadError::new("integer out of range"));
-            }
-            number |= part << shift;
-            shift += 7;
-            if byte < 0x80 {
-                return Ok(number);
-            }
-            if shift >= bits {
-                return Err(ReadError::new("invalid varint: too many bytes"));
-            }
-        }
-    }
-
-    fn signed(&mut self, bits: u32) -> Result<i64> {
-        let number = self.varint(bits)?;
-        Ok((number >> 1) as i64 ^ -((number & 1) as i64))
-    }
-
-    fn signed_128(&mut self) -> Result<i128> {
-        let number = self.long_varint(u128::BITS)?;
-        Ok((number >> 1) as i128 ^ -((number & 1) as i128))
-    }
-
-    fn flag(&mut self) -> Result<bool> {
-        match self.byte()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(ReadError::new("invalid boolean: expected 0 or 1")),
-        }
-    }
-
-    fn cbor_bool(&mut self) -> Result<bool> {
-        match cbor::take(&mut self.bytes)? {
-            CborToken::Bool(value) => Ok(value),
-            item => Err(ReadError::invalid_type(unexpected(item), &"a boolean")),
-        }
-    }
-
-    /// Decodes an integer in CBOR, if it fits the type.
-    fn integer<T: TryFrom<i128> + TryFrom<u128>>(&mut self, expected: &'static str) -> Result<T> {
-        let item = cbor::take(&mut self.bytes)?;
-        let number = match item {
-            CborToken::Unsigned(number) => T::try_from(u128::from(number)).ok(),
-            CborToken::Big(number) => T::try_from(number).ok(),
-            CborToken::Negative(number) => T::try_from(!i128::from(number)).ok(),
-            CborToken::BigNegative(number) => {
-                i128::try_from(number).ok().and_then(|n| T::try_from(!n).ok())
-            }
-            item => return Err(ReadError::invalid_type(unexpected(item), &expected)),
-        };
-        number.ok_or_else(|| ReadError::invalid_value(unexpected(item), &expected))
-    }
-
-    fn character(&mut self) -> Result<char> {
-        let mut chars = self.text()?.chars();
-        match (chars.next(), chars.next()) {
-            (Some(one), None) => Ok(one),
-            _ => Err(ReadError::new("invalid `char`: expected exactly one character")),
-        }
-    }
-
-    /// Decodes a byte string in postcard: its length and its bytes.
-    fn slice(&mut self) -> Result<&'de [u8]> {
-        let length = self.varint(u64::BITS)?;
-        take_slice(&mut self.bytes, length)
-    }
-
-    fn text(&mut self) -> Result<&'de str> {
-        if !self.is_postcard() {
-            return match cbor::take(&mut self.bytes)? {
-                CborToken::Text(text) => Ok(text),
-                item => Err(ReadError::invalid_type(unexpected(item), &"a string")),
-            };
-        }
-        std::str::from_utf8(self.slice()?).map_err(|_| ReadError::new("invalid UTF-8 in string"))
-    }
-
     /// Decodes the length of a list or a map in postcard.
+    #[inline]
     fn length(&mut self) -> Result<usize> {
         let length = self.varint(u64::BITS)? as usize;
         match self.elements.checked_sub(length) {
@@ -262,22 +180,26 @@ impl<'de> ValueReader<'de> {
         }
     }
 
+    #[inline]
     fn is_postcard(&self) -> bool {
         self.format == Format::Postcard
     }
 
     /// Decodes `length` entries by position.
+    #[inline]
     fn entries<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
+        // Restoring the depth has less latency than decrementing it.
+        let depth = self.depth;
         let value = visitor.visit_seq(&mut EntryReader::new(self.descend()?, Some(length)))?;
-        self.ascend();
+        self.depth = depth;
         Ok(value)
     }
 
     /// Decodes the entries of a value after [`begin`](Self::begin), and finishes the value.
+    #[inline]
     fn fields<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
         let value = self.entries(length, visitor)?;
-        self.end();
-        Ok(value)
+        Ok(self.end(value))
     }
 
     /// Decodes all entries of a list in CBOR. `length` is `None` if the list has an end marker.
@@ -290,11 +212,9 @@ impl<'de> ValueReader<'de> {
     }
 
     /// Decodes a struct in CBOR. `names` is the number of its fields and aliases.
+    #[inline(never)]
     fn named_fields<V: Visitor<'de>>(&mut self, names: usize, visitor: V) -> Result<V::Value> {
-        let length = match cbor::take(&mut self.bytes)? {
-            CborToken::Map(length) => length,
-            item => return Err(ReadError::invalid_type(unexpected(item), &visitor)),
-        };
+        let length = self.map_head(&visitor)?;
         let outer = std::mem::take(&mut self.ignored);
         let value = self.map(length, visitor)?;
         let ignored = std::mem::replace(&mut self.ignored, outer);
@@ -302,6 +222,14 @@ impl<'de> ValueReader<'de> {
             dropped_fields::suspect();
         }
         Ok(value)
+    }
+
+    /// Decodes the number of entries of a map in CBOR.
+    fn map_head(&mut self, expected: &dyn Expected) -> Result<Option<usize>> {
+        match cbor::take_inline(&mut self.bytes)? {
+            CborToken::Map(length) => Ok(length),
+            item => Err(ReadError::invalid_type(unexpected(item), expected)),
+        }
     }
 
     fn map<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {

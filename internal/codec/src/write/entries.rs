@@ -1,74 +1,152 @@
 //! Writes the contents of values: elements, fields, and map entries.
 
+use std::hint::cold_path;
+
 use serde::{Serialize, ser};
 
 use super::{OMITTED, Result, ValueWriter, WriteError};
-use crate::{Format, cbor};
+use crate::{Format, MAX_DEPTH, cbor};
 
 /// Writes the elements or fields of a value one after the other.
 pub(crate) struct EntryWriter<'w, 'o> {
-    pub(super) writer: &'w mut ValueWriter<'o>,
-    /// The number of entries that are still to be written, if the length is known.
-    pub(super) left: Option<usize>,
+    writer: &'w mut ValueWriter<'o>,
+    /// The number of entries that may still be written.
+    left: usize,
+    /// Whether the length is indefinite, so that an end marker follows the entries.
+    is_open: bool,
+    /// The depth to restore, which has less latency than decrementing it.
+    outer_depth: usize,
+}
+
+impl<'w, 'o> ValueWriter<'o> {
+    /// Starts a list or a map. `length` is `None` if it is unknown.
+    #[inline]
+    pub(super) fn entries(
+        &'w mut self,
+        kind: u8,
+        length: Option<usize>,
+    ) -> Result<EntryWriter<'w, 'o>> {
+        let Some(length) = length else {
+            self.indefinite_head(kind)?;
+            return self.enter(if self.depth < MAX_DEPTH { usize::MAX } else { 0 }, true);
+        };
+        self.length(kind, length);
+        self.enter(length, false)
+    }
+
+    /// Starts a tuple or a struct. Postcard does not write the number of fields.
+    #[inline]
+    pub(super) fn fields(&'w mut self, kind: u8, fields: usize) -> Result<EntryWriter<'w, 'o>> {
+        let mut is_open = false;
+        if self.format == Format::Cbor {
+            cold_path();
+            // serde does not count omitted fields.
+            is_open = kind == cbor::MAP && self.marks_omitted;
+            if is_open {
+                self.marker(cbor::MAP_INDEFINITE);
+            } else {
+                self.head(kind, fields as u64);
+            }
+        }
+        self.enter(fields, is_open)
+    }
+
+    /// Descends once for all entries. A value without entries may be at the maximum depth.
+    #[inline]
+    fn enter(&'w mut self, left: usize, is_open: bool) -> Result<EntryWriter<'w, 'o>> {
+        if self.depth >= MAX_DEPTH && left > 0 {
+            return Err(WriteError::too_deep());
+        }
+        let outer_depth = self.depth;
+        self.depth += 1;
+        Ok(EntryWriter { writer: self, left, is_open, outer_depth })
+    }
+
+    fn indefinite_head(&mut self, kind: u8) -> Result {
+        if self.format == Format::Postcard {
+            let reason = "the length of a list or map is unknown";
+            return Err(WriteError::NeedsNames(reason.to_owned()).into());
+        }
+        self.marker(if kind == cbor::MAP { cbor::MAP_INDEFINITE } else { cbor::ARRAY_INDEFINITE });
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn marker(&mut self, byte: u8) {
+        self.out.flush().push(byte);
+    }
+
+    /// Writes a field of a struct. In CBOR, a field starts with its name.
+    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
+        if self.format == Format::Cbor {
+            cold_path();
+            self.name(name);
+        }
+        value.serialize(self)
+    }
+
+    fn skip_field(&mut self, name: &str) -> Result {
+        if self.format == Format::Postcard {
+            let reason =
+                format!("field `{name}` is skipped by an attribute such as `skip_serializing_if`");
+            return Err(WriteError::NeedsNames(reason).into());
+        }
+        if self.marks_omitted {
+            self.name(name);
+            self.out.flush().extend_from_slice(OMITTED);
+        }
+        Ok(())
+    }
 }
 
 impl EntryWriter<'_, '_> {
-    /// Starts an entry. In CBOR, a field starts with its name.
-    fn begin(&mut self, name: Option<&str>) -> Result {
-        if let (Some(name), Format::Cbor) = (name, self.writer.format) {
-            self.writer.text(name);
+    /// Counts an entry.
+    #[inline]
+    fn begin(&mut self) -> Result {
+        if self.left == 0 {
+            return Err(if self.is_open { WriteError::too_deep() } else { wrong_entry_count() });
         }
-        if let Some(left) = &mut self.left {
-            *left = left.checked_sub(1).ok_or_else(wrong_entry_count)?;
-        }
-        self.writer.descend().map(|_| ())
+        self.left -= 1;
+        Ok(())
     }
 
-    fn skip(&mut self, name: &str) -> Result {
-        match self.writer.format {
-            Format::Postcard => Err(WriteError::NeedsNames(format!(
-                "field `{name}` is skipped by an attribute such as `skip_serializing_if`"
-            ))),
-            Format::Cbor if self.writer.marks_omitted => {
-                self.writer.text(name);
-                self.writer.out.extend_from_slice(OMITTED);
-                Ok(())
-            }
-            Format::Cbor => Ok(()),
-        }
+    /// Returns the buffer, to which the caller must append all entries.
+    #[inline]
+    pub(super) fn bulk(&mut self) -> &mut Vec<u8> {
+        self.left = 0;
+        self.writer.out.flush()
     }
 
+    #[inline(always)]
     fn finish(self) -> Result {
-        match self.left {
-            Some(0) => Ok(()),
-            Some(_) => Err(wrong_entry_count()),
-            None => {
-                self.writer.out.push(cbor::BREAK);
-                Ok(())
-            }
+        self.writer.depth = self.outer_depth;
+        if self.is_open {
+            self.writer.marker(cbor::BREAK);
+        } else if self.left > 0 {
+            return Err(wrong_entry_count());
         }
+        Ok(())
     }
 }
 
-fn wrong_entry_count() -> WriteError {
-    WriteError::Refused(
-        "the `Serialize` impl wrote a different number of entries than it declared".into(),
-    )
+#[cold]
+fn wrong_entry_count() -> Box<WriteError> {
+    ser::Error::custom("the `Serialize` impl wrote a different number of entries than it declared")
 }
 
 macro_rules! lists {
     ($($part:ident $method:ident)*) => {$(
         impl ser::$part for EntryWriter<'_, '_> {
             type Ok = ();
-            type Error = WriteError;
+            type Error = Box<WriteError>;
 
+            #[inline]
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-                self.begin(None)?;
-                value.serialize(&mut *self.writer)?;
-                self.writer.ascend();
-                Ok(())
+                self.begin()?;
+                value.serialize(&mut *self.writer)
             }
 
+            #[inline(always)]
             fn end(self) -> Result {
                 self.finish()
             }
@@ -87,19 +165,20 @@ macro_rules! structs {
     ($($part:ident)*) => {$(
         impl ser::$part for EntryWriter<'_, '_> {
             type Ok = ();
-            type Error = WriteError;
+            type Error = Box<WriteError>;
 
+            #[inline(always)]
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
-                self.begin(Some(name))?;
-                value.serialize(&mut *self.writer)?;
-                self.writer.ascend();
-                Ok(())
+                self.begin()?;
+                self.writer.field(name, value)
             }
 
+            #[inline]
             fn skip_field(&mut self, name: &'static str) -> Result {
-                self.skip(name)
+                self.writer.skip_field(name)
             }
 
+            #[inline(always)]
             fn end(self) -> Result {
                 self.finish()
             }
@@ -111,21 +190,20 @@ structs! { SerializeStruct SerializeStructVariant }
 
 impl ser::SerializeMap for EntryWriter<'_, '_> {
     type Ok = ();
-    type Error = WriteError;
+    type Error = Box<WriteError>;
 
+    #[inline]
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result {
-        self.begin(None)?;
-        key.serialize(&mut *self.writer)?;
-        self.writer.ascend();
-        Ok(())
+        self.begin()?;
+        key.serialize(&mut *self.writer)
     }
 
+    #[inline]
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-        value.serialize(self.writer.descend()?)?;
-        self.writer.ascend();
-        Ok(())
+        value.serialize(&mut *self.writer)
     }
 
+    #[inline(always)]
     fn end(self) -> Result {
         self.finish()
     }

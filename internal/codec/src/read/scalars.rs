@@ -1,0 +1,206 @@
+//! Reads scalars, and converts numbers that were written with another type.
+//!
+//! The `try_` functions are the fast paths for postcard. They consume nothing if they fail.
+
+use serde::de::Error as _;
+
+use super::{ReadError, Result, ValueReader};
+use crate::cbor::{self, CborToken, take_array, take_slice, unexpected};
+use crate::{Format, varint};
+
+impl<'de> ValueReader<'de> {
+    #[inline]
+    pub(super) fn byte(&mut self) -> Result<u8> {
+        Ok(take_array::<1>(&mut self.bytes)?[0])
+    }
+
+    #[inline]
+    pub(super) fn try_array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (array, rest) = self.bytes.split_first_chunk()?;
+        self.bytes = rest;
+        Some(*array)
+    }
+
+    #[inline]
+    pub(super) fn try_flag(&mut self) -> Option<bool> {
+        let [flag @ (0 | 1), rest @ ..] = self.bytes else { return None };
+        self.bytes = rest;
+        Some(*flag == 1)
+    }
+
+    #[inline]
+    pub(super) fn try_varint<const BITS: usize>(&mut self) -> Option<u64> {
+        varint::try_take::<BITS>(&mut self.bytes)
+    }
+
+    #[inline]
+    pub(super) fn try_signed<const BITS: usize>(&mut self) -> Option<i64> {
+        self.try_varint::<BITS>().map(varint::unzigzag)
+    }
+
+    /// Decodes a varint of at most `bits` bits that is usually short, such as a length.
+    #[inline]
+    pub(super) fn varint(&mut self, bits: u32) -> Result<u64> {
+        let [byte @ 0..=0x7f, rest @ ..] = self.bytes else { return self.long_varint(bits) };
+        self.bytes = rest;
+        Ok(u64::from(*byte))
+    }
+
+    #[inline(never)]
+    fn long_varint(&mut self, bits: u32) -> Result<u64> {
+        varint::take(&mut self.bytes, bits).map(|number| number as u64)
+    }
+
+    pub(super) fn varint_128(&mut self) -> Result<u128> {
+        varint::take(&mut self.bytes, u128::BITS)
+    }
+
+    pub(super) fn signed(&mut self, bits: u32) -> Result<i64> {
+        self.varint(bits).map(varint::unzigzag)
+    }
+
+    pub(super) fn signed_128(&mut self) -> Result<i128> {
+        let number = self.varint_128()?;
+        Ok((number >> 1) as i128 ^ -((number & 1) as i128))
+    }
+
+    pub(super) fn flag(&mut self) -> Result<bool> {
+        match self.byte()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(ReadError::new("invalid boolean: expected 0 or 1")),
+        }
+    }
+
+    /// Starts an `Option`, and returns whether it is `Some`.
+    pub(super) fn option_tag(&mut self) -> Result<bool> {
+        match (self.format, self.bytes.first()) {
+            (_, None) => Err(ReadError::end()),
+            (Format::Cbor, Some(&(cbor::NULL | cbor::SOME))) => Ok(self.byte()? == cbor::SOME),
+            (Format::Cbor, Some(_)) => Ok(true),
+            (Format::Postcard, _) => self
+                .try_flag()
+                .ok_or_else(|| ReadError::new("invalid `Option` tag: expected 0 or 1")),
+        }
+    }
+
+    #[inline]
+    pub(super) fn cbor_f32(&mut self) -> Result<f32> {
+        let [cbor::FLOAT_32, rest @ ..] = self.bytes else {
+            return exact_f32(cbor::take(&mut self.bytes)?);
+        };
+        self.bytes = rest;
+        take_array(&mut self.bytes).map(f32::from_be_bytes)
+    }
+
+    #[inline]
+    pub(super) fn cbor_f64(&mut self) -> Result<f64> {
+        let [cbor::FLOAT_64, rest @ ..] = self.bytes else {
+            return exact_f64(cbor::take(&mut self.bytes)?);
+        };
+        self.bytes = rest;
+        take_array(&mut self.bytes).map(f64::from_be_bytes)
+    }
+
+    pub(super) fn cbor_bool(&mut self) -> Result<bool> {
+        match cbor::take(&mut self.bytes)? {
+            CborToken::Bool(value) => Ok(value),
+            item => Err(ReadError::invalid_type(unexpected(item), &"a boolean")),
+        }
+    }
+
+    /// Decodes an integer in CBOR, if it fits the type.
+    #[inline]
+    pub(super) fn integer<T: TryFrom<i128> + TryFrom<u128>>(
+        &mut self,
+        expected: &'static str,
+    ) -> Result<T> {
+        let mut rest = self.bytes;
+        if let Some(number) = cbor::try_take_head(cbor::UNSIGNED, &mut rest)
+            && let Ok(number) = T::try_from(u128::from(number))
+        {
+            self.bytes = rest;
+            return Ok(number);
+        }
+        let item = cbor::take(&mut self.bytes)?;
+        let number = match item {
+            CborToken::Unsigned(number) => T::try_from(u128::from(number)).ok(),
+            CborToken::Big(number) => T::try_from(number).ok(),
+            CborToken::Negative(number) => T::try_from(!i128::from(number)).ok(),
+            CborToken::BigNegative(number) => {
+                i128::try_from(number).ok().and_then(|n| T::try_from(!n).ok())
+            }
+            item => return Err(ReadError::invalid_type(unexpected(item), &expected)),
+        };
+        number.ok_or_else(|| ReadError::invalid_value(unexpected(item), &expected))
+    }
+
+    pub(super) fn character(&mut self) -> Result<char> {
+        let mut chars = self.text()?.chars();
+        match (chars.next(), chars.next()) {
+            (Some(one), None) => Ok(one),
+            _ => Err(ReadError::new("invalid `char`: expected exactly one character")),
+        }
+    }
+
+    /// Decodes a byte string in postcard: its length and its bytes.
+    #[inline]
+    pub(super) fn slice(&mut self) -> Result<&'de [u8]> {
+        let length = self.varint(u64::BITS)?;
+        take_slice(&mut self.bytes, length)
+    }
+
+    #[inline]
+    pub(super) fn text(&mut self) -> Result<&'de str> {
+        if !self.is_postcard() {
+            return self.cbor_text();
+        }
+        cbor::utf8(self.slice()?)
+    }
+
+    /// Whether the next CBOR value is a string.
+    #[inline]
+    pub(super) fn is_at_text(&self) -> bool {
+        self.bytes.first().is_some_and(|first| first >> 5 == cbor::TEXT)
+    }
+
+    pub(super) fn cbor_text(&mut self) -> Result<&'de str> {
+        match cbor::try_take_head(cbor::TEXT, &mut self.bytes) {
+            Some(length) => cbor::utf8(take_slice(&mut self.bytes, length)?),
+            None => {
+                Err(ReadError::invalid_type(unexpected(cbor::take(&mut self.bytes)?), &"a string"))
+            }
+        }
+    }
+}
+
+/// Converts a number to `f64`. Fails if the conversion is lossy.
+fn exact_f64(item: CborToken<'_>) -> Result<f64> {
+    let (number, is_exact) = match item {
+        CborToken::Float64(number) => (number, true),
+        CborToken::Float32(number) => (number.into(), true),
+        CborToken::Unsigned(number) => (number as f64, (number as f64) as u128 == number.into()),
+        CborToken::Negative(number) => {
+            let number = !i128::from(number);
+            (number as f64, (number as f64) as i128 == number)
+        }
+        item => return Err(ReadError::invalid_type(unexpected(item), &"a number")),
+    };
+    match is_exact {
+        true => Ok(number),
+        false => Err(ReadError::new("cannot convert number to `f64` without loss of precision")),
+    }
+}
+
+/// Converts a number to `f32`. Fails if the conversion is lossy.
+fn exact_f32(item: CborToken<'_>) -> Result<f32> {
+    if let CborToken::Float32(number) = item {
+        return Ok(number);
+    }
+    let number = exact_f64(item)?;
+    let short = number as f32;
+    match f64::from(short) == number || number.is_nan() {
+        true => Ok(short),
+        false => Err(ReadError::new("cannot convert number to `f32` without loss of precision")),
+    }
+}
