@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::channel::{Channel, EndedCall, PendingCall};
 use super::{Answer, DeadlineBudget, Phase, Response, RpcError};
 use crate::identity::NodeId;
-use crate::limits::MAX_DENIED_BYTES;
+use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES};
 use crate::wire::ReplyStatus;
 
 /// Finds or opens the channel to a node.
@@ -31,12 +31,17 @@ pub(super) async fn ready_channel<C: ChannelProvider + ?Sized>(
     connector: Arc<C>,
     node: NodeId,
     term: DeadlineBudget,
+    body_len: usize,
 ) -> Result<Arc<Channel>, RpcError> {
     let late = |_| RpcError::Deadline { phase: Phase::Dial };
     let channel = match connector.channel(&node) {
         Some(channel) => channel,
         None => timeout_at(term.deadline(), connector.connect(node)).await.map_err(late)??,
     };
+    // A longer body gets its own stream while the lane is full.
+    if body_len > LANE_THRESHOLD && channel.link.lane.is_open() {
+        return Ok(channel);
+    }
     let ready = timeout_at(term.deadline(), channel.link.lane.ready()).await;
     let gone = |_| RpcError::Unreachable("connection just closed".into());
     ready.map_err(late)?.map_err(gone)?;

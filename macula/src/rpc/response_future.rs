@@ -206,7 +206,7 @@ fn begin<C: ChannelProvider + ?Sized>(
     let connector = connector.clone();
     Ok(ResponseStage::SlowPath(Box::pin(async move {
         let term = request.request.term;
-        let channel = ready_channel(connector, node, term).await;
+        let channel = ready_channel(connector, node, term, request.body_len()).await;
         match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
             Ok(sent) => ResponseFuture(sent).await,
             Err(failure) => failed(failure, term),

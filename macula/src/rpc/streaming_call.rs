@@ -73,7 +73,7 @@ async fn begin(
     if request.body_len() > limit {
         return Err(RpcError::RequestTooLarge { limit });
     }
-    let channel = ready_channel(connector, node, request.request.term).await?;
+    let channel = ready_channel(connector, node, request.request.term, request.body_len()).await?;
     if channel.link.items.is_full() {
         return Err(RpcError::Overloaded { retry_after: STREAM_LIMIT_RETRY_AFTER });
     }

@@ -6,6 +6,7 @@
 // all of them is no faster.
 
 mod bulk;
+mod stream;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,18 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use quinn::{SendStream, WriteError};
+use quinn::WriteError;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::bulk::BulkQueue;
 pub(super) use self::bulk::Taken;
+pub(super) use self::stream::LaneWriter;
 use crate::limits;
 use crate::sync::{Mutex, MutexGuard};
 use crate::wire::{Message, put_frame, total_len};
-
-/// How long a closed lane waits for the peer to acknowledge the last bytes.
-const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// The capacity in bytes that an idle lane retains in each of its two buffers.
 const MIN_CAPACITY: usize = 512;
@@ -198,6 +197,10 @@ impl LaneSender {
         self.overflowed.is_cancelled()
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        !self.buffer.lock().closed
+    }
+
     /// Whether the lane is open and has capacity. Takes no lock.
     pub(crate) fn has_room(&self) -> bool {
         !self.crowded.load(Ordering::Relaxed)
@@ -261,11 +264,21 @@ impl LaneSender {
     /// returns whether other tasks are about to append.
     pub(super) async fn drive(
         &self,
-        stream: &mut SendStream,
+        stream: &mut LaneWriter<'_>,
         more: impl Fn() -> bool,
     ) -> Result<LaneStop, WriteError> {
         let mut batch = Vec::new();
-        while poll_fn(|cx| self.poll_filled(&mut batch, cx)).await {
+        loop {
+            let is_open = poll_fn(|cx| {
+                let filled = self.poll_filled(&mut batch, cx);
+                if filled.is_pending() {
+                    stream.poll_slice(cx);
+                }
+                filled
+            });
+            if !is_open.await {
+                break;
+            }
             if more() {
                 // When one read wakes many tasks, the first of them wakes this task, which would
                 // run before the rest. Yield to let them append, so that all messages go out in one
@@ -284,13 +297,13 @@ impl LaneSender {
             self.take_chunks(&mut chunks);
             self.write_chunks(stream, &mut chunks).await?;
         }
-        finish(stream).await;
+        stream.finish().await;
         Ok(LaneStop::Closed)
     }
 
     pub(super) async fn write_chunks(
         &self,
-        stream: &mut SendStream,
+        stream: &mut LaneWriter<'_>,
         chunks: &mut VecDeque<Bytes>,
     ) -> Result<(), WriteError> {
         self.unless_overflowed(stream.write_all_chunks(chunks.make_contiguous())).await
@@ -388,15 +401,6 @@ fn wake_writer(mut buffer: MutexGuard<'_, LaneBuffer>) {
     drop(buffer);
     if let Some(writer) = writer {
         writer.wake();
-    }
-}
-
-/// Finishes the stream and waits until the peer has received all of it, because closing the
-/// connection immediately would discard data in flight.
-async fn finish(stream: &mut SendStream) {
-    if stream.finish().is_ok() {
-        // After the timeout, close anyway.
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.stopped()).await;
     }
 }
 

@@ -33,6 +33,7 @@ use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
 use super::relay::node_addr::NodeIdPrefix;
+use super::send_buffer::SendBuffer;
 use super::socket::SocketSlot;
 use super::socket::policy::MAX_ROUND_TRIP;
 use super::tunnel::is_tunnel;
@@ -48,8 +49,6 @@ use crate::wire::{
 
 /// The TLS exporter label from which both ends derive the link's token.
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";
-/// The lane's stream priority. Streams with large bodies have priority 0.
-const LANE_PRIORITY: i32 = 1;
 /// The number of digests, tables and record batches that a peer may request concurrently: twice the
 /// number needed to pull a maximum-size directory.
 const MAX_TRANSFERS: usize = 32;
@@ -67,6 +66,7 @@ pub(crate) struct PeerLink {
     pub(crate) since: Instant,
     pub(crate) lane: LaneSender,
     lane_budget: LaneBudget,
+    pub(super) send_buffer: SendBuffer,
     pub(crate) socket: SocketSlot,
     pub(crate) pings: PendingPings,
     pub(crate) items: ItemStreams,
@@ -150,9 +150,6 @@ impl PeerLink {
         // The connection is established, so keying material exists. On failure, the token would
         // just be useless as a tie-breaker.
         let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
-        // Small messages take priority over queued data of large ones. This cannot fail, because
-        // the stream is open.
-        let _ = admitted.lane.0.set_priority(LANE_PRIORITY);
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
             dialled,
@@ -160,6 +157,7 @@ impl PeerLink {
             since: Instant::now(),
             lane: LaneSender::with_initial_bytes(admitted.first),
             lane_budget: LaneBudget::default(),
+            send_buffer: SendBuffer::default(),
             socket: SocketSlot::default(),
             pings: PendingPings::default(),
             items: ItemStreams::default(),

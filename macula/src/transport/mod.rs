@@ -12,6 +12,7 @@ mod memory;
 #[cfg(any(test, not(target_os = "linux")))]
 mod plain_udp;
 pub(crate) mod relay;
+mod send_buffer;
 pub(crate) mod socket;
 pub(crate) mod tunnel;
 #[cfg(target_os = "linux")]

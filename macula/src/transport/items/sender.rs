@@ -201,16 +201,14 @@ impl ItemWriter {
     /// Ends the QUIC stream with the marker that the items continue on the lane.
     fn move_to_lane(&mut self) {
         let lost = ItemWriterState::Failed(ItemsError::Lost);
-        let ItemWriterState::Open(mut stream) = std::mem::replace(&mut self.state, lost) else {
+        let ItemWriterState::Open(stream) = std::mem::replace(&mut self.state, lost) else {
             return;
         };
-        let marker = ITEMS_MOVED.to_le_bytes();
+        let marker = Bytes::copy_from_slice(&ITEMS_MOVED.to_le_bytes());
         self.sent += marker.len() as u64;
         self.has_moved = true;
-        self.state = ItemWriterState::Writing(Box::pin(async move {
-            stream.write_all(&marker).await.map_err(|_| ItemsError::Lost)?;
-            Ok(stream)
-        }));
+        self.state =
+            ItemWriterState::Writing(write(Arc::clone(&self.link), stream, marker).boxed());
     }
 
     /// Queues these chunks on the lane as one fragment.
@@ -255,10 +253,7 @@ impl ItemWriter {
                 items.take(most, &mut first);
                 let [first] = first;
                 self.sent += first.len() as u64;
-                ItemWriterState::Writing(Box::pin(async move {
-                    stream.write_chunk(first).await.map_err(|_| ItemsError::Lost)?;
-                    Ok(stream)
-                }))
+                ItemWriterState::Writing(write(Arc::clone(&self.link), stream, first).boxed())
             }
         };
     }
@@ -268,8 +263,16 @@ impl ItemWriter {
 async fn open(link: Arc<PeerLink>, id: ItemStreamId) -> Result<SendStream, ItemsError> {
     let mut frame = Vec::new();
     put_frame(&mut frame, |out| Message::Items(id).encode(out));
-    let mut stream = link.open_items().await.map_err(|_| ItemsError::Lost)?;
-    stream.write_chunk(frame.into()).await.map_err(|_| ItemsError::Lost)?;
+    let stream = link.open_items().await.map_err(|_| ItemsError::Lost)?;
+    write(link, stream, frame.into()).await
+}
+
+async fn write(
+    link: Arc<PeerLink>,
+    mut stream: SendStream,
+    chunk: Bytes,
+) -> Result<SendStream, ItemsError> {
+    link.send_buffer.write_all(&mut stream, &mut [chunk]).await.map_err(|_| ItemsError::Lost)?;
     Ok(stream)
 }
 

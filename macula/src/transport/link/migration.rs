@@ -11,12 +11,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, WriteError};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::fragments::PartialFrames;
 use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits;
-use crate::transport::lane::LaneStop;
+use crate::transport::lane::{LaneStop, LaneWriter};
 use crate::transport::socket::{Socket, SocketReader};
 use crate::wire::{FrameDecoder, LinkMessage, Message};
 
@@ -122,10 +122,12 @@ impl PeerLink {
 
     async fn write_lane<R: LinkHandler>(
         &self,
-        mut stream: SendStream,
+        stream: SendStream,
         receiver: &R,
         turns: &Turns,
     ) -> Result<(), WriteError> {
+        let timer = pin!(sleep_until(self.since));
+        let mut stream = LaneWriter::new(stream, &self.connection, &self.send_buffer, timer);
         let more = || receiver.is_busy();
         while self.lane.drive(&mut stream, more).await? == LaneStop::Interrupted {
             let Some(mut writer) = self.socket.take_writer() else { continue };

@@ -61,7 +61,7 @@ impl PeerLink {
         }
         let mut stream = ResetOnDrop(Some(self.connection.open_uni().await?));
         if let Some(stream) = stream.0.as_mut() {
-            stream.write_all_chunks(&mut message.into_chunks(tail)).await?;
+            self.send_buffer.write_all(stream, &mut message.into_chunks(tail)).await?;
         }
         let mut stream = stream.0.take();
         if let Some(stream) = stream.as_mut() {

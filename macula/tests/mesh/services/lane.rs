@@ -10,7 +10,7 @@ use macula::rpc::admission::Gate;
 use macula::rpc::{Method, Service};
 use macula::{Faults, MemoryNetwork, Mesh};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::{KEY, request};
 use crate::services::{Echo, Served, two};
@@ -106,5 +106,69 @@ async fn thousand_medium_replies_arrive_when_they_are_ready_at_the_same_moment()
     let (responses, ()) = tokio::join!(calls, release);
     for response in responses {
         assert!(response.result.unwrap() == body);
+    }
+}
+
+/// Returns the longest of three calls with a body of `length` bytes on a path of 20 Mbit/s, which
+/// each `(callers, length)` of `load` keeps full.
+async fn latency_beside(load: &[(usize, usize)], length: usize) -> Duration {
+    let network = MemoryNetwork::new(1);
+    let (server, client) = echoing(&network, Echo::new()).await;
+    let to = server.id();
+    network.faults(|path| path.bandwidth(2_500_000).delay(10 * MS));
+    let mut others = JoinSet::new();
+    for &(callers, length) in load {
+        let body = bytes::Bytes::from(vec![7; length]);
+        for (client, body) in std::iter::repeat_n((client.clone(), body), callers) {
+            others.spawn(async move {
+                while client.call_to(to, request(1, body.clone())).await.result.is_ok() {}
+            });
+        }
+    }
+    let mut longest = Duration::ZERO;
+    for _ in 0..3 {
+        sleep(300 * MS).await;
+        let began = Instant::now();
+        let call = timeout(5000 * MS, client.call_to(to, request(1, vec![7; length])));
+        call.await.expect("the call starved").result.unwrap();
+        longest = longest.max(began.elapsed());
+    }
+    println!("{length} bytes beside {load:?}: {longest:?}");
+    longest
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_messages_do_not_starve_a_large_one() {
+    assert!(latency_beside(&[(200, 16_000)], LONG).await < 2500 * MS);
+}
+
+/// Round robin among all streams would leave the lane 3 % of the path.
+#[tokio::test(start_paused = true)]
+async fn busy_lane_keeps_its_share_beside_many_large_messages() {
+    assert!(latency_beside(&[(50, 16_000), (32, 200_000)], 100).await < 2500 * MS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn huge_messages_that_fill_the_send_buffer_do_not_starve_others() {
+    for length in [30_000, LONG] {
+        assert!(latency_beside(&[(4, 15 << 20), (4, 16_000), (2, LONG)], length).await < 2500 * MS);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_messages_that_fill_the_send_buffer_do_not_starve_a_large_one() {
+    assert!(latency_beside(&[(600, 30_000)], LONG).await < 2500 * MS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_call_that_is_no_longer_polled_does_not_starve_others() {
+    let network = MemoryNetwork::new(1);
+    let (server, client) = echoing(&network, Echo::new()).await;
+    network.delay(MS);
+    let call = |length| client.call_to(server.id(), request(1, vec![7; length]));
+    let mut parked = std::pin::pin!(call(15 << 20));
+    assert!(timeout(MS, &mut parked).await.is_err());
+    for response in timeout(1000 * MS, join_all([call(100), call(LONG)])).await.unwrap() {
+        response.result.unwrap();
     }
 }
