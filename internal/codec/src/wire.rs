@@ -123,7 +123,10 @@ thread_local! {
 #[inline]
 pub fn encode_to_bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<Bytes, E> {
     let mut buffer = take_buffer();
-    write(&mut buffer)?;
+    if let Err(error) = write(&mut buffer) {
+        keep_buffer(buffer);
+        return Err(error);
+    }
     Ok(finish_buffer(buffer))
 }
 
@@ -135,7 +138,7 @@ fn take_buffer() -> Vec<u8> {
 }
 
 #[inline]
-fn finish_buffer(mut buffer: Vec<u8>) -> Bytes {
+fn finish_buffer(buffer: Vec<u8>) -> Bytes {
     let length = buffer.len();
     if length > MAX_COPIED && length >= buffer.capacity() / 2 {
         let capacity = length + length / 8;
@@ -143,12 +146,17 @@ fn finish_buffer(mut buffer: Vec<u8>) -> Bytes {
         return buffer.into();
     }
     let bytes = Bytes::copy_from_slice(&buffer);
+    keep_buffer(buffer);
+    bytes
+}
+
+#[inline]
+fn keep_buffer(mut buffer: Vec<u8>) {
     if buffer.capacity() <= MAX_KEPT {
         buffer.clear();
         // This fails only while the thread is being destroyed.
         let _ = BUFFER.try_with(|kept| kept.set(buffer));
     }
-    bytes
 }
 
 /// Returns the bytes of a value that is a byte string. The type is known at compile time, so that

@@ -126,3 +126,18 @@ fn all_missing_fields_are_named() {
     }
     assert_eq!(dropped::<Page>(json!({"max": 5})).as_deref(), Some("max from limit"));
 }
+
+#[test]
+fn json_values_and_added_fields_are_not_encoded_again() {
+    fn is_suspect<T: Wire>(sent: &Value) -> bool {
+        let mut bytes = Vec::new();
+        write(sent, Format::Cbor, &mut bytes).unwrap();
+        IS_SUSPECT.set(false);
+        read::take::<T>(&bytes, Format::Cbor).unwrap();
+        IS_SUSPECT.get()
+    }
+    let sent = json!({"index": "a"});
+    assert!(!is_suspect::<Value>(&sent));
+    assert!(!is_suspect::<Query>(&sent));
+    assert!(is_suspect::<Flattened>(&sent));
+}

@@ -46,8 +46,14 @@ impl<'de> ValueReader<'de> {
         Ok(u64::from(*byte))
     }
 
+    /// Decodes a varint that does not end with its first byte.
     #[inline(never)]
     fn long_varint(&mut self, bits: u32) -> Result<u64> {
+        // Two bytes are in the range of every type.
+        if let [low, high @ 0..=0x7f, rest @ ..] = self.bytes {
+            self.bytes = rest;
+            return Ok(u64::from(low & 0x7f) | (u64::from(*high) << 7));
+        }
         varint::take(&mut self.bytes, bits).map(|number| number as u64)
     }
 

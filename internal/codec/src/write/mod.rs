@@ -194,7 +194,7 @@ impl<'o> ValueWriter<'o> {
         None
     }
 
-    /// Tags the CBOR value at this offset as the content of a `Some`, if it would be read as `None`.
+    /// Tags the CBOR value at this offset as the content of a `Some`, if that is ambiguous.
     fn tag_some(&mut self, offset: usize) {
         if let Some(&(cbor::NULL | cbor::SOME)) = self.out.flush().get(offset) {
             // The insertion is cheap, because it shifts only a few bytes.
