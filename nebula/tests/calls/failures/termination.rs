@@ -217,7 +217,11 @@ async fn handler_does_not_start_when_the_search_for_nodes_used_up_the_deadline()
     let node = node.serve(handler.clone()).join_timeout(Duration::ZERO).start().await.unwrap();
     assert!(!node.mesh().joining().borrow().joined);
     let desk = DeskClient::new(&node);
-    let replies = desk.write().timeout(SECOND).all().await.unwrap();
+    let mut call = desk.write().timeout(SECOND).all().into_future();
+    // The search stops halfway to the deadline, unless its task is delayed.
+    assert!(futures_util::poll!(&mut call).is_pending());
+    tokio::time::sleep(SECOND).await;
+    let replies = call.await.unwrap();
     let errors: Vec<_> = replies.failures().map(|(_, error)| error.executed()).collect();
     assert_eq!((errors, handler.count().began), (vec![Executed::No], 0));
 }
