@@ -5,12 +5,14 @@
 //! not export may change in any release.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod named;
 mod parse;
 mod selector;
 mod serialize;
 pub mod topology;
 mod unknown;
 
+pub use named::{matches_only_named, named_nodes};
 pub use parse::{SelectorFault, SelectorParseError, parse, parse_with_names};
 pub use selector::{Selector, SelectorExpr, expression, is_bare, node, quoted, short_name, tag};
 pub use topology::is_hidden;

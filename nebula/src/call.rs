@@ -35,7 +35,8 @@
 //! ```
 
 pub use crate::client::background::CastCounts;
-pub use crate::client::call::{Call, CallWithMetadata, Hedged};
+pub use crate::client::call::Call;
+pub use crate::client::call_unicast::{CallWithMetadata, Hedged};
 pub use crate::client::cast::Cast;
 pub use crate::client::error::CallError;
 pub use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
@@ -55,7 +56,7 @@ pub use crate::client::options::Options;
 pub use crate::client::raw::RawCall;
 pub use crate::client::reply::fanout_error::{FirstError, QuorumError};
 pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
-pub use crate::client::scatter::scatter;
+pub use crate::client::scatter::{scatter, scatter_each};
 pub use crate::client::stored::{ConcurrencyLimits, StoreError, StoredCall};
 pub use crate::client::strategy::agreement::{Agreement, AgreementError, Answers};
 pub use crate::client::strategy::threshold::{

@@ -1,33 +1,29 @@
 //! Builders for a unicast call: a method, its arguments and its options.
 
-use std::any::TypeId;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 use macula::rpc::admission::Priority;
-use tokio::time::Instant;
 
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
+use crate::client::call_unicast::Hedged;
 use crate::client::cast::Cast;
 use crate::client::error::CallError;
 use crate::client::fanout::all::All;
 use crate::client::fanout::quorum::{First, Quorum};
 use crate::client::future::Unicast;
 use crate::client::key::ChoosesNodes;
-use crate::client::method::{CalledMethod, ClientType};
+use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::picker::{NodePicker, RepeatedPick};
-use crate::client::reply::FullReply;
 use crate::client::state::ClientState;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget, Threshold};
 use crate::cluster::{IntoSelector, NodeInfo, Nodes};
 use crate::contract::Stragglers;
 use crate::contract::policy::Policy;
-use crate::payload::method::{Error, Idempotent, Method, Service, Value};
+use crate::payload::method::{Error, Idempotent, Method, Value};
 use crate::payload::streams::SentToMany;
 
 /// A call of the method `M` that has not been made yet.
@@ -58,10 +54,7 @@ pub struct Call<'a, M: Method, Targets = AnyTarget> {
 
 impl<'a, M: Method> Call<'a, M> {
     pub(crate) fn new(shared: &'a ClientState, args: M::Args, input: M::Input) -> Self {
-        let client = const {
-            &ClientType { service: <M::Api as Service>::INFO, client: TypeId::of::<M::Api>() }
-        };
-        let method = CalledMethod::Typed(client, M::INFO.under(shared.renamed));
+        let method = CalledMethod::typed::<M>(shared.renamed);
         let spec = CallSpec::new(shared, method);
         Self { spec, args, input, targets: PhantomData }
     }
@@ -270,57 +263,16 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
 }
 
 impl<'a, M: Method, Targets> Call<'a, M, Targets> {
-    /// Sends the call to one node, and returns a [`FullReply`](crate::call::FullReply) instead of
-    /// the bare value.
-    ///
-    /// The reply includes the node that replied, the call's duration, and the [reply
-    /// headers](crate::Context::reply_header) set by the handler or a server-side plugin. All
-    /// unicast options apply. A client without a node reports its service as `local`.
-    ///
-    /// Errors carry no reply headers, not even the method's own error. To [read
-    /// them](crate::call::Replies::headers), use [`all`](Self::all) on a call [`to`](Call::to) one
-    /// node. `reply` costs a few more allocations than a plain call.
-    ///
-    /// ```
-    /// # use nebula::prelude::*;
-    /// #[service]
-    /// trait Store {
-    ///     #[api(idempotent)]
-    ///     async fn find(&self, cx: &Context, id: u64) -> Option<String>;
-    /// }
-    ///
-    /// struct Empty;
-    /// impl Store for Empty {
-    ///     async fn find(&self, cx: &Context, _: u64) -> Option<String> {
-    ///         // Fails only if the header is invalid or the caller no longer waits.
-    ///         let _ = cx.reply_header("rows-read", "12");
-    ///         None
-    ///     }
-    /// }
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> nebula::Result<()> {
-    /// let store = StoreClient::local(Empty);
-    /// let reply = store.find(7).reply().await?;
-    /// assert_eq!(reply.value, None);
-    /// assert_eq!(reply.headers.get("rows-read"), Some("12"));
-    /// assert_eq!(reply.node.to_string(), "local");
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn reply(self) -> CallWithMetadata<'a, M> {
-        CallWithMetadata(self.unsent())
-    }
-
     /// Sends the call to every target and waits for all of them. Returns one entry per node.
     ///
     /// The targets are the eligible providers that this node knows. A node that is lost or drained
-    /// gets no entry, even if the selector or the topology names it, so check the number of entries
-    /// if every node matters. A node that is shutting down may get `NoProvider`.
+    /// gets no entry, but is listed as [missing](crate::call::Replies::missing). A node that is
+    /// shutting down may get `NoProvider`. A node that has crashed, and restarted with a new key at
+    /// another address, can have two entries until the crash is detected.
     ///
-    /// Like every multicast call, it first waits up to two seconds if this node is still joining,
-    /// or does not know the services of some member yet. Each node gets the request once, and has
-    /// its own budget of deadline extensions.
+    /// Like every multicast call, it first waits up to two seconds, and half of its timeout, if
+    /// this node is still joining. Each node gets the request once, and has its own budget of
+    /// deadline extensions. In a handler, the call [ends early](crate::Options::deadline_margin).
     pub fn all(self) -> All<'a, M>
     where
         Targets: ChoosesNodes,
@@ -393,9 +345,9 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// Sends the call to every target, and returns as soon as enough nodes have succeeded or the
     /// quorum has become impossible.
     ///
-    /// Each node name counts at most once. A failed quorum is not rolled back. After a successful
-    /// one, the results of slower nodes are discarded, and a later call can overtake this one on
-    /// such a node, so give replicated writes a version.
+    /// Each node name counts at most once. A failed quorum is not rolled back. A later call can
+    /// overtake this one on a [straggler](crate::call::Votes::stragglers), so give replicated
+    /// writes a version.
     pub fn quorum<Q: Threshold<Targets>>(self, successes: Q) -> Quorum<'a, M>
     where
         Targets: ChoosesNodes,
@@ -431,76 +383,5 @@ impl<'a, M: Method, Targets> IntoFuture for Call<'a, M, Targets> {
 impl<M: Method, Targets> fmt::Debug for Call<'_, M, Targets> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.spec.format(M::INFO.method_name(), f)
-    }
-}
-
-/// An unsent hedged call, which tries a second node if the first is slow: see
-/// [`Call::hedge`](crate::Call::hedge).
-///
-/// # Cancel safety
-///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
-#[must_use = "a call does nothing until it is awaited"]
-pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
-
-impl<'a, M: Method> Hedged<'a, M> {
-    /// See [`Call::timeout`](crate::Call::timeout).
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.0.spec.options = self.0.spec.options.timeout(timeout);
-        self
-    }
-
-    /// See [`Call::reply`](crate::Call::reply). Returns whichever of the two nodes replied, and its
-    /// reply headers.
-    pub fn reply(self) -> CallWithMetadata<'a, M> {
-        CallWithMetadata(self.0)
-    }
-}
-
-not_a_future!([M: Method] Hedged<'a, M>);
-
-impl<'a, M: Method> IntoFuture for Hedged<'a, M> {
-    type Output = Result<Value<M>, CallError<Error<M>>>;
-    type IntoFuture = Unicast<'a, M>;
-
-    fn into_future(self) -> Unicast<'a, M> {
-        Unicast::new(self.0)
-    }
-}
-
-impl<M: Method> fmt::Debug for Hedged<'_, M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Hedged").field(&self.0).finish()
-    }
-}
-
-/// An unsent unicast call that returns its reply together with the node and the headers: see
-/// [`Call::reply`](crate::Call::reply).
-///
-/// # Cancel safety
-///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
-#[must_use = "a call does nothing until it is awaited"]
-pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
-
-not_a_future!([M: Method] CallWithMetadata<'a, M>);
-
-impl<'a, M: Method> IntoFuture for CallWithMetadata<'a, M> {
-    type Output = Result<FullReply<Value<M>>, CallError<Error<M>>>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(mut self) -> Self::IntoFuture {
-        async move {
-            let (metadata, began) = (self.0.spec.options.request_metadata(), Instant::now());
-            let value = Unicast::new(self.0).await?;
-            Ok(metadata.reply(value, began.elapsed()))
-        }
-        .boxed()
-    }
-}
-
-impl<M: Method> fmt::Debug for CallWithMetadata<'_, M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Replying").field(&self.0).finish()
     }
 }

@@ -11,6 +11,7 @@ use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::picker::NodePicker;
+use crate::client::replicas::ReplicaSet;
 use crate::client::state::{ClientState, MethodDefaults};
 use crate::client::statistics::CallRecorder;
 use crate::cluster::Selector;
@@ -130,7 +131,7 @@ impl<'a> CallSpec<'a> {
     pub(crate) fn take_pick(&mut self) -> Option<NodePicker<'a>> {
         match &mut self.target {
             CallTarget::Pick(pick) => pick.take(),
-            CallTarget::Unsaid | CallTarget::Node(_) => None,
+            CallTarget::Unsaid | CallTarget::Node(_) | CallTarget::Among(_) => None,
         }
     }
 }
@@ -141,6 +142,7 @@ pub(crate) enum CallTarget<'a> {
     Unsaid,
     /// Exactly this node.
     Node(NodeId),
+    Among(Arc<ReplicaSet>),
     /// The nodes that the closure picks from those that serve the method.
     Pick(Option<NodePicker<'a>>),
 }
@@ -150,6 +152,7 @@ impl fmt::Debug for CallTarget<'_> {
         match self {
             Self::Unsaid => f.write_str("Unsaid"),
             Self::Node(id) => f.debug_tuple("Node").field(id).finish(),
+            Self::Among(replicas) => f.debug_tuple("Among").field(&replicas.names).finish(),
             Self::Pick(_) => f.write_str("Pick"),
         }
     }

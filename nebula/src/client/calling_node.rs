@@ -29,6 +29,7 @@ use crate::client::method::CalledMethod;
 use crate::client::observe::outcome_of_error;
 use crate::client::reply::NodeRef;
 use crate::client::routing::RoutingTable;
+use crate::client::straggler_budget::StragglerBudget;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
@@ -62,6 +63,8 @@ pub(crate) struct CallingNode {
     pub(crate) topology: TopologyCell,
     pub(crate) routing: RoutingTable,
     pub(crate) routes: ProviderCache,
+    /// Like `routes`, for methods that this node serves too.
+    pub(crate) local_routes: ProviderCache,
     /// Like `routes`, for bridges.
     pub(crate) far_routes: ProviderCache,
     pub(crate) histories: MethodHistories,
@@ -70,6 +73,9 @@ pub(crate) struct CallingNode {
     pub(crate) failed_calls: FailedCallLog,
     /// Detached calls.
     pub(crate) background: BackgroundCalls,
+    pub(crate) stragglers: Arc<StragglerBudget>,
+    /// The methods for which a majority without a defined total was logged.
+    pub(crate) warned_of_total: Mutex<BTreeSet<u64>>,
     pub(crate) cast_windows: Arc<CastWindows>,
     /// Orders the calls to each actor.
     pub(crate) order: Arc<Sequencer>,

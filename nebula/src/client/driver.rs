@@ -5,6 +5,7 @@
 //! the attempts in flight.
 
 mod confirm;
+mod failure;
 mod far;
 mod order;
 mod repick;
@@ -18,22 +19,21 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep};
 
+use self::failure::have_others_declined;
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
 use crate::client::calling_node::{CallingNode, enter, in_runtime};
-use crate::client::candidates::{Candidates, NoCandidates, WaitUntil, cancelled};
+use crate::client::candidates::{Candidates, NoCandidates, cancelled};
 use crate::client::counters;
 use crate::client::encoded_args::{EncodedArgs, has_args, is_input_taken};
 use crate::client::error::CallError;
-use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::failed::FailedAttempt;
 use crate::client::peers;
 use crate::client::picker::{NodePicker, RepeatedPick};
-use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::plan::CallPlan;
 use crate::payload::values::CallPayload;
-use crate::routing::failover::{RetryDecision, RetryFacts};
 use crate::routing::route::Route;
 use crate::service::sequencer::Ticket;
 use crate::service::served::ServedService;
@@ -156,7 +156,7 @@ impl CallDriver {
                 self.plan.local = own_node.serving(&self.plan.method);
             }
             let pick = pick.or_else(|| self.restart_pick());
-            let found = Candidates::find(&own_node, &mut self.plan, WaitUntil::AnyCandidate).await;
+            let found = Candidates::find(&own_node, &mut self.plan).await;
             let found = self.pick(found, pick);
             let adopted = self.adopt(found);
             self.note_failure(&adopted);
@@ -241,11 +241,26 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
-        let Self { running, hedged, plan, .. } = self;
+        let Self { running, hedged, plan, candidates, repick, log, .. } = self;
         let mut poll = |attempt: &mut RunningAttempt| match attempt.poll(plan, payload, task) {
             Poll::Pending => None,
             Poll::Ready(Err(error)) => Some(Err(error)),
             Poll::Ready(Ok(headers)) => {
+                if let Some(predicate) = &plan.failover_if
+                    && !have_others_declined(
+                        &attempt.node(),
+                        plan,
+                        candidates,
+                        repick.as_deref(),
+                        log,
+                    )
+                    && predicate.discards_reply(payload)
+                {
+                    return Some(Err(FailedAttempt::declined(
+                        attempt.cancelled_entry(),
+                        plan.term,
+                    )));
+                }
                 if let Some(metadata) = &plan.metadata {
                     metadata.put(attempt.node(), headers);
                 }
@@ -259,33 +274,6 @@ impl CallDriver {
         let ended = poll(hedged.as_mut()?)?;
         *hedged = None;
         Some(ended)
-    }
-
-    /// Abandons the attempt on the only candidate if that node has become unresponsive, another
-    /// candidate has appeared, and the call may be retried. If there were several candidates from
-    /// the start, the connection aborts the attempt instead.
-    fn abandon_unresponsive_node(
-        &mut self,
-        payload: &dyn CallPayload,
-    ) -> Option<Box<FailedAttempt>> {
-        let Self { own_node, plan, candidates, running, route, .. } = self;
-        let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
-        else {
-            return None;
-        };
-        let may_leave = plan.idempotent && candidates.nodes.len() == 1;
-        if !may_leave || !attempt.is_node_unresponsive() || is_input_taken(payload) {
-            return None;
-        }
-        if !route.may_lose_another(plan.router()?) {
-            return None;
-        }
-        plan.local = own_node.serving(&plan.method);
-        let now = Candidates::now(own_node, plan).ok()?;
-        now.nodes.iter().find(|node| !own_node.mesh.peer(&node.id).suspect)?;
-        let failed = attempt.abandon(plan)?;
-        *running = None;
-        Some(failed)
     }
 
     /// Starts an attempt on the next candidate.
@@ -319,7 +307,7 @@ impl CallDriver {
         // Abandoning the last node when it stalls would only fail the call.
         let stays = route.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
         let can_fail_over = has_other && !stays;
-        let keeps_args = plan.hedge;
+        let keeps_args = plan.hedge || plan.failover_if.is_some();
         let may_race = running.is_none() && hedged.is_none() && !plan.policy.is_keyed();
         self.dial_race = may_race
             .then(|| peers::race_dial(&own_node.mesh, route, plan.term.deadline()))
@@ -363,109 +351,6 @@ impl CallDriver {
             counters::count(counters::HEDGES, &own_node.name);
         }
         self.starts_next
-    }
-
-    /// Handles a failed attempt. Returns `None` if the call continues with another attempt. That is
-    /// impossible once a node has read from the caller's stream, or a local handler has consumed
-    /// the only copy of the arguments.
-    fn failed(
-        &mut self,
-        mut error: FailedAttempt,
-        is_input_taken: bool,
-        can_repeat: bool,
-    ) -> Option<NextStep> {
-        error.explain(&self.plan.method);
-        if is_input_taken {
-            // Only the handler reads the input, so the method must have run.
-            error.attempt.executed = Executed::Yes;
-        }
-        let is_waiting = self.running.is_some() || self.hedged.is_some();
-        if !is_waiting || error.term.deadline() > self.plan.term.deadline() {
-            // The next attempt inherits the extended deadline and the count of extensions used.
-            self.plan.term = error.term;
-        }
-        // The decision of the actor's node is final, because no other node would run the call.
-        let is_open = |retry: &RetryFacts| retry.again || !self.plan.policy.is_keyed();
-        let retry = error.retry.filter(is_open);
-        let Some(failed) = retry.filter(|_| can_repeat && !is_input_taken) else {
-            let running = self.running.iter().chain(self.hedged.as_deref());
-            running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
-            return Some(self.end(error));
-        };
-        if !self.route.has_begun() {
-            self.find_other_candidates();
-        }
-        if !is_waiting {
-            self.pick_again_after(failed);
-            self.fail_over_to_bridges_after(failed);
-        }
-        let Self { own_node: Some(own_node), plan, candidates, route, .. } = self else {
-            return Some(self.end(error));
-        };
-        let Some(providers) = candidates.providers(Some(own_node), plan) else {
-            return Some(self.end(error));
-        };
-        let deadline = plan.term.deadline();
-        let step =
-            route.after_failure(&providers, failed, error.attempt.elapsed, deadline, is_waiting);
-        if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
-            counters::count(counters::RETRIES, &own_node.name);
-        }
-        let next = match step {
-            Some(RetryDecision::GiveUp) => {
-                if route.failover.lacks_budget() {
-                    self.log.set_lacks_budget();
-                }
-                if route.failover.has_lost_too_many() {
-                    let (service, method) = plan.method.names();
-                    let node = &*error.attempt.name;
-                    tracing::warn!(
-                        target: "nebula::client::driver",
-                        service,
-                        method,
-                        node,
-                        "two nodes were lost while running this call, which may have crashed them; \
-                         not retrying on a third node"
-                    );
-                }
-                return Some(self.end(error));
-            }
-            None => None,
-            Some(RetryDecision::TryNext) if failed.lost && !is_waiting => Some(NextStep::Confirm),
-            Some(RetryDecision::TryNext) => {
-                self.starts_next = true;
-                None
-            }
-            Some(RetryDecision::StartOver { after }) => Some(NextStep::StartOver(after)),
-        };
-        self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
-        self.log.push(error.attempt);
-        next
-    }
-
-    /// Finds the other candidates after the local service has rejected the call. An attempt on any
-    /// of them counts as an ordinary retry.
-    fn find_other_candidates(&mut self) {
-        if let (Some(own_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
-            (&self.own_node, &self.plan.targets)
-        {
-            self.begin_round(Candidates::now(own_node, &self.plan).unwrap_or_default());
-        }
-    }
-
-    /// Records a failure in the node's failed-call log, for operators.
-    pub(crate) fn note_failure(&self, ended: &Result<(), CallError>) {
-        if let (Err(error), Some(own_node)) = (ended, &self.own_node) {
-            own_node.failed_calls.note(self.plan.method.names(), error);
-            self.plan.recorder().inspect(|recorder| recorder.failed(error));
-        }
-    }
-
-    /// Fails the call with this attempt's error.
-    fn end(&mut self, error: FailedAttempt) -> NextStep {
-        let log = self.log.take(&self.plan.method);
-        (self.running, self.hedged) = (None, None);
-        NextStep::End(Err(error.into_call_error(&self.plan.method, log)))
     }
 }
 

@@ -48,6 +48,11 @@ impl EncodedArgs {
         Err(format!("cannot encode the arguments: {fault}; fix their `Serialize` impl"))
     }
 
+    pub(crate) fn kept_bytes(&self) -> usize {
+        let Some((_, body)) = &self.kept else { return 0 };
+        body.first.len() + body.tail.iter().map(Bytes::len).sum::<usize>()
+    }
+
     /// Returns the kept arguments in one piece, if a handler has consumed those of the payload.
     pub(crate) fn replacing(&self, payload: &mut dyn CallPayload) -> Option<(CallCodec, Bytes)> {
         let (codec, body) = self.kept.as_ref().filter(|_| !has_args(payload))?;

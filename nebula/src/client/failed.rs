@@ -63,6 +63,18 @@ impl FailedAttempt {
         Box::new(Self { attempt, term: asked.term, retry, error })
     }
 
+    /// An attempt whose reply matched `failover_if`. Like a rejection, it costs no retry.
+    pub(crate) fn declined(attempt: Attempt, term: DeadlineBudget) -> Box<Self> {
+        let attempt = Attempt {
+            phase: Phase::Reply,
+            outcome: Outcome::Declined,
+            executed: Executed::Yes,
+            ..attempt
+        };
+        let retry = Some(RetryFacts { refused: true, ..RetryFacts::new(rpc::Executed::No, false) });
+        Box::new(Self { attempt, term, retry, error: with(CallError::Disconnected) })
+    }
+
     /// Blames the arguments if a node could not decode a call by name, since the caller is untyped.
     pub(crate) fn explain(&mut self, method: &CalledMethod) {
         if let (CalledMethod::Named(_), Outcome::Unreadable(why)) =

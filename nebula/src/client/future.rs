@@ -63,6 +63,11 @@ impl<'a, M: Method> Unicast<'a, M> {
         let values = CallValues::new(call.args, call.input);
         Self { state: UnicastState::New(call.spec), values }
     }
+
+    /// The call, until its first poll.
+    pub(crate) fn spec(&mut self) -> Option<&mut CallSpec<'a>> {
+        if let UnicastState::New(spec) = &mut self.state { Some(spec) } else { None }
+    }
 }
 
 // Neither the state nor the values are pinned in place.
@@ -343,7 +348,7 @@ fn is_local_in_doubt(spec: &CallSpec<'_>) -> bool {
 fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
     let is_match = match &spec.target {
         CallTarget::Node(id) => *id == own_node.id(),
-        CallTarget::Pick(_) => false,
+        CallTarget::Pick(_) | CallTarget::Among(_) => false,
         CallTarget::Unsaid => {
             spec.policy().prefers_local()
                 && !is_local_in_doubt(spec)
@@ -359,5 +364,8 @@ fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedSer
         }
     };
     let version = spec.shared.options.requirement();
-    is_match && !spec.hedge && version.is_none_or(|version| version.takes(served.version()))
+    is_match
+        && !spec.hedge
+        && spec.options.failover_if().is_none()
+        && version.is_none_or(|version| version.takes(served.version()))
 }

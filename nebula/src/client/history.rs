@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::client::encoding::NegotiatedEncoding;
 use crate::client::reply::NodeRef;
+use crate::client::roster::RosterCache;
 use crate::client::statistics::{CallStatistics, MethodStatistics};
 use crate::context::current_service;
 use crate::contract::MethodInfo;
@@ -52,6 +53,7 @@ impl MethodHistories {
             router: self.routers.get(names.0, names.1),
             statistics: self.statistics.get(names, is_typed),
             latency: LatencyEstimate::default(),
+            rosters: RosterCache::default(),
             encodings: Mutex::default(),
             has_encodings: AtomicBool::new(false),
         })
@@ -68,6 +70,7 @@ pub(crate) struct MethodHistory {
     /// `None` for nebula's own methods.
     pub(crate) statistics: Option<Arc<MethodStatistics>>,
     pub(crate) latency: LatencyEstimate,
+    pub(crate) rosters: RosterCache,
     /// The encodings of nodes that rejected the default encoding, each with the node's incarnation.
     /// Two clients of one method may have different types, so encodings are kept per types key.
     encodings: Mutex<BTreeMap<EncodingKey, (u64, NegotiatedEncoding)>>,

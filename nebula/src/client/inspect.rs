@@ -1,11 +1,16 @@
-//! Inspects a call without making it. Nothing here sends or waits.
+//! Inspects a call without making it.
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 
 use crate::client::call::Call;
 use crate::client::call_spec::CallSpec;
+use crate::client::calling_node::in_runtime;
 use crate::client::candidates::Candidates;
 use crate::client::candidates::add_join_attempts;
 use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
+use crate::client::fanout::targets::{Goal, Targets};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
@@ -39,12 +44,36 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
 
     /// Returns the sorted full names of the topology's nodes that match the call, live or not.
     /// These are the nodes that [`majority`](crate::call::majority) counts. A call without a
-    /// selector matches all declared nodes.
+    /// selector matches all declared nodes, and a replica set yields its members.
     ///
-    /// Empty without a topology, for a client without a node, and with a pick closure, because the
-    /// number of configured nodes is then unknown.
+    /// Otherwise empty if this node has no topology, for a client without a node, and with a pick
+    /// closure.
     pub fn configured_nodes(&self) -> Vec<String> {
         self.spec.configured_nodes()
+    }
+
+    /// Returns the nodes that a multicast call would list as
+    /// [missing](crate::call::Replies::missing) now. Use it before a rollout, and with streams and
+    /// [`first`](Self::first), whose results have no such list.
+    ///
+    /// It waits like the call, and may fetch the providers' topology, but calls no method.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Admin { #[api] async fn reload(&self); }
+    /// # async fn run(admin: AdminClient) {
+    /// for name in admin.reload().missing_nodes().await {
+    ///     println!("{name} would not be reloaded");
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
+        self.spec.missing_nodes()
     }
 }
 
@@ -78,9 +107,24 @@ impl CallSpec<'_> {
         .unwrap_or_else(|| vec![NodeRef::in_process()])
     }
 
+    pub(crate) fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
+        let call = self.node().zip(self.inspect(|query, _| query.plan.clone()));
+        let find = async move {
+            let Some((own_node, mut plan)) = call else { return Vec::new() };
+            let targets = Targets::find(&own_node, &mut plan, &Goal::All, None, true).await;
+            targets.coverage.missing.to_vec()
+        };
+        in_runtime(self.node(), find).boxed()
+    }
+
     /// Returns the declared nodes that match, sorted by name.
     pub(crate) fn configured_nodes(&self) -> Vec<String> {
         let configured = self.inspect(|query, topology| {
+            if let TargetFilter::Among(replicas) = &query.plan.targets {
+                let mut names = Vec::from_iter(replicas.names.iter().map(ToString::to_string));
+                names.sort_unstable();
+                return Some(names);
+            }
             let topology = topology?;
             let declared = |selector: &Selector| topology.configured(selector).into_iter();
             Some(match &query.plan.targets {
@@ -92,7 +136,9 @@ impl CallSpec<'_> {
                     let name = record.map(|record| record.name.clone());
                     name.filter(|name| topology.contains(name)).into_iter().collect()
                 }
-                TargetFilter::Picked(_) | TargetFilter::PickPending => Vec::new(),
+                TargetFilter::Among(_) | TargetFilter::Picked(_) | TargetFilter::PickPending => {
+                    Vec::new()
+                }
             })
         });
         configured.flatten().unwrap_or_default()

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::payload::args::{complete_args, leave_out};
 use crate::payload::codec::CallCodec;
+use crate::payload::method::{Method, Service};
 use crate::service::served::ServedService;
 use crate::service::slot::{ServedServiceRef, ServiceSlot};
 
@@ -45,6 +46,15 @@ pub(crate) struct NamedMethod {
 pub(crate) type MethodContract = (&'static ServiceInfo, &'static MethodInfo);
 
 impl CalledMethod {
+    /// The method `M` of a generated client, whose service may be `renamed`.
+    #[inline]
+    pub(crate) fn typed<M: Method>(renamed: Option<&'static ServiceInfo>) -> Self {
+        let client = const {
+            &ClientType { service: <M::Api as Service>::INFO, client: TypeId::of::<M::Api>() }
+        };
+        Self::Typed(client, M::INFO.under(renamed))
+    }
+
     /// Creates the method with these wire names, with its contract if this process has it.
     pub(crate) fn named(service: &str, name: &str, contract: Option<MethodContract>) -> Self {
         let id = method_id(service, name);

@@ -1,12 +1,14 @@
 //! The options of a call, and of all calls of a client.
 
 use std::hash::Hash;
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula::rpc::admission::Priority;
 use macula::rpc::{Headers, MAX_EXTENSIONS};
 
 use crate::client::headers::CallHeaders;
+use crate::client::replicas::FailoverPredicate;
 use crate::client::reply::ReplyMetadataSlot;
 use crate::cluster::routing::{Routing, Score, Share};
 use crate::cluster::{IntoSelector, Selector, VersionRequirement};
@@ -38,6 +40,9 @@ struct RareOptions {
     routing: Routing,
     share_key: Option<StickyKey>,
     stragglers: Option<Stragglers>,
+    straggler_budget: Option<usize>,
+    deadline_margin: Option<Duration>,
+    failover_if: Option<Arc<FailoverPredicate>>,
     wait: Option<ProviderWaitLimit>,
     headers: CallHeaders,
     /// An interceptor's rejection.
@@ -82,8 +87,39 @@ impl Options {
         self
     }
 
+    /// Limits the memory that this node's stragglers hold for each destination. The default is
+    /// 32 MiB, and `usize::MAX` removes the limit.
+    ///
+    /// A straggler counts with its encoded arguments plus 4 KiB. If it does not fit when its call
+    /// is decided, it is cancelled, so it may have run in part, and is
+    /// [reported](crate::call::Votes::stragglers). One straggler per destination always fits. All
+    /// clients of a node share the count, and each applies its own limit.
+    ///
+    /// ```
+    /// let options = nebula::Options::default().straggler_budget(256 << 20);
+    /// ```
+    pub fn straggler_budget(mut self, bytes: usize) -> Self {
+        self.extra().straggler_budget = Some(bytes);
+        self
+    }
+
+    /// Makes a multicast call or a scatter in a handler end this long before the handler's
+    /// deadline, so that the handler can still reply with partial results.
+    ///
+    /// The default is a tenth of the handler's remaining time, and at most 500 ms. If less than the
+    /// margin remains, nothing is sent.
+    ///
+    /// ```
+    /// let options = nebula::Options::default().deadline_margin(std::time::Duration::from_secs(1));
+    /// ```
+    pub fn deadline_margin(mut self, margin: Duration) -> Self {
+        self.extra().deadline_margin = Some(margin);
+        self
+    }
+
     /// Makes calls wait for a provider, up to their deadline, and sends them as soon as one is
-    /// known. Use it in programs that may start long before the services they need.
+    /// known. Use it in programs that may start long before the services they need. A quorum waits
+    /// until it has enough providers.
     ///
     /// Without this or [`no_wait`](Self::no_wait), a call waits only while a provider is likely to
     /// appear, within its deadline:
@@ -238,6 +274,23 @@ impl Options {
 
     pub(crate) fn provider_wait(&self) -> Option<ProviderWaitLimit> {
         self.extra.as_ref()?.wait
+    }
+
+    pub(crate) fn straggler_budget_option(&self) -> Option<usize> {
+        self.extra.as_ref()?.straggler_budget
+    }
+
+    pub(crate) fn deadline_margin_option(&self) -> Option<Duration> {
+        self.extra.as_ref()?.deadline_margin
+    }
+
+    #[inline]
+    pub(crate) fn failover_if(&self) -> Option<&Arc<FailoverPredicate>> {
+        self.extra.as_ref()?.failover_if.as_ref()
+    }
+
+    pub(crate) fn set_failover_if(&mut self, predicate: FailoverPredicate) {
+        self.extra().failover_if = Some(Arc::new(predicate));
     }
 
     pub(crate) fn stragglers_option(&self) -> Option<Stragglers> {

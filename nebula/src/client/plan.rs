@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::directory::View;
 use macula::identity::NodeId;
 use macula::rpc::{DeadlineBudget, Headers};
 use tokio::time::Instant;
@@ -17,6 +18,7 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
 use crate::client::history::MethodHistory;
 use crate::client::method::CalledMethod;
+use crate::client::replicas::{FailoverPredicate, ReplicaSet};
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
 use crate::client::routing::CallRouting;
 use crate::client::statistics::CallRecorder;
@@ -42,6 +44,9 @@ pub(crate) struct CallPlan {
     pub(crate) targets: TargetFilter,
     /// The load-balancing policy.
     pub(crate) policy: Policy,
+    /// Whether the order of the replica set replaces the policy.
+    pub(crate) is_ordered: bool,
+    pub(crate) failover_if: Option<Arc<FailoverPredicate>>,
     /// The preference, share and score, if the call has any.
     pub(crate) routing: Option<Arc<CallRouting>>,
     /// The version that the service must have.
@@ -95,6 +100,7 @@ pub(crate) enum TargetFilter {
     AnyNode,
     Selector(Selector),
     Node(NodeId),
+    Among(Arc<ReplicaSet>),
     /// The nodes that a closure will pick from those that serve the method.
     PickPending,
     /// The nodes that a closure picked, and no others.
@@ -107,11 +113,13 @@ impl CallPlan {
         let CallSpec { shared, method, options, .. } = spec;
         let targets = match &spec.target {
             CallTarget::Node(id) => TargetFilter::Node(*id),
+            CallTarget::Among(replicas) => TargetFilter::Among(Arc::clone(replicas)),
             CallTarget::Pick(_) => TargetFilter::PickPending,
             CallTarget::Unsaid => {
                 spec.selector().cloned().map_or(TargetFilter::AnyNode, TargetFilter::Selector)
             }
         };
+        let has_replicas = matches!(targets, TargetFilter::Among(_));
         let has_selector = matches!(targets, TargetFilter::Selector(_));
         let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
         let info = method.contract().map(|(_, info)| info);
@@ -131,6 +139,8 @@ impl CallPlan {
             idempotent: info.is_some_and(MethodInfo::is_idempotent),
             targets,
             policy,
+            is_ordered: has_replicas && options.policy_option().is_none(),
+            failover_if: options.failover_if().cloned(),
             routing: CallRouting::new(spec),
             version: shared.options.requirement().cloned(),
             started: start.started,
@@ -145,6 +155,7 @@ impl CallPlan {
             headers: start.headers,
             metadata: options.metadata().cloned(),
             is_near_only: has_near_object
+                || has_replicas
                 || options.is_near_only()
                 || shared.options.is_near_only(),
             bridged_id: None,
@@ -183,7 +194,8 @@ impl CallPlan {
     /// Whether the call is not pinned to a node, so that its result can be compared across nodes.
     #[inline]
     pub(crate) fn is_comparable(&self) -> bool {
-        !matches!(self.targets, TargetFilter::Node(_))
+        !matches!(self.targets, TargetFilter::Node(_) | TargetFilter::Among(_))
+            && self.failover_if.is_none()
             && !matches!(self.policy, Policy::Sticky(_) | Policy::Keyed(_))
     }
 
@@ -246,8 +258,7 @@ impl CallPlan {
     /// node's first compatible signature key.
     fn find_key(&self, own_node: &CallingNode, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
         let view = own_node.mesh.view();
-        let providers = view.providers(self.wire_id()).iter();
-        let keys = || providers.clone().filter(|one| one.node == *node).map(|one| one.key);
+        let keys = || served_keys(&view, self.wire_id(), node);
         let served = own.filter(|own| keys().any(|key| key == *own));
         let served = served.or_else(|| keys().find(|key| self.accepts_signature(*key)));
         served.or(own).or_else(|| self.method.key()).unwrap_or_default()
@@ -274,6 +285,17 @@ impl CallPlan {
     pub(crate) fn remaining(&self) -> Duration {
         self.term.deadline().saturating_duration_since(Instant::now())
     }
+}
+
+/// The signature keys under which `node` serves a method.
+pub(crate) fn served_keys(
+    view: &View,
+    method: u64,
+    node: &NodeId,
+) -> impl Iterator<Item = [u8; 8]> {
+    let providers = view.providers(method);
+    let first = providers.partition_point(|one| one.node < *node);
+    providers[first..].iter().take_while(|one| one.node == *node).map(|one| one.key)
 }
 
 /// The start time, deadline and headers of a call.

@@ -3,6 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod fanout_error;
+pub(crate) mod late;
 pub(crate) mod topology_mismatch;
 
 use std::convert::Infallible;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use macula::identity::NodeId;
 use macula::rpc::Headers;
 
+use self::late::{LateResults, ReplyDecoder};
 use crate::client::error::CallError;
 pub use crate::cluster::logic::snapshot::NodeRef;
 
@@ -44,10 +46,15 @@ impl NodeRef {
 
     /// The placeholder `NodeRef` for a service that is called without a node.
     pub(crate) fn in_process() -> Self {
-        Self { id: NodeId::from_bytes([0; 32]), name: IN_PROCESS.into() }
+        Self::absent(IN_PROCESS.into())
     }
 
-    /// The node's id, or `None` for a service that is called without a node.
+    /// The placeholder for a name that no eligible node has.
+    pub(crate) fn absent(name: Arc<str>) -> Self {
+        Self { id: NodeId::from_bytes([0; 32]), name }
+    }
+
+    /// The node's id, or `None` for a placeholder.
     pub(crate) fn node(&self) -> Option<NodeId> {
         (self.id != NodeId::from_bytes([0; 32])).then_some(self.id)
     }
@@ -126,7 +133,22 @@ impl<T, E> From<Reply<T>> for Entry<T, E> {
 pub struct Replies<T, E = Infallible> {
     entries: Vec<Entry<T, E>>,
     pub(crate) tally: Option<QuorumTally>,
+    pub(crate) coverage: Coverage,
     pub(crate) reply_headers: ReplyHeadersByNode,
+}
+
+/// The nodes that a multicast call should have reached.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Coverage {
+    pub(crate) total: usize,
+    pub(crate) missing: Arc<[String]>,
+}
+
+impl Coverage {
+    pub(crate) fn set_missing(&mut self, mut names: Vec<String>) {
+        names.sort_unstable();
+        self.missing = if names.is_empty() { Arc::default() } else { names.into() };
+    }
 }
 
 /// The required and the actual number of successes.
@@ -138,10 +160,11 @@ pub(crate) struct QuorumTally {
 
 impl<T, E> Replies<T, E> {
     pub(crate) fn new(entries: Vec<Entry<T, E>>, tally: Option<QuorumTally>) -> Self {
-        Self { entries, tally, reply_headers: ReplyHeadersByNode::default() }
+        let coverage = Coverage::default();
+        Self { entries, tally, coverage, reply_headers: ReplyHeadersByNode::default() }
     }
 
-    /// The number of nodes that were called.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -174,7 +197,43 @@ impl<T, E> Replies<T, E> {
         self.reply_headers.get(node)
     }
 
-    /// Whether every node succeeded.
+    /// The sorted names of the nodes that should have been called, but were not eligible:
+    ///
+    /// - members of the [replica set](crate::Call::among), which also have an entry;
+    /// - nodes that the selector names;
+    /// - matching nodes in the topology of this node, or else of the providers. Without a selector,
+    ///   nodes that this node has seen running in another role are left out;
+    /// - matching providers that this node has seen and that are now lost, drained, paused or
+    ///   incompatible, until they leave gracefully or `nebula forget` names them;
+    /// - matching nodes that were drained before this node could see their services.
+    ///
+    /// Empty for nodes that a closure picked. Unreachable clusters count only in
+    /// [`total`](Self::total).
+    pub fn missing(&self) -> &[String] {
+        &self.coverage.missing
+    }
+
+    /// The number of nodes that should exist: the targets and the [missing](Self::missing) nodes.
+    /// For a [`majority`](crate::call::majority), the number of which it needed more than half.
+    pub fn total(&self) -> usize {
+        self.coverage.total
+    }
+
+    /// Whether every node succeeded, and none is [missing](Self::missing).
+    ///
+    /// ```
+    /// # fn check(replies: nebula::Replies<()>) {
+    /// if !replies.is_complete() {
+    ///     println!("{} failed; not called: {:?}", replies.failures().count(), replies.missing());
+    /// }
+    /// # }
+    /// ```
+    pub fn is_complete(&self) -> bool {
+        self.all_ok() && self.len() >= self.total()
+    }
+
+    /// Whether every entry is a success. Unlike [`is_complete`](Self::is_complete), this ignores
+    /// nodes without an entry.
     pub fn all_ok(&self) -> bool {
         self.iter().all(|entry| entry.result.is_ok())
     }
@@ -215,13 +274,15 @@ impl<'a, T, E> IntoIterator for &'a Replies<T, E> {
 /// The result of a quorum that was reached: at least the required number of successes, each from a
 /// different node, and all other results that had arrived by then.
 ///
-/// It does not contain nodes that had not replied when the quorum was reached. Iterating by value
+/// Later results are in [`stragglers`](Self::stragglers). Iterating by value
 /// returns the successes first, then the rest.
 #[derive(Clone, Debug)]
 pub struct Votes<T, E = Infallible> {
     pub(crate) successes: Vec<Reply<T>>,
     pub(crate) failures: Vec<Entry<T, E>>,
     pub(crate) required: usize,
+    pub(crate) coverage: Coverage,
+    pub(crate) late: Option<(Arc<LateResults>, ReplyDecoder<T, E>)>,
     pub(crate) reply_headers: ReplyHeadersByNode,
 }
 
@@ -241,6 +302,16 @@ impl<T, E> Votes<T, E> {
     /// are only as trustworthy as the node, and are subject to the limits of [`Headers`].
     pub fn headers(&self, node: NodeId) -> Option<&Headers> {
         self.reply_headers.get(node)
+    }
+
+    /// The nodes that should have been called but were not: see [`Replies::missing`].
+    pub fn missing(&self) -> &[String] {
+        &self.coverage.missing
+    }
+
+    /// The number of nodes that should exist: see [`Replies::total`].
+    pub fn total(&self) -> usize {
+        self.coverage.total
     }
 
     /// The number of successes that were needed.

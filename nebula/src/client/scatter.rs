@@ -1,19 +1,87 @@
-//! Scatter-gather: calls one method on many nodes, with different arguments for each.
+//! Scatter-gather: calls one method many times, with different arguments for each work item or
+//! node.
 
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt;
+use futures_util::stream::{self, BoxStream, StreamExt};
 
 use crate::client::call::Call;
-use crate::client::call_spec::CallTarget;
-use crate::client::error::candidate_report::CandidateReport;
+use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::error::CallError;
 use crate::client::fanout::multicast::Multicast;
-use crate::client::fanout::targets::PreparedCall;
+use crate::client::fanout::prepared::PreparedCall;
+use crate::client::future::Unicast;
+use crate::client::margin::DeadlineMargin;
+use crate::client::method::CalledMethod;
+use crate::client::plan::CallStart;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::threshold::AnyTarget;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::streams::SentToMany;
 use crate::payload::values::CallValues;
+
+type ItemResult<I, M> = (I, Result<Value<M>, CallError<Error<M>>>);
+
+/// Makes one unicast call per work item, and yields each item with its result as that arrives.
+///
+/// At most `max_in_flight` calls (at least 1) run concurrently. Each has its own options and
+/// [replica set](Call::among), fails over alone, and may be [hedged](Call::hedge). Its timeout
+/// starts with its turn. In a handler, all calls [end early](crate::Options::deadline_margin), and
+/// the items whose turn has not come by then fail without running.
+///
+/// ```
+/// use futures_util::StreamExt;
+/// use nebula::call::scatter_each;
+/// # #[nebula::service(global)]
+/// # trait Index { #[api(idempotent)] async fn count(&self, shard: usize) -> u64; }
+///
+/// async fn count(index: &IndexClient, replicas: &[Vec<String>]) -> nebula::Result<u64> {
+///     let shards = 0..replicas.len();
+///     let mut counts = scatter_each(shards, 16, |&at| index.count(at).among(&replicas[at]));
+///     let mut sum = 0;
+///     while let Some((_shard, count)) = counts.next().await {
+///         sum += count?;
+///     }
+///     Ok(sum)
+/// }
+/// ```
+///
+/// # Cancel safety
+///
+/// A dropped `next()` loses no result. Dropping the stream cancels the calls in flight, and starts
+/// no others.
+pub fn scatter_each<'a, 'c: 'a, I, M, C>(
+    items: impl IntoIterator<Item = I, IntoIter: Send + 'a>,
+    max_in_flight: usize,
+    mut call: impl FnMut(&I) -> C + Send + 'a,
+) -> BoxStream<'a, ItemResult<I, M>>
+where
+    I: Send + 'a,
+    M: Method,
+    C: IntoFuture<IntoFuture = Unicast<'c, M>>,
+{
+    let mut margin = None;
+    let calls = stream::iter(items).map(move |item| {
+        let mut call = call(&item).into_future();
+        if let Some(spec) = call.spec()
+            && let Some(margin) = margin.get_or_insert_with(|| DeadlineMargin::new(spec))
+        {
+            end_early(spec, margin);
+        }
+        call.map(|result| (item, result))
+    });
+    calls.buffer_unordered(max_in_flight.max(1)).boxed()
+}
+
+fn end_early(spec: &mut CallSpec<'_>, margin: &DeadlineMargin) {
+    let CallStart { started, term, .. } = CallStart::now(spec).0;
+    let deadline = margin.apply(term).deadline();
+    if deadline < term.deadline() {
+        spec.options.timeout = Some(deadline.saturating_duration_since(started));
+        spec.options.max_extensions = Some(0);
+    }
+}
 
 /// Calls each of `nodes` with its own arguments, and gathers the replies like any multicast call.
 ///
@@ -21,8 +89,8 @@ use crate::payload::values::CallValues;
 /// exactly that node, with its own options. A listed node that is gone, or does not serve the
 /// method, gets an entry with an error.
 ///
-/// **A node that is listed twice is called once**, and its other items are dropped without an
-/// error, so group the work by node.
+/// **A node that is listed twice is called once**, and its other items are dropped with a warning
+/// in the log. For one call per shard, use [`scatter_each`].
 ///
 /// List the nodes that should exist. [`Node::nodes`](crate::Node::nodes) omits lost nodes, so with
 /// that list their work is skipped silently, and `majority()` counts only the survivors.
@@ -58,7 +126,9 @@ where
     M::Shape: SentToMany,
 {
     let mut listed = BTreeSet::new();
+    let mut items = 0;
     let calls = nodes.into_iter().filter_map(|node| {
+        items += 1;
         let target: NodeRef = node.clone().into();
         let Call { mut spec, args, input, .. } = listed.insert(target.id).then(|| call(&node))?;
         // One missing node must not hold up the others.
@@ -66,17 +136,31 @@ where
         Some((target, spec, Box::new(CallValues::<M>::new(args, input))))
     });
     let calls = Vec::from_iter(calls);
+    if items > calls.len() {
+        warn_of_duplicates(M::INFO.service_name(), M::INFO.method_name(), items - calls.len());
+    }
     let own_node = calls.first().and_then(|(_, spec, _)| spec.node());
-    Multicast::new(own_node, crate::client::fanout::decode_typed::<M>, move |kind| {
+    Multicast::new(own_node, crate::client::fanout::decode_typed::<M>, move |goal| {
         let prepare = async move {
             let mut parts = Vec::with_capacity(calls.len());
             for (target, spec, payload) in calls {
-                let part = PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind);
+                let part =
+                    PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), goal.clone());
                 parts.push((target, part.await));
             }
-            let report = CandidateReport::new(M::INFO.service_name(), M::INFO.method_name());
-            PreparedCall::merge(parts, report)
+            PreparedCall::merge(parts, CalledMethod::typed::<M>(None))
         };
         prepare.boxed()
     })
+}
+
+fn warn_of_duplicates(service: &str, method: &str, dropped: usize) {
+    tracing::warn!(
+        target: "nebula::client::fanout",
+        service,
+        method,
+        dropped,
+        "`scatter` drops the items of nodes that are listed again; use `scatter_each` to make one \
+         call per item"
+    );
 }

@@ -161,6 +161,11 @@ impl StoredCall {
         fallible: bool,
     ) -> Result<Self, String> {
         let CallSpec { shared, options, .. } = spec;
+        if matches!(spec.target, CallTarget::Among(_)) || options.failover_if().is_some() {
+            return Err(
+                "`among` and `failover_if` are not supported; select nodes with `on`".into()
+            );
+        }
         if !matches!(spec.target, CallTarget::Unsaid) || shared.options.requirement().is_some() {
             return Err(
                 "`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned()

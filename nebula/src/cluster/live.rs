@@ -1,25 +1,33 @@
 //! Maintains a read-optimized view of the cluster: the node snapshot, the callers, and the nodes
 //! over which a majority is computed.
 
+mod seen;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use macula::Mesh;
-use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
+use macula::directory::{NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
+use self::seen::{SeenProvider, forget_departed};
 use super::call_history::{CallMetricsSampler, ServedCallHistory};
 use super::callers::{CallerDirectory, caller};
 use super::gauge::GaugeRegistry;
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
 use super::logic::gauges::GaugeValues;
+use super::peer_topologies::PeerTopologies;
 use super::sample::UsageSampler;
-use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
+use super::{NodeFacts, NodeInfo, Nodes, Runtime};
 use crate::cluster::logic::contract_conflict::ContractConflict;
 use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::context::Caller;
@@ -30,8 +38,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a refresh is this value times the node count or the largest per-node service
 /// count, whichever is greater. The pause is more than ten times as long as the refresh itself.
 const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
-/// The maximum number of remembered nodes.
-const MAX_REMEMBERED_NODES: usize = 16_384;
 
 /// The known state of the cluster.
 #[derive(Debug)]
@@ -44,21 +50,19 @@ pub(crate) struct LiveCluster {
     /// Changes with each snapshot.
     #[cfg(feature = "testing")]
     pub(crate) refreshed: tokio::sync::watch::Sender<()>,
+    /// Incremented whenever a roster may have changed.
+    revision: watch::Sender<u64>,
+    pub(crate) topologies: PeerTopologies,
+    /// When this node first had a peer.
+    joined_at: OnceLock<Instant>,
+    /// Whether this node has had the records of all members at some time since then.
+    has_synced: AtomicBool,
     seen: Mutex<BTreeMap<String, SeenProvider>>,
     /// Duplicate names among live nodes that have already been warned about.
     shared_names: Mutex<BTreeSet<String>>,
     /// Topology conflicts that have already been warned about.
     conflicts: Mutex<ConflictLog>,
     contract_conflicts: Mutex<ContractConflicts>,
-}
-
-/// The latest node with a given name that has served methods and has not left gracefully.
-#[derive(Clone, Debug)]
-struct SeenProvider {
-    record: Arc<NodeRecord>,
-    methods: BTreeSet<u64>,
-    /// The methods that the node served earlier but no longer serves, at most [`MAX_METHODS`].
-    withdrawn: BTreeSet<u64>,
 }
 
 /// The view of the cluster at the last refresh.
@@ -71,7 +75,12 @@ struct LastRefresh {
 
 impl LiveCluster {
     pub(crate) fn new() -> Self {
+        let revision = watch::Sender::new(0);
         Self {
+            topologies: PeerTopologies::new(revision.clone()),
+            revision,
+            joined_at: OnceLock::new(),
+            has_synced: AtomicBool::new(false),
             nodes: ArcSwap::from_pointee(Nodes::new(Vec::new())),
             served_calls: ServedCallHistory::default(),
             gauges: GaugeRegistry::default(),
@@ -100,40 +109,33 @@ impl LiveCluster {
         &self.served_calls
     }
 
-    /// Counts the distinct node names that match the selector and have served the method. Includes
-    /// crashed nodes, but not nodes that have left gracefully.
-    pub(crate) fn seen_serving(&self, mesh: &Mesh, method: u64, selector: &Selector) -> usize {
-        self.remember(mesh, &mesh.view());
-        let seen = self.seen.lock();
-        let counts = |(name, seen): &(&String, &SeenProvider)| {
-            seen.methods.contains(&method) && selector.matches(name, &seen.record.tags)
-        };
-        seen.iter().filter(counts).count()
+    pub(crate) fn revision(&self) -> u64 {
+        *self.revision.borrow()
     }
 
-    /// Whether the live node with this name serves the method or has served it since it joined.
-    pub(crate) fn has_served(&self, name: &str, method: u64) -> bool {
-        let seen = self.seen.lock();
-        seen.get(name)
-            .is_some_and(|seen| seen.methods.contains(&method) || seen.withdrawn.contains(&method))
+    pub(crate) async fn changed_since(&self, revision: u64) {
+        // `self` holds the sender, so the channel stays open.
+        let _ = self.revision.subscribe().wait_for(|now| *now != revision).await;
     }
 
-    /// Maps each node name that `wanted` accepts to the wire ids of the methods that the node has
-    /// served. Includes crashed nodes, but not nodes that have left gracefully.
-    pub(crate) fn seen(
-        &self,
-        mesh: &Mesh,
-        wanted: impl Fn(&str) -> bool,
-    ) -> BTreeMap<String, BTreeSet<u64>> {
-        self.remember(mesh, &mesh.view());
-        let seen = self.seen.lock();
-        let seen = seen.iter().filter(|(name, _)| wanted(name));
-        seen.map(|(name, seen)| (name.clone(), seen.methods.clone())).collect()
+    pub(crate) fn joined_at(&self) -> Option<Instant> {
+        self.joined_at.get().copied()
+    }
+
+    /// Whether this node's own join is complete. Other nodes that join later do not change that.
+    pub(crate) fn has_synced(&self, mesh: &Mesh) -> bool {
+        self.has_synced.load(Relaxed)
+            || (mesh.has_joined() && mesh.with_view(|it| it.is_complete()))
     }
 
     /// Updates the state from the current view of the mesh.
     pub(crate) fn refresh(&self, mesh: &Mesh, callers: &CallerDirectory) {
+        let has_joined = mesh.has_joined();
         let view = mesh.view();
+        if has_joined && view.nodes().len() > 1 {
+            self.joined_at.get_or_init(Instant::now);
+            self.has_synced.fetch_or(view.is_complete(), Relaxed);
+        }
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
         let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));
         let known =
@@ -143,6 +145,7 @@ impl LiveCluster {
                 Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
             });
         self.nodes.store(Arc::new(Nodes::new(known.collect())));
+        self.revision.send_modify(|revision| *revision += 1);
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
         let mut last_refresh = self.last_refresh.lock();
@@ -199,7 +202,7 @@ impl LiveCluster {
             tracing::warn!(
                 target: "nebula::cluster::live",
                 id = %conflict.node.id,
-                "{conflict}: majorities among nodes with different topologies are rejected; give \
+                "{conflict}: majorities are rejected where the topologies differ in voters; give \
                  all nodes the same topology, at startup or with `Node::reload_topology`"
             );
         }
@@ -226,45 +229,6 @@ impl LiveCluster {
         }
         current
     }
-
-    fn remember(&self, mesh: &Mesh, view: &View) {
-        let mut seen = self.seen.lock();
-        for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
-            let known = seen.get(&record.name);
-            if known.is_some_and(|seen| Arc::ptr_eq(&seen.record, record)) {
-                continue;
-            }
-            if record.status != NodeStatus::Serving {
-                if known.is_some_and(|seen| seen.record.node == record.node) {
-                    seen.remove(&record.name);
-                }
-            } else if seen.len() < MAX_REMEMBERED_NODES || known.is_some() {
-                let methods = record.services.iter().flat_map(|service| &service.methods);
-                let methods: BTreeSet<_> = methods.map(|method| method.id).collect();
-                let same = known.filter(|seen| seen.record.node == record.node);
-                let before = same.into_iter().flat_map(|seen| seen.methods.union(&seen.withdrawn));
-                let withdrawn = before.filter(|id| !methods.contains(id)).take(MAX_METHODS);
-                let withdrawn = withdrawn.copied().collect();
-                let record = record.clone();
-                seen.insert(record.name.clone(), SeenProvider { record, methods, withdrawn });
-            }
-        }
-        forget_departed(&mut seen, view, |node| mesh.record(node));
-    }
-}
-
-/// Removes the nodes that have left gracefully. Their `last` record may have arrived together with
-/// the notice of their departure.
-fn forget_departed(
-    seen: &mut BTreeMap<String, SeenProvider>,
-    view: &View,
-    last: impl Fn(&NodeId) -> Option<Arc<NodeRecord>>,
-) {
-    seen.retain(|_, seen| {
-        let node = &seen.record.node;
-        view.node(node).is_some()
-            || last(node).is_none_or(|last| last.status == NodeStatus::Serving)
-    });
 }
 
 /// The parts of a node that [`follow`] keeps up to date.
@@ -433,33 +397,5 @@ mod tests {
 
     impl Idle for Nothing {
         async fn ping(&self) {}
-    }
-
-    #[test]
-    fn departed_nodes_are_forgotten_and_crashed_ones_kept() {
-        let id = |number| NodeId::from_bytes([number; 32]);
-        let names = ["left", "crashed", "long gone"];
-        let record = |node: &NodeId, status| NodeRecord {
-            node: *node,
-            incarnation: 1,
-            version: 1,
-            name: "any".into(),
-            tags: [].into(),
-            addrs: Vec::new(),
-            status,
-            services: Vec::new(),
-            topology: None,
-        };
-        let seen = |number| {
-            let record = record(&id(number), NodeStatus::Serving).into();
-            SeenProvider { record, methods: [7].into(), withdrawn: BTreeSet::new() }
-        };
-        let mut all = names.into_iter().zip(1..).map(|(name, n)| (name.into(), seen(n))).collect();
-        forget_departed(&mut all, &View::default(), |node| match *node {
-            node if node == id(1) => Some(record(&node, NodeStatus::Draining).into()),
-            node if node == id(2) => Some(record(&node, NodeStatus::Serving).into()),
-            _ => None,
-        });
-        assert_eq!(all.into_keys().collect::<Vec<_>>(), ["crashed", "long gone"]);
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod gauge;
 pub(crate) mod instances;
 pub(crate) mod live;
 pub(crate) mod logic;
+pub(crate) mod peer_topologies;
 pub(crate) mod routes;
 pub(crate) mod routing;
 pub(crate) mod sample;

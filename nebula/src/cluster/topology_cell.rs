@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use bytes::Bytes;
 use macula::Mesh;
 use macula::sync::Mutex;
 use tokio::runtime::Handle;
 
 use crate::cluster::logic::topology::{Topology, TopologyHash};
+use crate::cluster::peer_topologies;
 use crate::contract::{ServiceInfo, parse_selector};
 use crate::error::{Error, Result};
 
@@ -17,18 +19,20 @@ use crate::error::{Error, Result};
 pub(crate) struct DeclaredTopology {
     pub(crate) topology: Arc<Topology>,
     pub(crate) hash: TopologyHash,
+    /// The topology as it is sent to other nodes.
+    lines: Bytes,
 }
 
 impl DeclaredTopology {
     pub(crate) fn new(topology: Topology) -> Self {
-        Self { hash: topology.hash(), topology: topology.into() }
+        Self { hash: topology.hash(), lines: topology.to_lines().into(), topology: topology.into() }
     }
 }
 
 /// The current topology of a node, which can be replaced while the node runs.
 #[derive(Debug)]
 pub(crate) struct TopologyCell {
-    current: ArcSwapOption<DeclaredTopology>,
+    current: Arc<ArcSwapOption<DeclaredTopology>>,
     /// Held while the topology is replaced, so that the announced hash is that of the current one.
     replacing: Mutex<()>,
     /// The services whose client attributes have been validated, each with the topology hash at
@@ -42,9 +46,7 @@ impl TopologyCell {
     /// Must be called on the runtime of the node.
     pub(crate) fn new(topology: Option<Topology>) -> Self {
         Self {
-            current: ArcSwapOption::new(
-                topology.map(|topology| DeclaredTopology::new(topology).into()),
-            ),
+            current: Arc::new(ArcSwapOption::from_pointee(topology.map(DeclaredTopology::new))),
             replacing: Mutex::default(),
             clients: Mutex::default(),
             runtime: Handle::current(),
@@ -54,6 +56,14 @@ impl TopologyCell {
     /// The current topology.
     pub(crate) fn load(&self) -> Option<Arc<DeclaredTopology>> {
         self.current.load_full()
+    }
+
+    /// The service from which other nodes fetch the current topology.
+    pub(crate) fn service(&self) -> macula::rpc::Service {
+        let current = Arc::clone(&self.current);
+        peer_topologies::service(move || {
+            current.load().as_ref().map(|it| it.lines.clone()).unwrap_or_default()
+        })
     }
 
     /// Logs a warning if an attribute of the service matches no declared node, once for each
@@ -81,6 +91,9 @@ impl TopologyCell {
     ) -> Result<()> {
         let _replacing = self.replacing.lock();
         let _entered = self.runtime.enter();
+        if self.current.load().is_none() && !mesh.is_hidden() {
+            mesh.serve(self.service()).map_err(Error::new)?;
+        }
         mesh.set_topology(Some(declared.hash.to_bytes())).map_err(Error::new)?;
         let declared = Arc::new(declared);
         let old = self.current.swap(Some(Arc::clone(&declared)));

@@ -143,8 +143,8 @@ pub enum Stragglers {
     /// The calls are cancelled. Running handlers are dropped at their next await, and requests that
     /// were not sent yet are not sent.
     Cancel,
-    /// The calls run in the background until they finish, or until the deadline of the call. Their
-    /// replies are dropped. Requests that were not sent yet are sent.
+    /// The calls run in the background until they finish, or until the deadline of the call, within
+    /// a [budget](crate::Options::straggler_budget). Requests that were not sent yet are sent.
     Finish,
 }
 

@@ -136,6 +136,7 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
         client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
     };
     let (mut others, mut calls) = (witnesses(node).into_iter(), FuturesUnordered::new());
+    node.live().forget(name);
     let mut was_known = node.history().table.lock().forget(name);
     loop {
         calls.extend(others.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(tell));

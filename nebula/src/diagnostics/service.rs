@@ -82,7 +82,9 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn forget(&self, name: String) -> bool {
-        self.node().is_some_and(|node| node.history().table.lock().forget(&name))
+        let Some(node) = self.node() else { return false };
+        node.live().forget(&name);
+        node.history().table.lock().forget(&name)
     }
 
     async fn drain(&self, within: Duration) -> Vec<String> {

@@ -3,6 +3,7 @@
 mod growth;
 mod links;
 mod local_calls;
+mod stragglers;
 
 use std::alloc::System;
 

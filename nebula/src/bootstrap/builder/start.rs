@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -144,6 +145,10 @@ impl NodeBuilder {
                 };
                 mesh = mesh.service(export(&slot, &served, &callers, options));
             }
+            let topology = TopologyCell::new(settings.topology);
+            if topology.load().is_some() && !settings.hidden {
+                mesh = mesh.service(topology.service());
+            }
             let mesh = mesh.start().await.map_err(Error::new)?;
             if let Some(warning) = warning {
                 warning.log(&settings.name);
@@ -194,14 +199,17 @@ impl NodeBuilder {
                 slots,
                 contracts,
                 dropped_fields,
-                topology: TopologyCell::new(settings.topology),
+                topology,
                 routing: RoutingTable::new(settings.routing),
                 routes: ProviderCache::default(),
+                local_routes: ProviderCache::default(),
                 far_routes: ProviderCache::default(),
                 histories: MethodHistories::new(routers, statistics),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
                 background: BackgroundCalls::new(Handle::current()),
+                stragglers: Arc::default(),
+                warned_of_total: Mutex::default(),
                 cast_windows: Arc::default(),
                 order: Arc::default(),
                 defaults,

@@ -85,7 +85,7 @@ impl Candidates {
             nodes
         });
         let bridged_id = Some(id);
-        (!nodes.is_empty()).then_some(Self { nodes, itself: None, complete: false, bridged_id })
+        (!nodes.is_empty()).then_some(Self { nodes, itself: None, bridged_id })
     }
 
     /// Returns bridges instead of these nodes if all the nodes are unresponsive and a bridge is

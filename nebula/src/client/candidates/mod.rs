@@ -5,6 +5,7 @@
 //! closure choose, and [`far`] finds bridges to other clusters.
 
 pub(crate) mod far;
+pub(crate) mod names;
 pub(crate) mod pick;
 mod providers;
 pub(crate) mod query;
@@ -25,29 +26,18 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
-use crate::cluster::{Selector, Topology};
 use crate::contract::ProviderWaitLimit;
 use crate::contract::method::SignatureKey;
 
-/// The nodes that serve a method and match the targets of the call, sorted by name.
+/// The nodes that serve a method and match the targets of the call, sorted by name or in the order
+/// of its replica set.
 #[derive(Debug, Default)]
 pub(crate) struct Candidates {
     pub(crate) nodes: Arc<[NodeRef]>,
     /// The index of the local node among the candidates.
     pub(crate) itself: Option<usize>,
-    /// Whether this node had joined its cluster and knew the services of every live node.
-    pub(crate) complete: bool,
     /// The wire id of the method on the nodes, if they are bridges.
     pub(crate) bridged_id: Option<u64>,
-}
-
-/// The condition for which a call waits before it is sent.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum WaitUntil {
-    /// At least one candidate is known.
-    AnyCandidate,
-    /// All possible candidates are known. After two seconds, at least one is enough.
-    AllCandidates,
 }
 
 /// The reason why a call has no candidate.
@@ -101,12 +91,11 @@ impl Candidates {
     pub(crate) async fn find(
         own_node: &CallingNode,
         plan: &mut CallPlan,
-        wait: WaitUntil,
     ) -> Result<Self, NoCandidates> {
         match Self::known(own_node, plan) {
             Some(found) => found,
             // The future is large, and hardly any call needs it.
-            None => Box::pin(Self::wait_for(own_node, plan, wait)).await,
+            None => Box::pin(Self::wait_for(own_node, plan)).await,
         }
     }
 
@@ -125,12 +114,18 @@ impl Candidates {
         {
             return Some(Err(NoCandidates::Final(plan.why().fault(&unknown.to_string()))));
         }
+        if let TargetFilter::Among(replicas) = &plan.targets
+            && replicas.sets.iter().any(Vec::is_empty)
+        {
+            let why = "the replica set is empty; pass at least one node name to `among`";
+            return Some(Err(NoCandidates::Final(plan.why().fault(why))));
+        }
         if !own_node.mesh.has_joined() {
             return None;
         }
         own_node.mesh.with_view(|view| {
             match view.is_complete().then(|| Self::search(own_node, plan, view))? {
-                Ok(found) => Some(Ok(Self { complete: true, ..found })),
+                Ok(found) => Some(Ok(found)),
                 Err(none) => {
                     (!Self::provider_may_appear(own_node, plan, view, &none)).then_some(Err(none))
                 }
@@ -150,16 +145,27 @@ impl Candidates {
         plan: &CallPlan,
         view: &Arc<View>,
     ) -> Result<Self, NoCandidates> {
-        let is_plain = plan.open_local().is_none()
-            && plan.version.is_none()
-            && matches!(plan.targets, TargetFilter::AnyNode);
-        let key = plan.key.filter(|_| is_plain).map(|shape| (plan.method.wire_id(), shape));
-        if let Some(nodes) = key.and_then(|key| own_node.routes.get(view, &key)) {
-            let near = Self { nodes, itself: None, complete: false, bridged_id: None };
-            return Ok(near.or_bridges_if_unresponsive(own_node, plan, view));
-        }
         let query = ProviderQuery { own_node, plan };
-        let FoundProviders { nodes, other_shape } = query.find(view);
+        let FoundProviders { nodes, other_shape } = match &plan.targets {
+            TargetFilter::AnyNode | TargetFilter::Among(_) => {
+                let mut nodes = query.all_providers(view);
+                if let TargetFilter::Among(replicas) = &plan.targets {
+                    let members = replicas.names.iter().filter_map(|name| {
+                        names::newest(&own_node.mesh, names::with_name(&nodes, name))
+                    });
+                    nodes = members.cloned().collect();
+                }
+                if !nodes.is_empty() {
+                    let position = |_| nodes.iter().position(|node| node.id == own_node.id());
+                    let itself = plan.local.as_ref().and_then(position);
+                    let near = Self { nodes, itself, bridged_id: None };
+                    return Ok(near.or_bridges_if_unresponsive(own_node, plan, view));
+                }
+                // Only the reason is of interest.
+                FoundProviders { nodes: Vec::new(), ..query.find(view) }
+            }
+            _ => query.find(view),
+        };
         if nodes.is_empty() {
             // A node whose record has not arrived may serve the method.
             let knows_all = view.is_complete() && own_node.mesh.has_joined();
@@ -175,52 +181,12 @@ impl Candidates {
                 _ => NoCandidates::Why(add_join_attempts(own_node, plan, query.why(view))),
             });
         }
-        let found = Self::from_nodes(own_node, nodes);
-        if let Some(key) = key {
-            own_node.routes.put(view, key, &found.nodes);
-        }
-        Ok(found.or_bridges_if_unresponsive(own_node, plan, view))
+        Ok(Self::from_nodes(own_node, nodes).or_bridges_if_unresponsive(own_node, plan, view))
     }
 
-    /// Creates candidates from these nodes, which are sorted by name.
-    fn from_nodes(own_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
+    pub(crate) fn from_nodes(own_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
         let itself = nodes.iter().position(|node| node.id == own_node.id());
-        Self { nodes: nodes.into(), itself, complete: false, bridged_id: None }
-    }
-
-    /// Keeps only the voters of a quorum. Removes nodes that the topology, if any, does not declare
-    /// with the requested tags. Of several live nodes with the same name, keeps the most recently
-    /// started responsive node, so that each name counts once. The others are usually earlier
-    /// incarnations whose exit has not been detected yet.
-    pub(crate) fn keep_voters(
-        &mut self,
-        own_node: &CallingNode,
-        topology: Option<&Topology>,
-        selector: &Selector,
-    ) {
-        let declared = |name: &str| {
-            topology.is_none_or(|topology| {
-                topology.tags_of(name).is_some_and(|tags| selector.matches(name, tags))
-            })
-        };
-        let view = own_node.mesh.view();
-        let rank = |target: &NodeRef| {
-            let record = view.node(&target.id).and_then(|known| known.record.as_ref());
-            let started = record.map_or(0, |record| record.incarnation);
-            (!own_node.mesh.peer(&target.id).suspect, started)
-        };
-        let mut kept: Vec<NodeRef> = Vec::new();
-        for target in self.nodes.iter().filter(|target| declared(&target.name)) {
-            match kept.last_mut().filter(|last| last.name == target.name) {
-                Some(last) => {
-                    if rank(target) > rank(last) {
-                        *last = target.clone();
-                    }
-                }
-                None => kept.push(target.clone()),
-            }
-        }
-        *self = Self { complete: self.complete, ..Self::from_nodes(own_node, kept) };
+        Self { nodes: nodes.into(), itself, bridged_id: None }
     }
 }
 

@@ -115,7 +115,7 @@ impl Candidates {
             let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
             return Err(NoCandidates::Final(self.nodes.iter().fold(plan.why(), why)));
         }
-        Ok(Self { complete: self.complete, ..Self::from_nodes(own_node, chosen) })
+        Ok(Self::from_nodes(own_node, chosen))
     }
 
     /// Returns the candidates with their live load and their health.

@@ -68,6 +68,8 @@ impl Providers for CallProviders<'_> {
             (Policy::Keyed(key), Some(first)) => {
                 Policy::Keyed(peers::placement_key(&own_node.mesh, &first.id, plan.wire_id(), key))
             }
+            // Round robin without a counter keeps the order of the candidates.
+            _ if plan.is_ordered => Policy::RoundRobin,
             (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
         }
     }
@@ -118,7 +120,10 @@ impl Providers for CallProviders<'_> {
         let method = self.plan.method.wire_id();
         match &self.plan.targets {
             _ if self.plan.policy != Policy::RoundRobin || self.count() < 2 => None,
-            TargetFilter::AnyNode => Some(RoundRobinKey::for_method(method)),
+            _ if self.plan.is_ordered => None,
+            TargetFilter::AnyNode | TargetFilter::Among(_) => {
+                Some(RoundRobinKey::for_method(method))
+            }
             TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
             TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
         }

@@ -7,6 +7,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
@@ -14,7 +15,7 @@ use macula::identity::NodeId;
 use super::far::{is_bridged, missing_import};
 use crate::client::calling_node::CallingNode;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::plan::{CallPlan, TargetFilter, served_keys};
 use crate::client::reply::NodeRef;
 use crate::cluster::VersionRequirement;
 use crate::contract::method::SignatureKey;
@@ -45,6 +46,9 @@ impl TargetFilter {
             Self::AnyNode | Self::PickPending => None,
             Self::Selector(selector) => selector.rejecting_clause(&record.name, &record.tags),
             Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
+            Self::Among(set) => {
+                (!set.contains(&record.name)).then(|| "is not in the replica set".to_owned())
+            }
             Self::Picked(ids) => (!ids.contains(&record.node)).then(|| "was not picked".to_owned()),
         }
     }
@@ -62,7 +66,7 @@ impl TargetFilter {
         match self {
             Self::Node(id) => std::slice::from_ref(id),
             Self::Picked(ids) => ids,
-            Self::AnyNode | Self::Selector(_) | Self::PickPending => &[],
+            Self::AnyNode | Self::Selector(_) | Self::Among(_) | Self::PickPending => &[],
         }
     }
 }
@@ -75,6 +79,19 @@ impl ProviderQuery<'_> {
             return self.find_among(&TargetFilter::AnyNode, view);
         }
         found
+    }
+
+    /// Returns the nodes that would be eligible if the call had no targets, usually from a cache.
+    #[inline]
+    pub(super) fn all_providers(&self, view: &View) -> Arc<[NodeRef]> {
+        let Self { own_node, plan } = self;
+        let cache = plan.open_local().map_or(&own_node.routes, |_| &own_node.local_routes);
+        let key = plan.key.filter(|_| plan.version.is_none()).map(|it| (plan.method.wire_id(), it));
+        key.and_then(|key| cache.get(view, &key)).unwrap_or_else(|| {
+            let nodes = self.find_among(&TargetFilter::AnyNode, view).nodes.into();
+            key.inspect(|key| cache.put(view, *key, &nodes));
+            nodes
+        })
     }
 
     fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
@@ -131,7 +148,14 @@ impl ProviderQuery<'_> {
             None => why.available(&name),
         });
         let gone = self.plan.targets.named().iter().filter(|id| view.node(id).is_none());
-        gone.fold(why, |why, id| why.node(&id.short(), "is not a live member of this cluster"))
+        let mut gone = Vec::from_iter(gone.map(NodeId::short));
+        if let TargetFilter::Among(replicas) = &self.plan.targets {
+            let live = view.nodes().iter().filter_map(|it| Some(&*it.record.as_ref()?.name));
+            let live = BTreeSet::from_iter(live);
+            let names = replicas.names.iter().map(|name| &**name);
+            gone.extend(names.filter(|name| !live.contains(name)).map(str::to_owned));
+        }
+        gone.iter().fold(why, |why, name| why.node(name, "is not a live member of this cluster"))
     }
 
     fn exclusion_reason(
@@ -167,8 +191,7 @@ impl ProviderQuery<'_> {
                  only local calls"
             ));
         }
-        let providers = view.providers(plan.method.wire_id()).iter();
-        let mut shapes = providers.filter(|p| p.node == known.id).map(|p| p.key).peekable();
+        let mut shapes = served_keys(view, plan.method.wire_id(), &known.id).peekable();
         if shapes.peek().is_none() {
             let info = own_node.live.nodes().get(known.id);
             if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {

@@ -9,7 +9,7 @@ use macula::directory::View;
 use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Candidates, NoCandidates, WaitUntil, cancelled};
+use super::{Candidates, NoCandidates, cancelled};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::contract::ProviderWaitLimit;
@@ -63,6 +63,9 @@ fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> 
     let names = declared.iter().flat_map(|declared| match &plan.targets {
         TargetFilter::Selector(selector) => declared.topology.configured(selector),
         TargetFilter::AnyNode | TargetFilter::PickPending => declared.topology.names().collect(),
+        TargetFilter::Among(set) => {
+            declared.topology.names().filter(|it| set.contains(it)).collect()
+        }
         TargetFilter::Node(_) | TargetFilter::Picked(_) => Vec::new(),
     });
     names.filter(|name| !up.contains(name)).map(str::to_owned).collect()
@@ -121,7 +124,6 @@ impl Candidates {
     pub(crate) async fn wait_for(
         own_node: &CallingNode,
         plan: &mut CallPlan,
-        wait: WaitUntil,
     ) -> Result<Self, NoCandidates> {
         let mut news = own_node.mesh.watch_view();
         let mut here = own_node.services_here.clone();
@@ -132,10 +134,11 @@ impl Candidates {
         let mut settled = None;
         let token = plan.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
-        // A closure can pick only once, so it receives all candidates.
+        // A closure can pick only once, so it waits for this node's own join.
         let picks = matches!(plan.targets, TargetFilter::PickPending);
-        let mut accepts_partial_view =
-            wait == WaitUntil::AnyCandidate && !picks || plan.wait == ProviderWaitLimit::No;
+        let mut accepts_partial_view = !picks
+            || own_node.live.has_synced(&own_node.mesh)
+            || plan.wait == ProviderWaitLimit::No;
         loop {
             news.mark_unchanged();
             here.mark_unchanged();
@@ -146,7 +149,7 @@ impl Candidates {
             plan.local = own_node.serving(&plan.method);
             if complete || accepts_partial_view {
                 none = match Self::search(own_node, plan, &view) {
-                    Ok(found) => return Ok(Self { complete, ..found }),
+                    Ok(found) => return Ok(found),
                     Err(none) if none.may_change(plan.wait) => Some(none),
                     // The node with a different signature may not be the only provider.
                     Err(none @ NoCandidates::Incompatible(..))

@@ -159,6 +159,11 @@ pub enum Outcome {
     Untaken(Box<str>),
     /// The method ran, but the node could not encode its reply. Holds the reason.
     ReplyUnwritable(Box<str>),
+    /// The method's reply matched [`failover_if`](crate::Call::failover_if).
+    Declined,
+    /// The attempt was cancelled because it exceeded the
+    /// [straggler budget](crate::Options::straggler_budget).
+    OverBudget,
 }
 
 impl fmt::Display for Outcome {
@@ -182,6 +187,8 @@ impl fmt::Display for Outcome {
             Self::Stopped => f.write_str("aborted before it returned"),
             Self::Idle => f.write_str("stream idle timeout expired"),
             Self::Cancelled => f.write_str("cancelled"),
+            Self::Declined => f.write_str("the reply matched `failover_if`"),
+            Self::OverBudget => f.write_str("cancelled: the straggler budget is exhausted"),
             Self::Malformed(why) => write!(f, "cannot decode the reply: {}", Safe(why)),
             Self::Unwritable(why) => write!(f, "cannot send the call: {}", Safe(why)),
             Self::InputFailed(why) => write!(f, "input stream failed: {}", Safe(why)),

@@ -95,6 +95,11 @@ impl<E> CallError<E> {
                  stopped or moved to another node{}",
                 retry_advice(ran)
             )?,
+            Self::Disconnected(log) if log.ends_with(&Outcome::Declined) => write!(
+                f,
+                "the reply of {node} matched `failover_if`, and not all other nodes have replied; \
+                 retry when they are available"
+            )?,
             Self::Disconnected(log) => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::LostBeyond(why), .. }) => write!(
                     f,

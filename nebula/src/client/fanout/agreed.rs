@@ -2,17 +2,18 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use nebula_util::panics::panic_message;
 
 use super::multicast::Multicast;
+use super::targets::Goal;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Outcome;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::success;
 use crate::client::reply::Entry;
-use crate::client::reply::fanout_error::QuorumError;
 use crate::client::strategy::agreement::{Agreement, AgreementError, AgreementMachine};
 use crate::client::strategy::fanout::TargetResult;
 use crate::client::strategy::threshold::sealed::Required;
@@ -26,7 +27,7 @@ use crate::client::strategy::threshold::sealed::Required;
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Agreed<'a, T, E> {
     call: Multicast<'a, T, E>,
-    threshold: Box<dyn Required + Send>,
+    threshold: Arc<dyn Required + Send + Sync>,
     is_equal: Equality<'a, T>,
 }
 
@@ -35,10 +36,10 @@ type Equality<'a, T> = Box<dyn Fn(&T, &T) -> bool + Send + 'a>;
 impl<'a, T: Send + 'a, E: Send + 'a> Agreed<'a, T, E> {
     pub(crate) fn new(
         call: Multicast<'a, T, E>,
-        threshold: impl Required + Send + 'static,
+        threshold: impl Required + Send + Sync + 'static,
         is_equal: impl Fn(&T, &T) -> bool + Send + 'a,
     ) -> Self {
-        Self { call, threshold: Box::new(threshold), is_equal: Box::new(is_equal) }
+        Self { call, threshold: Arc::new(threshold), is_equal: Box::new(is_equal) }
     }
 
     /// Counts only values for which `success` returns true, for example only `Some`.
@@ -55,19 +56,12 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { call, threshold, is_equal } = self;
-        call.run("quorum", success, move |mut call, judge| async move {
+        call.run(Goal::Quorum(Arc::clone(&threshold)), success, move |mut call, judge| async move {
             let required = call.required(&*threshold).map_err(AgreementError::NotSent)?;
-            let workers = call.targets.len();
-            if !(1..=workers).contains(&required) {
-                return Err(AgreementError::NotSent(QuorumError::Unreachable {
-                    workers,
-                    required,
-                }));
-            }
-            let mut machine = AgreementMachine::new(call.targets.clone(), required);
-            while !machine.is_decided()
-                && let Some(arrived) = call.next().await
-            {
+            let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
+                .with_coverage(call.targets.coverage.clone());
+            while !machine.is_decided() && call.receive().await {
+                let arrived = &mut call.arrived;
                 for (TargetResult { index, result, elapsed, .. }, counts) in judge.votes(arrived) {
                     machine.add(index, (result, counts), elapsed, |a, b| equal(&*is_equal, a, b));
                 }
@@ -77,7 +71,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                     Err(CallError::Cancelled(call.unanswered_log(&node, Outcome::Cancelled)));
                 Entry { node, result, elapsed: call.started.elapsed() }
             });
-            call.decided();
+            call.decided(false);
             result
         })
     }

@@ -7,6 +7,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 
 use super::multicast::{Multicast, Spans};
 use super::rolling::Rolling;
+use super::targets::Goal;
 use super::{FanoutCall, Judge};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::in_runtime;
@@ -49,11 +50,14 @@ impl<'a, M: Method> All<'a, M> {
     /// The next node is called as soon as one finishes. The call's timeout applies to each node,
     /// from when that node is called. A node that timed out may still be running the method.
     ///
-    /// The targets are fixed when the call starts: a node that joins later is not called, and a
-    /// node that leaves or drains before its turn counts as a failure.
+    /// The names are fixed when the call starts, so a node that joins later is not called. A node
+    /// that restarts before its turn is called, even with a new key. If it is gone or drained at
+    /// its turn, the call waits for it for one timeout (at most 10 s without `wait_for_provider`),
+    /// and then counts it as a failure.
     ///
-    /// A node that is already lost or drained is not a target, and gets no entry. Names are sorted
-    /// as strings, so `db-10` comes before `db-2`. Nothing is retried or rolled back.
+    /// A node that is already lost or drained is [missing](Replies::missing), and gets no entry.
+    /// Names are sorted as strings, so `db-10` comes before `db-2`; [`among`](crate::Call::among)
+    /// sets another order. Nothing is retried or rolled back.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -73,11 +77,11 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
     call: Multicast<'a, T, E>,
 ) -> BoxStream<'a, Entry<T, E>> {
     let started = async move {
-        let (mut prepared, judge) = call.prepare("all").await;
+        let (mut prepared, judge) = call.prepare(Goal::All).await;
         let mut spans = Spans(std::mem::take(&mut prepared.spans));
         let own_node = prepared.call.own_node.clone();
-        let call = in_runtime(own_node, within(spans.only(), async { prepared.start_all() })).await;
-        let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone());
+        let call = in_runtime(own_node, within(spans.only(), async { prepared.start() })).await;
+        let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.why());
         let machine = machine.inspect_err(|_| spans.end("failed")).ok()?;
         Some(StreamedAll { machine, call, judge, spans, tally: OutcomeTally::default() })
     };

@@ -31,35 +31,54 @@ impl AttemptDeadline {
 
 /// The deadlines of the attempts that are still open, by the index of their target.
 #[derive(Debug, Default)]
-pub(crate) struct OpenDeadlines(pub(super) Vec<Option<AttemptDeadline>>);
+pub(crate) struct OpenDeadlines {
+    by_target: Vec<Option<AttemptDeadline>>,
+    open: usize,
+    /// A lower bound of the deadlines, so that a reply costs no pass over all attempts.
+    earliest: Option<Instant>,
+}
 
 impl OpenDeadlines {
-    /// The earliest of the open deadlines; `None` when no attempt is open.
+    /// The time before which no attempt expires; `None` when no attempt is open.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.0.iter().flatten().map(AttemptDeadline::at).min()
+        self.earliest.filter(|_| self.open > 0)
     }
 
-    /// Removes the deadline of a finished attempt.
-    pub(crate) fn close(&mut self, index: usize) {
-        if let Some(deadline) = self.0.get_mut(index) {
-            *deadline = None;
-        }
+    pub(crate) fn len(&self) -> usize {
+        self.open
+    }
+
+    pub(crate) fn is_open(&self, index: usize) -> bool {
+        matches!(self.by_target.get(index), Some(Some(_)))
+    }
+
+    /// Adds the deadline of a target's only attempt.
+    pub(crate) fn insert(&mut self, index: usize, deadline: AttemptDeadline) {
+        self.earliest = self.next().into_iter().chain([deadline.at()]).min();
+        self.by_target.resize_with(self.by_target.len().max(index + 1), || None);
+        self.by_target[index] = Some(deadline);
+        self.open += 1;
+    }
+
+    /// Removes the deadline of a finished attempt. Returns whether the attempt was open.
+    pub(crate) fn close(&mut self, index: usize) -> bool {
+        let was_open = self.by_target.get_mut(index).and_then(Option::take).is_some();
+        self.open -= usize::from(was_open);
+        was_open
     }
 
     /// Removes and returns the attempts whose deadlines have passed.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<usize> {
-        let over = |deadline: &mut Option<AttemptDeadline>| {
-            deadline.take_if(|deadline| deadline.is_expired(now)).is_some()
-        };
-        let attempts = self.0.iter_mut().enumerate();
-        attempts.filter_map(|(index, deadline)| over(deadline).then_some(index)).collect()
-    }
-}
-
-#[cfg(test)]
-impl FromIterator<AttemptDeadline> for OpenDeadlines {
-    fn from_iter<I: IntoIterator<Item = AttemptDeadline>>(deadlines: I) -> Self {
-        Self(deadlines.into_iter().map(Some).collect())
+        if self.next().is_none_or(|next| now < next) {
+            return Vec::new();
+        }
+        let expired = self.by_target.iter_mut().enumerate().filter_map(|(index, deadline)| {
+            deadline.take_if(|deadline| deadline.is_expired(now)).map(|_| index)
+        });
+        let expired = Vec::from_iter(expired);
+        self.open -= expired.len();
+        self.earliest = self.by_target.iter().flatten().map(AttemptDeadline::at).min();
+        expired
     }
 }
 
@@ -78,10 +97,9 @@ mod tests {
         let start = Instant::now();
         let control = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
         let there = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
-        let mut deadlines: OpenDeadlines =
-            [AttemptDeadline::Local(control.clone()), there(100), there(100), there(300)]
-                .into_iter()
-                .collect();
+        let mut deadlines = OpenDeadlines::default();
+        let all = [AttemptDeadline::Local(control.clone()), there(100), there(100), there(300)];
+        all.into_iter().enumerate().for_each(|(index, it)| deadlines.insert(index, it));
         assert_eq!(deadlines.next(), Some(start + 100 * MS));
         control.extend(100 * MS).unwrap();
         deadlines.close(2);

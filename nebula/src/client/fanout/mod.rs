@@ -7,40 +7,44 @@
 //! when the result is decided are cancelled or finish in the background, depending on `Stragglers`.
 //! Dropping the future before then cancels all attempts.
 
-// Stragglers keep running after the caller has its result, because a cancelled write would leave a
-// replica stale, and a write should be idempotent too. Only `first` cancels those of an idempotent
-// method, since it is nearly always a read.
-
 pub(crate) mod agreed;
 pub(crate) mod all;
 mod deadlines;
+mod hedging;
 pub(crate) mod multicast;
+pub(crate) mod prepared;
 pub(crate) mod quorum;
 pub(crate) mod rolling;
+mod stragglers;
+mod successors;
 pub(crate) mod targets;
 
 use std::any::Any;
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::stream::{BoxStream, StreamExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use macula::rpc::Headers;
 use nebula_util::panics::panic_message;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use self::deadlines::OpenDeadlines;
-use crate::client::calling_node::{CallingNode, spawn};
+use self::hedging::Spares;
+use self::prepared::{StartedAttempt, TargetAttempt};
+use self::targets::Targets;
+use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
+use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
-use crate::client::reply::topology_mismatch::TopologyMismatch;
+use crate::client::reply::late::ReplyDecoder;
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::Stragglers;
@@ -50,9 +54,6 @@ use crate::payload::values::{CallPayload, CallValues};
 /// Returns whether a value counts as a success.
 pub(crate) type SuccessPredicate<'a, T> = Box<dyn Fn(&T) -> bool + Send + 'a>;
 
-/// Restores the types of a reply.
-pub(crate) type ReplyDecoder<T, E> = fn(Box<dyn CallPayload>) -> Result<T, CallError<E>>;
-
 /// The result of one attempt: its reply and the reply headers.
 type AttemptReply = Result<(Box<dyn CallPayload>, Headers), CallError>;
 
@@ -61,18 +62,8 @@ type FanoutAttemptResult = (usize, AttemptReply);
 
 /// The type-erased attempts of one multicast call.
 pub(crate) struct FanoutCall {
-    /// The target nodes, each listed once. Results carry an index into this list.
-    targets: Vec<NodeRef>,
-    /// The wire id of the method for each target, if the targets are other clusters.
-    bridged_ids: Vec<u64>,
-    /// The number of targets if every configured node were live.
-    configured: usize,
-    /// Whether `configured` is exact, rather than a count of the nodes seen so far.
-    is_certain: bool,
-    /// The topologies of the voters, if they differ.
-    disagreement: Option<TopologyMismatch>,
-    /// The reason why there is no target, if there is none.
-    why: CandidateReport,
+    method: CalledMethod,
+    targets: Targets,
     started: Instant,
     /// The deadline of each in-flight attempt.
     deadlines: OpenDeadlines,
@@ -80,14 +71,57 @@ pub(crate) struct FanoutCall {
     latest: Instant,
     /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
     stragglers: Stragglers,
+    straggler_budget: Option<usize>,
     /// None for a client without a node.
     own_node: Option<Arc<CallingNode>>,
-    /// The results of the attempts. Nothing is sent before the first poll; dropping the stream
-    /// cancels the in-flight attempts.
-    results: BoxStream<'static, FanoutAttemptResult>,
+    /// Nothing is sent before the first poll, and dropping an attempt cancels it. `None` until an
+    /// attempt starts, because an empty set allocates.
+    attempts: Option<FuturesUnordered<TargetAttempt>>,
+    /// The results that no state machine has taken yet. Each target has at most one.
+    arrived: VecDeque<ErasedResult>,
+    spares: Option<Box<Spares>>,
 }
 
+type ErasedResult = TargetResult<Box<dyn CallPayload>>;
+
 impl FanoutCall {
+    /// Creates a call without attempts.
+    fn new(method: CalledMethod, targets: Targets, started: Instant) -> Self {
+        Self {
+            method,
+            targets,
+            started,
+            deadlines: OpenDeadlines::default(),
+            latest: started,
+            stragglers: Stragglers::Finish,
+            straggler_budget: None,
+            own_node: None,
+            attempts: None,
+            arrived: VecDeque::new(),
+            spares: None,
+        }
+    }
+
+    /// The reason why there is no target.
+    fn why(&self) -> CandidateReport {
+        self.targets.why.clone().unwrap_or_else(|| self.empty_report())
+    }
+
+    fn empty_report(&self) -> CandidateReport {
+        let (service, method) = self.method.names();
+        CandidateReport::new(service, method)
+    }
+
+    fn add(&mut self, index: usize, started: StartedAttempt) {
+        match started {
+            Ok((attempt, deadline)) => {
+                self.deadlines.insert(index, deadline);
+                self.attempts.get_or_insert_default().push(attempt);
+            }
+            Err(error) => self.push_result(index, Err(error)),
+        }
+    }
+
     /// Passes the next results to the machine. Returns whether the call continues.
     // The predicate need not be `Sync`, so `judge` is borrowed mutably to keep the future `Send`.
     async fn step<T, E>(
@@ -95,109 +129,96 @@ impl FanoutCall {
         machine: &mut FanoutMachine<T, E>,
         judge: &mut Judge<'_, T, E>,
     ) -> bool {
-        let Some(arrived) = self.next().await else {
+        self.call_spares(machine.lacking());
+        if !self.receive().await {
             machine.on_deadline();
             return false;
-        };
-        machine.on_replies(judge.votes(arrived)).is_none()
+        }
+        machine.on_replies(judge.votes(&mut self.arrived)).is_none()
     }
 
-    /// Runs the call to completion, and converts the final state machine with `result`.
+    /// Runs the call until it is decided, and converts the final state machine with `result`.
     async fn run<T, E, R>(
-        mut self,
-        mut machine: FanoutMachine<T, E>,
+        &mut self,
+        machine: FanoutMachine<T, E>,
         mut judge: Judge<'_, T, E>,
         result: impl FnOnce(FanoutMachine<T, E>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> R,
     ) -> R {
+        let mut machine = machine.with_coverage(self.targets.coverage.clone());
         while self.step(&mut machine, &mut judge).await {}
-        let silent = |_, node: &NodeRef| self.unanswered_log(node, Outcome::Cancelled);
-        let result = result(machine, self.started.elapsed(), &silent);
-        self.decided();
-        result
+        let silent = |index, node: &NodeRef| {
+            let was_called = self.deadlines.is_open(index);
+            if was_called {
+                self.unanswered_log(node, Outcome::Cancelled)
+            } else {
+                AttemptLog::default()
+            }
+        };
+        result(machine, self.started.elapsed(), &silent)
     }
 
     /// Waits for the next batch of results: one reply, or all attempts that expire at a deadline,
-    /// since the decision must not depend on their order. `None` when no more results can arrive.
-    async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn CallPayload>>>> {
-        let mut arrived = Vec::new();
-        while arrived.is_empty() {
-            let ended = match self.deadlines.next() {
-                None => self.results.next().await,
-                Some(due) => match timeout_at(due, self.results.next()).await {
-                    Ok(ended) => ended,
-                    // No attempt has expired if its deadline was extended meanwhile.
-                    Err(_) => {
-                        self.expire(&mut arrived).await;
-                        continue;
-                    }
-                },
-            };
-            let ended = ended?;
-            let is_late = matches!(ended.1, Err(CallError::Deadline(_)));
-            self.accept(ended, &mut arrived);
-            if is_late {
-                self.expire(&mut arrived).await;
-            }
+    /// since the decision must not depend on their order. The batch is empty if a deadline was
+    /// extended or a spare is due. Returns false when no more results can arrive.
+    async fn receive(&mut self) -> bool {
+        if !self.arrived.is_empty() {
+            return true;
         }
-        Some(arrived)
+        let Some((due, attempts)) = self.deadlines.next().zip(self.attempts.as_mut()) else {
+            return false;
+        };
+        let due = self.spares.as_ref().map_or(due, |spares| spares.due.min(due));
+        match timeout_at(due, attempts.next()).await {
+            Ok(None) => return false,
+            Ok(Some(ended @ (_, Err(CallError::Deadline(_))))) => {
+                self.accept(ended);
+                self.expire().await;
+            }
+            Ok(Some(ended)) => self.accept(ended),
+            Err(_) => self.expire().await,
+        }
+        true
     }
 
     /// Collects all results that have arrived, and expires the attempts whose deadlines have
     /// passed.
-    async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn CallPayload>>>) {
-        let mut ready = async || {
-            let results = &mut self.results;
-            unconstrained(poll_fn(|task| Poll::Ready(results.poll_next_unpin(task)))).await
-        };
-        let mut all = Vec::new();
-        while let Poll::Ready(Some(ended)) = ready().await {
-            all.push(ended);
-        }
-        for ended in all {
-            self.accept(ended, arrived);
+    async fn expire(&mut self) {
+        while let Some(attempts) = &mut self.attempts
+            && let Poll::Ready(Some(ended)) =
+                unconstrained(poll_fn(|task| Poll::Ready(attempts.poll_next_unpin(task)))).await
+        {
+            self.accept(ended);
         }
         for index in self.deadlines.take_expired(Instant::now()) {
-            let Some(target) = self.targets.get(index) else { continue };
-            let error = CallError::Deadline(self.unanswered_log(target, Outcome::TimedOut));
-            self.accept((index, Err(error)), arrived);
+            let log = self.unanswered_log(&self.targets.nodes[index], Outcome::TimedOut);
+            self.push_result(index, Err(CallError::Deadline(log)));
         }
     }
 
-    fn accept(
-        &mut self,
-        (index, result): FanoutAttemptResult,
-        arrived: &mut Vec<TargetResult<Box<dyn CallPayload>>>,
-    ) {
-        self.deadlines.close(index);
+    /// Stores the result of an attempt, unless the attempt has expired.
+    fn accept(&mut self, (index, result): FanoutAttemptResult) {
+        if self.deadlines.close(index) {
+            self.push_result(index, result);
+        }
+    }
+
+    fn push_result(&mut self, index: usize, result: AttemptReply) {
         let elapsed = self.started.elapsed();
         let (result, headers) = split_headers(result);
-        arrived.push(TargetResult { index, result, elapsed, headers });
+        self.arrived.push_back(TargetResult { index, result, elapsed, headers });
     }
 
     /// Returns the attempt log for a target that has not replied, with the given outcome.
     fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
+        let how = (Phase::Run, outcome, Executed::Unknown);
+        Attempt::ended(target, self.path_to(target), self.started.elapsed(), how).into()
+    }
+
+    fn path_to(&self, target: &NodeRef) -> Path {
         let is_local = target
             .node()
             .is_none_or(|id| self.own_node.as_ref().is_some_and(|own_node| own_node.id() == id));
-        let path = if is_local { Path::Local } else { Path::Direct };
-        let how = (Phase::Run, outcome, Executed::Unknown);
-        Attempt::ended(target, path, self.started.elapsed(), how).into()
-    }
-
-    /// Called once the result is decided: cancels the in-flight attempts, or lets them finish in
-    /// the background.
-    fn decided(self) {
-        let dropped = cfg!(mutant = "straggler_dropped") || self.stragglers == Stragglers::Cancel;
-        if dropped || self.deadlines.next().is_none() {
-            return;
-        }
-        // Each attempt expires at its own deadline, so this timeout is only a backstop.
-        let rest = timeout_at(self.latest, self.results.for_each(|_| std::future::ready(())));
-        let rest = async move { rest.await.unwrap_or_default() };
-        match &self.own_node {
-            Some(own_node) => own_node.background.run(rest),
-            None => spawn(rest.boxed()),
-        }
+        if is_local { Path::Local } else { Path::Direct }
     }
 }
 
@@ -225,11 +246,13 @@ struct Judge<'a, T, E> {
 }
 
 impl<T, E> Judge<'_, T, E> {
+    /// Takes results from `arrived` as they are read, so those after the decision stay there.
     fn votes(
         &self,
-        arrived: Vec<TargetResult<Box<dyn CallPayload>>>,
+        arrived: &mut VecDeque<ErasedResult>,
     ) -> impl Iterator<Item = (TargetResult<T, E>, bool)> {
-        arrived.into_iter().map(|TargetResult { index, result, elapsed, headers }| {
+        let arrived = std::iter::from_fn(|| arrived.pop_front());
+        arrived.map(|TargetResult { index, result, elapsed, headers }| {
             let (result, counts) = self.vote(result);
             (TargetResult { index, result, elapsed, headers }, counts)
         })

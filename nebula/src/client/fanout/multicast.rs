@@ -10,8 +10,9 @@ use futures_util::stream::Stream;
 
 use super::agreed::Agreed;
 use super::all::{outcome_of_all, stream_all};
+use super::prepared::PreparedCall;
 use super::rolling::Rolling;
-use super::targets::PreparedCall;
+use super::targets::Goal;
 use super::{FanoutCall, Judge, ReplyDecoder, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::{CallingNode, in_runtime};
@@ -25,8 +26,8 @@ use crate::client::strategy::threshold::{Configured, Threshold};
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::values::CallValues;
 
-/// Finds the targets of a call of the given kind: `all`, `first` or `quorum`.
-type Prepare<'a> = Box<dyn FnOnce(&'static str) -> BoxFuture<'a, PreparedCall> + Send + 'a>;
+/// Finds the targets of a call.
+type Prepare<'a> = Box<dyn FnOnce(Goal) -> BoxFuture<'a, PreparedCall> + Send + 'a>;
 
 /// An unsent call to many nodes, from [`scatter`](crate::call::scatter) or from a call by name. `T`
 /// is the value of a reply, and `E` the method's error.
@@ -44,7 +45,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     pub(crate) fn new(
         own_node: Option<Arc<CallingNode>>,
         decode: ReplyDecoder<T, E>,
-        prepare: impl FnOnce(&'static str) -> BoxFuture<'a, PreparedCall> + Send + 'a,
+        prepare: impl FnOnce(Goal) -> BoxFuture<'a, PreparedCall> + Send + 'a,
     ) -> Self {
         Self { own_node, prepare: Box::new(prepare), judge: Judge { decode, success: None } }
     }
@@ -70,8 +71,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
-        self.run("all", outcome_of_all, |call, judge| async move {
-            let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone())?;
+        self.run(Goal::All, outcome_of_all, |mut call, judge| async move {
+            let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.why())?;
             Ok(call.run(machine, judge, |all, elapsed, log| all.into_replies(elapsed, log)).await)
         })
     }
@@ -96,9 +97,12 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
-        self.run("first", success, |call, judge| async move {
-            let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
-            call.run(machine, judge, |first, elapsed, log| first.into_first(elapsed, log)).await
+        self.run(Goal::First, success, |mut call, judge| async move {
+            let machine = FanoutMachine::first(call.targets.nodes.to_vec(), || call.why())?;
+            let first =
+                call.run(machine, judge, |it, elapsed, log| it.into_first(elapsed, log)).await;
+            call.decided(false);
+            first
         })
     }
 
@@ -116,17 +120,20 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         self,
         successes: impl Threshold<Configured>,
     ) -> BoxFuture<'a, QuorumResult<T, E>> {
-        self.quorum_of(Box::new(successes))
+        self.quorum_of(Arc::new(successes))
     }
 
     pub(super) fn quorum_of(
         self,
-        threshold: Box<dyn Required + Send>,
+        threshold: Arc<dyn Required + Send + Sync>,
     ) -> BoxFuture<'a, QuorumResult<T, E>> {
-        self.run("quorum", success, move |mut call, judge| async move {
-            let required = call.required(&*threshold)?;
-            let machine = FanoutMachine::quorum(call.targets.clone(), required)?;
-            call.run(machine, judge, |all, elapsed, log| all.into_votes(elapsed, log)).await
+        self.run(Goal::Quorum(Arc::clone(&threshold)), success, move |mut call, judge| async move {
+            let machine = call.quorum_machine(&*threshold)?;
+            let decode = judge.decode;
+            let votes =
+                call.run(machine, judge, |it, elapsed, log| it.into_votes(elapsed, log)).await;
+            let late = call.decided(votes.is_ok()).map(|late| (late, decode));
+            Ok(Votes { late, ..votes? })
         })
     }
 
@@ -153,26 +160,23 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     }
 
     /// Finds the targets, without sending anything.
-    pub(super) fn prepare(
-        self,
-        kind: &'static str,
-    ) -> BoxFuture<'a, (PreparedCall, Judge<'a, T, E>)> {
+    pub(super) fn prepare(self, goal: Goal) -> BoxFuture<'a, (PreparedCall, Judge<'a, T, E>)> {
         let Self { own_node, prepare, judge } = self;
-        in_runtime(own_node, async move { (prepare(kind).await, judge) }).boxed()
+        in_runtime(own_node, async move { (prepare(goal).await, judge) }).boxed()
     }
 
-    /// Makes a call of this `kind` inside its span: finds the targets, and lets `run` call them.
+    /// Makes a call inside its span: finds the targets, and lets `run` call them.
     pub(super) fn run<R: 'a, F: Future<Output = R> + Send + 'a>(
         self,
-        kind: &'static str,
+        goal: Goal,
         outcome: fn(&R) -> &'static str,
         run: impl FnOnce(FanoutCall, Judge<'a, T, E>) -> F + Send + 'a,
     ) -> BoxFuture<'a, R> {
         let Self { own_node, prepare, judge } = self;
         let made = async move {
-            let mut prepared = prepare(kind).await;
+            let mut prepared = prepare(goal).await;
             let mut spans = Spans(std::mem::take(&mut prepared.spans));
-            let call = async move { run(prepared.start_all(), judge).await };
+            let call = async move { run(prepared.start(), judge).await };
             let ended = within(spans.only(), call).await;
             spans.end(outcome(&ended));
             ended
@@ -188,8 +192,8 @@ impl<'a, M: Method> UnsentCall<'a, M> {
     pub(crate) fn multicast(self) -> Multicast<'a, Value<M>, Error<M>> {
         let Self { spec, args, input } = self;
         let payload = Box::new(CallValues::<M>::new(args, input));
-        Multicast::new(spec.node(), super::decode_typed::<M>, move |kind| {
-            PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind).boxed()
+        Multicast::new(spec.node(), super::decode_typed::<M>, move |goal| {
+            PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), goal).boxed()
         })
     }
 }

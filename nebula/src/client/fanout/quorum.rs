@@ -1,16 +1,20 @@
 //! Multicast calls that return after enough successes: a quorum, or the first success.
 
 use std::fmt;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
 use super::{FanoutCall, SuccessPredicate};
-use crate::client::call_spec::UnsentCall;
+use crate::client::call_spec::{CallTarget, UnsentCall};
 use crate::client::not_a_future::not_a_future;
+use crate::client::replicas::ReplicaSet;
 use crate::client::reply::fanout_error::{FirstError, QuorumError};
+use crate::client::reply::topology_mismatch::TopologyMismatch;
 use crate::client::reply::{Reply, Votes};
+use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
-use crate::payload::method::{Error, Method, Value};
+use crate::payload::method::{Error, Idempotent, Method, Value};
 
 /// An unsent multicast call that needs a quorum of successes.
 ///
@@ -20,19 +24,71 @@ use crate::payload::method::{Error, Method, Value};
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Quorum<'a, M: Method> {
     call: UnsentCall<'a, M>,
-    threshold: Box<dyn Required + Send>,
+    threshold: Arc<dyn Required + Send + Sync>,
     success: Option<SuccessPredicate<'a, Value<M>>>,
 }
 
 impl<'a, M: Method> Quorum<'a, M> {
-    pub(crate) fn new(call: UnsentCall<'a, M>, threshold: impl Required + Send + 'static) -> Self {
-        Self { call, threshold: Box::new(threshold), success: None }
+    pub(crate) fn new(
+        call: UnsentCall<'a, M>,
+        threshold: impl Required + Send + Sync + 'static,
+    ) -> Self {
+        Self { call, threshold: Arc::new(threshold), success: None }
     }
 
     /// Counts only values for which `success` returns true. Failures never count, and neither does
     /// a value on which `success` panics.
     pub fn success(mut self, success: impl Fn(&Value<M>) -> bool + Send + 'a) -> Self {
         self.success = Some(Box::new(success));
+        self
+    }
+
+    /// Calls only as many nodes as the quorum needs, in the order in which a unicast call would try
+    /// them. Another node is called for each that fails, or that has not replied within the
+    /// method's recent p95 latency, capped at a quarter of the timeout.
+    ///
+    /// Use it for reads. A write would not reach the other replicas.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Table { #[api(idempotent)] async fn version(&self, key: u64) -> u64; }
+    /// # async fn run(table: TableClient) -> nebula::Result<()> {
+    /// let votes = table.version(7).among(["a", "b", "c"]).quorum(majority()).hedge().await?;
+    /// let newest = votes.successes().iter().map(|reply| reply.value).max();
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn hedge(mut self) -> Self
+    where
+        M: Idempotent,
+    {
+        self.call.spec.hedge = true;
+        self
+    }
+
+    /// Makes the quorum joint: the threshold must be reached in the call's
+    /// [replica set](crate::Call::among), and also in this one. Use it while data moves from one
+    /// set to another. A node in several sets is called once, and counts in each.
+    ///
+    /// The result's `total` is the size of the union, and `required` is the largest of the quorums.
+    /// Without `among`, the call fails with [`QuorumError::NoTarget`].
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Table { #[api(idempotent)] async fn delete(&self, key: u64); }
+    /// # async fn run(table: TableClient) -> nebula::Result<()> {
+    /// table.delete(7).among(["a", "b", "c"]).quorum(majority()).and_among(["b", "c", "d"]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn and_among(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        match &mut self.call.spec.target {
+            CallTarget::Among(replicas) => Arc::make_mut(replicas).add_set(names),
+            // The first set is empty, which fails the call.
+            target => *target = CallTarget::Among(ReplicaSet::new([""; 0])),
+        }
         self
     }
 }
@@ -49,43 +105,85 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
 }
 
 impl FanoutCall {
-    /// Returns the number of successes that are needed. Removes all targets if that number cannot
-    /// be determined.
+    pub(super) fn quorum_machine<T, E>(
+        &self,
+        threshold: &dyn Required,
+    ) -> Result<FanoutMachine<T, E>, QuorumError<T, E>> {
+        let required = self.required(threshold)?;
+        let mut machine = FanoutMachine::quorum(self.targets.nodes.to_vec(), required)?;
+        if let Some(replicas) = self.targets.replicas.as_ref().filter(|it| it.sets.len() > 1) {
+            for (set, (_, required)) in replicas.sets.iter().zip(self.targets.quorums(threshold)) {
+                machine.require_among(set.clone(), required);
+            }
+        }
+        Ok(machine)
+    }
+
+    /// Returns the number of successes that are needed, or rejects an impossible quorum.
     pub(super) fn required<T, E>(
-        &mut self,
+        &self,
         threshold: &dyn Required,
     ) -> Result<usize, QuorumError<T, E>> {
-        if self.why.is_final() {
-            return Err(QuorumError::NoTarget(self.why.clone()));
+        if self.targets.why.as_ref().is_some_and(|why| why.is_final()) {
+            return Err(QuorumError::NoTarget(self.why()));
         }
-        let (service, method) = (self.why.service(), self.why.method());
-        if threshold.counts_configured()
-            && let Some(disagreement) = self.disagreement.take()
-        {
-            tracing::info!(
-                target: "nebula::client::fanout::quorum",
-                service,
-                method,
-                "{disagreement}"
-            );
-            return Err(disagreement.into());
+        if threshold.counts_configured() {
+            self.check_total()?;
         }
-        let required = threshold.required(self.configured, self.targets.len());
-        if threshold.counts_configured() && !self.is_certain {
+        self.largest_quorum(threshold)
+            .map_err(|(workers, required)| QuorumError::Unreachable { workers, required })
+    }
+
+    /// Checks that other callers would count a majority of the same nodes.
+    fn check_total(&self) -> Result<(), TopologyMismatch> {
+        let Some((roster, own_node)) = self.targets.roster.as_ref().zip(self.own_node.as_ref())
+        else {
+            return Ok(());
+        };
+        let (service, method) = self.method.names();
+        if let Some(mismatch) = &roster.mismatch {
+            tracing::info!(target: "nebula::client::fanout::quorum", service, method, "{mismatch}");
+            return Err(mismatch.clone());
+        }
+        if self.targets.is_total_unknown {
             tracing::warn!(
                 target: "nebula::client::fanout::quorum",
                 service,
                 method,
-                "cannot compute a majority: without a topology, this node must have joined \
-                 its cluster and know the services of every live node"
+                "cannot compute a majority: without a topology, this node must have joined its \
+                 cluster and received the topology of the providers, if they have one"
             );
-            self.targets.clear();
+        } else if !roster.nodes.is_defined
+            // Only served methods are remembered, since a call by name can invent any number.
+            && !self.targets.nodes.is_empty()
+            && own_node.warned_of_total.lock().insert(self.method.wire_id())
+        {
+            tracing::warn!(
+                target: "nebula::client::fanout::quorum",
+                service,
+                method,
+                total = self.targets.coverage.total,
+                "this majority counts only the providers that this node has seen, so two \
+                 majorities may not overlap; give the nodes a topology, or name the replicas with \
+                 `among`"
+            );
         }
-        let live = self.targets.len();
-        if live < required {
-            // Omit a report without per-node reasons, which would wrongly claim that no node is
-            // known.
-            let why = (self.why.nodes().len() > 0 || live == 0).then(|| self.why.to_string());
+        Ok(())
+    }
+
+    /// Fails with the numbers of live and required nodes of a set that cannot reach its quorum.
+    fn largest_quorum(&self, threshold: &dyn Required) -> Result<usize, (usize, usize)> {
+        self.targets.quorums(threshold).try_fold(0, |largest, (live, required)| {
+            let live = if self.targets.is_total_unknown { 0 } else { live };
+            if (1..=live).contains(&required) {
+                return Ok(required.max(largest));
+            }
+            let mut why = self.why();
+            for name in self.targets.coverage.missing.iter() {
+                why.add(name, "is not up, or not eligible for this call");
+            }
+            // A report without per-node reasons would wrongly claim that no node is known.
+            let why = (why.nodes().len() > 0 || live == 0).then(|| why.to_string());
             tracing::info!(
                 target: "nebula::client::fanout::quorum",
                 live,
@@ -93,8 +191,8 @@ impl FanoutCall {
                 why,
                 "quorum rejected before any call was sent"
             );
-        }
-        Ok(required)
+            Err((live, required))
+        })
     }
 }
 

@@ -2,14 +2,19 @@
 
 use std::convert::Infallible;
 use std::fmt;
+use std::future::{pending, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use macula::rpc::Headers;
+use tokio::time::sleep;
 
 use super::multicast::{Multicast, Spans};
-use super::targets::PreparedCall;
+use super::prepared::PreparedCall;
+use super::successors::Successors;
+use super::targets::Goal;
 use super::{FanoutAttemptResult, Judge};
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
@@ -18,7 +23,7 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::within;
 use crate::client::reply::fanout_error::{without_values, write_outcome};
-use crate::client::reply::{Entry, QuorumTally, Replies, ReplyHeadersByNode};
+use crate::client::reply::{Entry, NodeRef, QuorumTally, Replies, ReplyHeadersByNode};
 use crate::error::Error;
 
 /// An unsent rolling call: see [`All::rolling`](crate::call::All::rolling).
@@ -31,16 +36,44 @@ pub struct Rolling<'a, T, E> {
     call: Multicast<'a, T, E>,
     batch: usize,
     max_failures: usize,
+    pause: Option<Duration>,
+    stop: BoxFuture<'a, ()>,
 }
 
 impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     pub(super) fn new(call: Multicast<'a, T, E>, batch: usize) -> Self {
-        Self { call, batch, max_failures: 0 }
+        Self { call, batch, max_failures: 0, pause: None, stop: pending().boxed() }
     }
 
     /// Tolerates this many failed nodes, and stops at the next failure. The default is 0.
     pub fn max_failures(self, max_failures: usize) -> Self {
         Self { max_failures, ..self }
+    }
+
+    /// Calls the nodes in separate batches: waits until all nodes of a batch have finished, and then
+    /// for `pause`, which may be zero. By default the next node is called as soon as one finishes.
+    ///
+    /// ```
+    /// # async fn run(rolling: nebula::call::Rolling<'_, (), String>) -> nebula::Result<()> {
+    /// let replies = rolling.pause(std::time::Duration::from_secs(30)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn pause(self, pause: Duration) -> Self {
+        Self { pause: Some(pause), ..self }
+    }
+
+    /// Stops gracefully once `signal` resolves: the calls in flight finish, and no further node is
+    /// called. If any node is left, the result is [`RollingError::Stopped`].
+    ///
+    /// ```
+    /// # async fn run(rolling: nebula::call::Rolling<'_, (), String>) -> nebula::Result<()> {
+    /// let replies = rolling.stop_on(tokio::signal::ctrl_c()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn stop_on(self, signal: impl Future + Send + 'a) -> Self {
+        Self { stop: signal.map(drop).boxed(), ..self }
     }
 
     /// Also counts a node as failed if `success` returns false for its value, or panics.
@@ -70,28 +103,27 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     }
 
     async fn begin(self) -> Result<RollingCall<'a, T, E>, RollingError<T, E>> {
-        let Self { call, batch, max_failures } = self;
+        let Self { call, batch, max_failures, pause, stop } = self;
         if batch == 0 {
             return Err(RollingError::EmptyBatch);
         }
-        let (mut prepared, judge) = call.prepare("all").await;
+        let (mut prepared, judge) = call.prepare(Goal::Rolling).await;
         let mut spans = Spans(std::mem::take(&mut prepared.spans));
-        if prepared.call.targets.is_empty() {
+        if prepared.call.targets.nodes.is_empty() {
             spans.end("failed");
-            return Err(RollingError::NoTarget(prepared.call.why));
+            return Err(RollingError::NoTarget(prepared.call.why()));
         }
-        let (in_flight, [next, successes, failures]) = (FuturesUnordered::new(), [0; 3]);
-        Ok(RollingCall {
+        let turns = Turns {
+            nodes: prepared.call.targets.nodes.to_vec(),
+            successors: Successors::new(&prepared),
             prepared,
-            judge,
-            spans,
             batch,
-            max_failures,
-            in_flight,
-            next,
-            successes,
-            failures,
-        })
+            pause,
+            stop: Some(stop),
+            in_flight: FuturesUnordered::new(),
+            next: 0,
+        };
+        Ok(RollingCall { turns, judge, spans, max_failures, successes: 0, failures: 0 })
     }
 }
 
@@ -115,7 +147,17 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Rolling<'a, T, E> {
             let mut replies =
                 Replies::new(entries.into_iter().map(|it| it.1).collect(), Some(tally));
             replies.reply_headers = reply_headers;
-            if call.has_stopped() { Err(RollingError::Stopped(replies)) } else { Ok(replies) }
+            replies.coverage = call.turns.prepared.call.targets.coverage.clone();
+            if call.turns.prepared.call.targets.replicas.is_some() {
+                // An absent member may have returned before its turn.
+                let absent = call.turns.nodes.iter().filter(|node| node.node().is_none());
+                replies.coverage.set_missing(absent.map(|node| node.name.to_string()).collect());
+            }
+            if call.turns.stop.is_none() {
+                Err(RollingError::Stopped(replies))
+            } else {
+                Ok(replies)
+            }
         })
     }
 }
@@ -128,56 +170,96 @@ impl<T, E> fmt::Debug for Rolling<'_, T, E> {
     }
 }
 
-struct RollingCall<'a, T, E> {
+/// The type-erased part of a rolling call, which decides when each target is called.
+struct Turns<'a> {
     prepared: PreparedCall,
-    judge: Judge<'a, T, E>,
-    spans: Spans,
+    /// The targets, or the nodes that have replaced them.
+    nodes: Vec<NodeRef>,
+    successors: Option<Successors>,
     batch: usize,
-    max_failures: usize,
+    pause: Option<Duration>,
+    /// `None` once the call has stopped.
+    stop: Option<BoxFuture<'a, ()>>,
     in_flight: FuturesUnordered<BoxFuture<'static, FanoutAttemptResult>>,
     /// The index of the first target that was neither called nor skipped.
     next: usize,
+}
+
+impl Turns<'_> {
+    /// Starts the attempts that are due, and returns the next result.
+    async fn next_result(&mut self) -> Option<FanoutAttemptResult> {
+        let Self { prepared, nodes, successors, batch, pause, stop, in_flight, next } = self;
+        // A ready result may stop the call, so check for one before starting new attempts.
+        if let Some(Some(ended)) = in_flight.next().now_or_never() {
+            return Some(ended);
+        }
+        while let Some((signal, node)) = stop.as_mut().zip(nodes.get_mut(*next)) {
+            let index = *next;
+            let pause = pause.filter(|_| index > 0 && index.is_multiple_of(*batch));
+            if in_flight.len() >= if pause.is_some() { 1 } else { *batch } {
+                break;
+            }
+            let turn = async {
+                if let Some(pause) = pause {
+                    sleep(pause).await;
+                }
+                if let Some(successors) = successors {
+                    *node = successors.resolve(node).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = signal => {
+                    *stop = None;
+                    break;
+                }
+                () = turn => {}
+                Some(ended) = in_flight.next() => return Some(ended),
+            }
+            in_flight.push(match prepared.start_on(index, node, true) {
+                Ok((attempt, _)) => attempt.result,
+                Err(error) => ready((index, Err(error))).boxed(),
+            });
+            *next += 1;
+        }
+        in_flight.next().await
+    }
+}
+
+struct RollingCall<'a, T, E> {
+    turns: Turns<'a>,
+    judge: Judge<'a, T, E>,
+    spans: Spans,
+    max_failures: usize,
     successes: usize,
     failures: usize,
 }
 
 impl<T, E> RollingCall<'_, T, E> {
-    fn has_stopped(&self) -> bool {
-        self.failures > self.max_failures
-    }
-
     /// Returns the next entry with the index of its target, and its reply headers.
     async fn next(&mut self) -> Option<(usize, Entry<T, E>, Headers)> {
-        let (own_node, has_stopped) = (self.prepared.call.own_node.clone(), self.has_stopped());
-        let Self { prepared, spans, batch, in_flight, next, .. } = self;
-        let ended = async {
-            // A ready result may stop the call, so check for one before starting new attempts.
-            if let Some(Some(ended)) = in_flight.next().now_or_never() {
-                return Some(ended);
-            }
-            while !has_stopped && in_flight.len() < *batch && *next < prepared.call.targets.len() {
-                in_flight.push(prepared.start_with_full_timeout(*next));
-                *next += 1;
-            }
-            in_flight.next().await
-        };
-        let (index, result, headers) = match in_runtime(own_node, within(spans.only(), ended)).await
-        {
+        let own_node = self.turns.prepared.call.own_node.clone();
+        let ended = within(self.spans.only(), self.turns.next_result().boxed());
+        let (index, result, headers) = match in_runtime(own_node, ended).await {
             Some((index, ended)) => {
                 let (result, headers) = super::split_headers(ended);
                 let (result, counts) = self.judge.vote(result);
                 *if counts { &mut self.successes } else { &mut self.failures } += 1;
+                if self.failures > self.max_failures {
+                    self.turns.stop = None;
+                }
                 (index, result, headers)
             }
             None => {
-                self.next += 1;
-                (self.next - 1, Err(CallError::Cancelled(AttemptLog::default())), Headers::new())
+                let index = self.turns.next;
+                self.turns.next += 1;
+                (index, Err(CallError::Cancelled(AttemptLog::default())), Headers::new())
             }
         };
-        let call = &self.prepared.call;
-        let Some(node) = call.targets.get(index).cloned() else {
+        let call = &self.turns.prepared.call;
+        let Some(node) = self.turns.nodes.get(index).cloned() else {
             self.spans.end(match (self.successes, self.failures) {
-                (_, 0) => "ok",
+                (_, 0) if self.turns.stop.is_some() => "ok",
                 (0, _) => "failed",
                 _ => "partial",
             });
@@ -195,8 +277,9 @@ pub enum RollingError<T, E = Infallible> {
     EmptyBatch,
     /// No node was eligible, so nothing ran.
     NoTarget(CandidateReport),
-    /// More nodes failed than [`max_failures`](Rolling::max_failures) tolerates. A node that was
-    /// never called has [`CallError::Cancelled`], with [`Executed::No`](crate::Executed::No).
+    /// More nodes failed than [`max_failures`](Rolling::max_failures) tolerates, or the
+    /// [signal](Rolling::stop_on) came. A node that was never called has [`CallError::Cancelled`],
+    /// with [`Executed::No`](crate::Executed::No).
     Stopped(Replies<T, E>),
 }
 
@@ -206,7 +289,12 @@ impl<T, E: fmt::Display> fmt::Display for RollingError<T, E> {
             Self::EmptyBatch => f.write_str("invalid batch size 0: it must be at least 1"),
             Self::NoTarget(why) => why.fmt(f),
             Self::Stopped(replies) => {
-                f.write_str("rolling call stopped after too many failures: ")?;
+                let is_skipped = |it: &CallError<E>| matches!(it, CallError::Cancelled(log) if log.attempts().is_empty());
+                let skipped = replies.failures().filter(|(_, error)| is_skipped(error)).count();
+                let has_failed =
+                    replies.tally.is_none_or(|it| it.successes + skipped < it.required);
+                let cause = if has_failed { "after too many failures" } else { "by its signal" };
+                write!(f, "rolling call stopped {cause}: ")?;
                 write_outcome(replies, f)
             }
         }

@@ -1,332 +1,259 @@
-//! Finds the targets of a multicast call, and starts one attempt on each.
+//! Finds the targets of a multicast call, and the nodes that are missing among them.
+//!
+//! A call that has a provider waits only for this node's own join, for a topology that it has not
+//! seen before, or for more providers if it has `wait_for_provider`.
 
-use std::future::{poll_fn, ready};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use futures_util::stream::{self, FuturesUnordered, StreamExt};
-use macula::rpc::{DeadlineBudget, DeadlineExtension};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
-use super::deadlines::{AttemptDeadline, OpenDeadlines};
-use super::{FanoutAttemptResult, FanoutCall};
-use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::remote::AttemptOptions;
-use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
-use crate::client::candidates::{Candidates, NoCandidates, WaitUntil};
-use crate::client::encoded_args::EncodedArgs;
-use crate::client::error::CallError;
-use crate::client::error::attempt::Outcome;
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::candidates::names::{one_per_name, without_predecessors};
+use crate::client::candidates::{Candidates, NoCandidates, cancelled};
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::observe::{CallObservers, span_of, within};
-use crate::client::plan::{CallPlan, CallStart, TargetFilter};
-use crate::client::reply::NodeRef;
-use crate::client::reply::topology_mismatch::TopologyMismatch;
-use crate::client::state::ClientHome;
-use crate::cluster::Selector;
-use crate::contract::Stragglers;
-use crate::payload::types::TypesKey;
-use crate::payload::values::CallPayload;
+use crate::client::picker::NodePicker;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::replicas::ReplicaSet;
+use crate::client::reply::{Coverage, NodeRef};
+use crate::client::roster::CallRoster;
+use crate::client::strategy::threshold::sealed::Required;
+use crate::contract::ProviderWaitLimit;
 
-/// A multicast call whose targets are known, and that has sent nothing yet.
-pub(crate) struct PreparedCall {
-    pub(super) call: FanoutCall,
-    /// Either one request shared by all targets, or one per target. An `Err` becomes the result of
-    /// the targets that it covers.
-    requests: Vec<Result<Request, CallError>>,
-    pub(super) spans: Vec<CallObservers>,
+/// How long a node that has joined waits for the records of the members.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same, once every node that the call expects is there.
+const SHORT_JOIN_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long calls wait for a topology that they need only to list the missing nodes.
+const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The kind of a multicast call.
+#[derive(Clone)]
+pub(crate) enum Goal {
+    All,
+    Rolling,
+    First,
+    Quorum(Arc<dyn Required + Send + Sync>),
 }
 
-/// What is sent to a target.
-struct Request {
-    own_node: Option<Arc<CallingNode>>,
-    plan: Arc<CallPlan>,
-    payload: Box<dyn CallPayload>,
-    args: EncodedArgs,
-    /// Creates the payload for a reply.
-    empty: fn() -> Box<dyn CallPayload>,
+impl Goal {
+    /// The name in spans and for interceptors.
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::All | Self::Rolling => "all",
+            Self::First => "first",
+            Self::Quorum(_) => "quorum",
+        }
+    }
+
+    fn is_majority(&self) -> bool {
+        matches!(self, Self::Quorum(threshold) if threshold.counts_configured())
+    }
 }
 
-impl PreparedCall {
-    /// Runs the interceptors, and finds the targets of a call of this `kind`. For a `quorum`, only
-    /// voters are targets.
-    pub(crate) async fn new(
-        mut spec: CallSpec<'_>,
-        mut payload: Box<dyn CallPayload>,
-        empty: fn() -> Box<dyn CallPayload>,
-        kind: &'static str,
+#[derive(Default)]
+pub(crate) struct Targets {
+    /// The nodes that get an entry, each listed once. Results carry an index into this list.
+    pub(super) nodes: Arc<[NodeRef]>,
+    /// The wire id of the method for each node, if the targets are other clusters.
+    pub(super) bridged_ids: Vec<u64>,
+    pub(crate) coverage: Coverage,
+    /// If set, `nodes` are its members, including the absent ones.
+    pub(super) replicas: Option<Arc<ReplicaSet>>,
+    pub(super) roster: Option<Arc<CallRoster>>,
+    /// Whether this node knows too little to compute a majority.
+    pub(super) is_total_unknown: bool,
+    /// The reason why no node is eligible, if none is.
+    pub(super) why: Option<CandidateReport>,
+}
+
+impl Targets {
+    /// Targets that are all the nodes that should exist.
+    pub(super) fn exactly(nodes: Arc<[NodeRef]>) -> Self {
+        let coverage = Coverage { total: nodes.len(), ..Coverage::default() };
+        Self { nodes, coverage, ..Self::default() }
+    }
+
+    /// Finds the targets. A call that must not begin passes false for `may_wait`.
+    pub(crate) async fn find(
+        own_node: &CallingNode,
+        plan: &mut CallPlan,
+        goal: &Goal,
+        pick: Option<NodePicker<'_>>,
+        may_wait: bool,
     ) -> Self {
-        let mut span = span_of(&mut spec, &mut *payload, kind);
-        let types = spec.types(&*payload);
-        let (call, plan) =
-            within(span.as_mut(), FanoutCall::find(spec, types, kind == "quorum")).await;
-        let (own_node, args) = (call.own_node.clone(), EncodedArgs::default());
-        let request =
-            plan.map(|plan| Request { own_node, plan: Arc::new(plan), payload, args, empty });
-        Self { call, requests: vec![request], spans: Vec::from_iter(span) }
-    }
-
-    /// Makes this error, if any, the result of every target.
-    #[cfg(feature = "json")]
-    pub(crate) fn unless(mut self, error: Option<CallError>) -> Self {
-        self.requests = error.map_or(self.requests, |error| vec![Err(error)]);
-        self
-    }
-
-    /// Merges single-target calls, each paired with its target node, into one call.
-    pub(crate) fn merge(parts: Vec<(NodeRef, Self)>, why: CandidateReport) -> Self {
-        let stragglers = parts.first().map_or(Stragglers::Finish, |(_, it)| it.call.stragglers);
-        let why =
-            if parts.is_empty() { why.fault("the list of nodes to call is empty") } else { why };
-        let (now, configured) = (Instant::now(), parts.len());
-        let call = FanoutCall { configured, ..FanoutCall::new(why, (now, now), stragglers) };
-        let mut all = Self { call, requests: Vec::new(), spans: Vec::new() };
-        for (target, Self { call, requests, spans }) in parts {
-            // A client without a node has only its own service, whatever the target.
-            let is_eligible = call.targets.iter().any(|found| found.id == target.id);
-            let missing = || Err(CallError::NoProvider(call.why.clone()));
-            all.requests
-                .extend(requests.into_iter().map(|it| if is_eligible { it } else { missing() }));
-            all.spans.extend(spans);
-            all.call.targets.push(target);
-            all.call.latest = all.call.latest.max(call.latest);
-            all.call.own_node = all.call.own_node.or(call.own_node);
-        }
-        all
-    }
-
-    /// Starts one attempt on each target. Nothing is sent until the results are polled.
-    pub(super) fn start_all(mut self) -> FanoutCall {
-        let attempts = (0..self.call.targets.len()).map(|index| self.start(index, false));
-        let (results, deadlines): (FuturesUnordered<_>, Vec<_>) = attempts.unzip();
-        FanoutCall { deadlines: OpenDeadlines(deadlines), results: results.boxed(), ..self.call }
-    }
-
-    /// Starts the attempt on one target, with the call's full timeout measured from now.
-    pub(super) fn start_with_full_timeout(&mut self, index: usize) -> AttemptFuture {
-        self.start(index, true).0
-    }
-
-    fn start(
-        &mut self,
-        index: usize,
-        restarts_clock: bool,
-    ) -> (AttemptFuture, Option<AttemptDeadline>) {
-        let failed = |error| (ready((index, Err(error))).boxed(), None);
-        let at = index.min(self.requests.len() - 1);
-        let Request { own_node, plan, payload, args, empty } = match &mut self.requests[at] {
-            Ok(request) => request,
-            Err(error) => return failed(error.clone()),
-        };
-        let (began, mut plan) = (Instant::now(), Arc::clone(plan));
-        if let Some(id) = self.call.bridged_ids.get(index) {
-            Arc::make_mut(&mut plan).bridged_id = Some(*id);
-        }
-        if restarts_clock {
-            let CallPlan { term, started, .. } = Arc::make_mut(&mut plan);
-            let deadline = began + term.deadline().saturating_duration_since(*started);
-            (*term, *started) =
-                (DeadlineBudget::new(deadline, term.room(), term.extensions()), began);
-        }
-        let moved = DeadlineExtension::default();
-        // An unresponsive node remains a target, so the call does not fail over.
-        let options = AttemptOptions {
-            began,
-            keeps_args: true,
-            can_fail_over: false,
-            moved: Some(moved.clone()),
-            is_raced: false,
-            task: None,
-        };
-        let (node, values) = (&self.call.targets[index], (args, &mut **payload));
-        match RunningAttempt::start(own_node.as_ref(), &plan, node, values, options) {
-            Ok(attempt) => {
-                let deadline = match &attempt {
-                    RunningAttempt::Local(attempt) => {
-                        AttemptDeadline::Local(attempt.control.clone())
-                    }
-                    RunningAttempt::Remote(_) => {
-                        AttemptDeadline::Remote(plan.term.deadline(), moved)
-                    }
-                };
-                (run_attempt(index, attempt, empty(), plan).boxed(), Some(deadline))
-            }
-            Err(reason) => failed(CallError::Protocol(plan.unsent(own_node.as_deref(), reason))),
-        }
-    }
-}
-
-type AttemptFuture = BoxFuture<'static, FanoutAttemptResult>;
-
-impl FanoutCall {
-    /// Finds the call's targets; if `vote` is set, only the voters. Also returns the plan, or the
-    /// error if the call must not begin.
-    async fn find(
-        mut spec: CallSpec<'_>,
-        types: TypesKey,
-        vote: bool,
-    ) -> (Self, Result<CallPlan, CallError>) {
-        let (start, mut may_begin) = CallStart::now(&spec);
-        let mut plan = CallPlan::new(&spec, start, types);
         // A bridge is not a replica, so only a call that names clusters leaves this cluster.
         plan.is_near_only |= !plan.method.names().0.contains('@');
-        let times = (plan.started, plan.term.deadline() + plan.term.room());
-        let mut call = Self::new(plan.why(), times, spec.stragglers(vote));
-        match &spec.shared.place {
-            ClientHome::Alone(served) => {
-                plan.local = Some(Arc::clone(served));
-                (call.targets, call.configured) = (vec![NodeRef::in_process()], 1);
-            }
-            ClientHome::Node { own_node, local } => {
-                plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
-                // The selector check, the targets and the configured node count must all use the
-                // same topology snapshot.
-                plan.topology = plan.topology.or_else(|| own_node.declared());
-                let found = match &may_begin {
-                    Ok(()) => Candidates::find(own_node, &mut plan, WaitUntil::AllCandidates).await,
-                    // A call that must not begin does not wait.
-                    Err(_) => Candidates::now(own_node, &plan),
-                };
-                let found = Candidates::pick_targets(found, own_node, &mut plan, spec.take_pick());
-                call.own_node = Some(Arc::clone(own_node));
-                match found {
-                    Ok(bridges) if bridges.bridged_id.is_some() => {
-                        call.set_clusters(own_node, &mut plan, &bridges);
-                    }
-                    found => call.set_targets(own_node, &plan, found, vote),
+        // The selector check, the targets and the total must all use the same topology.
+        plan.topology = plan.topology.take().or_else(|| own_node.declared());
+        loop {
+            let revision = own_node.live.revision();
+            let found = if may_wait {
+                Candidates::find(own_node, plan).await
+            } else {
+                Candidates::now(own_node, plan)
+            };
+            let candidates = match found {
+                Ok(found) if found.bridged_id.is_none() => found,
+                Ok(bridges) => return Self::clusters(own_node, plan, &bridges),
+                Err(none) => return Self::none(own_node, plan, goal, none),
+            };
+            let targets = Self::new(own_node, plan, goal, &candidates.nodes);
+            let until = targets.wait_until(own_node, plan, goal).filter(|_| may_wait);
+            let Some(until) = until.filter(|until| *until > Instant::now()) else {
+                if pick.is_none() {
+                    return targets;
                 }
+                return match Candidates::pick_targets(Ok(candidates), own_node, plan, pick) {
+                    Ok(picked) => Self::exactly(picked.nodes),
+                    Err(none) => Self::none(own_node, plan, goal, none),
+                };
+            };
+            if let Err(none) = Box::pin(changed(own_node, plan, revision, until)).await {
+                return Self::none(own_node, plan, goal, none);
             }
-        }
-        if may_begin.is_ok() && Instant::now() >= plan.term.deadline() {
-            may_begin = Err(CallError::Deadline(AttemptLog::default()));
-        }
-        (call, may_begin.map(|()| plan))
-    }
-
-    /// Creates a call without targets.
-    fn new(
-        why: CandidateReport,
-        (started, latest): (Instant, Instant),
-        stragglers: Stragglers,
-    ) -> Self {
-        Self {
-            targets: Vec::new(),
-            bridged_ids: Vec::new(),
-            configured: 0,
-            is_certain: true,
-            disagreement: None,
-            why,
-            started,
-            deadlines: OpenDeadlines::default(),
-            latest,
-            stragglers,
-            own_node: None,
-            results: stream::empty().boxed(),
+            plan.local = own_node.serving(&plan.method);
         }
     }
 
-    /// Sets one target per remote cluster. A majority is one of all clusters that the bridges know.
-    fn set_clusters(&mut self, own_node: &CallingNode, plan: &mut CallPlan, bridges: &Candidates) {
+    fn none(own_node: &CallingNode, plan: &CallPlan, goal: &Goal, none: NoCandidates) -> Self {
+        let why = none.into_why(plan);
+        if why.is_final() {
+            return Self { why: Some(why), ..Self::default() };
+        }
+        Self { why: Some(why), ..Self::new(own_node, plan, goal, &Arc::default()) }
+    }
+
+    fn new(own_node: &CallingNode, plan: &CallPlan, goal: &Goal, found: &Arc<[NodeRef]>) -> Self {
+        let selector = match &plan.targets {
+            TargetFilter::AnyNode => None,
+            TargetFilter::Selector(selector) => Some(selector),
+            TargetFilter::Among(replicas) => return Self::members(replicas, found),
+            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => {
+                return Self::exactly(Arc::clone(found));
+            }
+        };
+        let mesh = &own_node.mesh;
+        let roster = CallRoster::get(own_node, plan, selector, found);
+        let nodes = match goal {
+            Goal::Quorum(_) if plan.topology.is_some() || goal.is_majority() => {
+                one_per_name(mesh, &roster.nodes.voters)
+            }
+            Goal::Quorum(_) => one_per_name(mesh, found),
+            Goal::Rolling => without_predecessors(mesh, found, |it| roster.declares(&it.name)),
+            Goal::All | Goal::First => without_predecessors(mesh, found, |it| {
+                roster.declares(&it.name) && mesh.peer(&it.id).suspect
+            }),
+        };
+        let missing = Arc::clone(&roster.nodes.missing);
+        let mut total = nodes.len() + missing.len();
+        let mut is_total_unknown = false;
+        if goal.is_majority() {
+            total = roster.nodes.total;
+            if !roster.nodes.is_defined && !own_node.live.has_synced(mesh) {
+                // Any member whose record has never arrived may be a provider.
+                total += mesh.view().nodes().iter().filter(|it| it.record.is_none()).count();
+                is_total_unknown = !mesh.has_joined();
+            }
+            is_total_unknown |= roster.fetching_since.is_some();
+        }
+        let coverage = Coverage { total, missing };
+        Self { nodes, coverage, roster: Some(roster), is_total_unknown, ..Self::default() }
+    }
+
+    /// One target per member. `found` has the eligible members, in the same order.
+    fn members(replicas: &Arc<ReplicaSet>, found: &[NodeRef]) -> Self {
+        let mut found = found.iter().peekable();
+        let mut missing = Vec::new();
+        let nodes = replicas.names.iter().map(|name| {
+            found.next_if(|node| node.name == *name).cloned().unwrap_or_else(|| {
+                missing.push(name.to_string());
+                NodeRef::absent(Arc::clone(name))
+            })
+        });
+        let mut targets = Self::exactly(nodes.collect());
+        targets.replicas = Some(Arc::clone(replicas));
+        targets.coverage.set_missing(missing);
+        targets
+    }
+
+    /// One target per remote cluster. A majority is one of all clusters that the bridges know.
+    fn clusters(own_node: &CallingNode, plan: &mut CallPlan, bridges: &Candidates) -> Self {
         plan.bridged_id = bridges.bridged_id;
         if let TargetFilter::Node(_) = plan.targets {
-            (self.targets, self.configured) = (bridges.nodes.to_vec(), 1);
-            return;
+            return Self::exactly(Arc::clone(&bridges.nodes));
         }
         let clusters = bridges.per_cluster(own_node, plan, &own_node.mesh.view());
         // The history is kept per node, and would mix up the clusters behind one bridge.
         plan.history = None;
-        (self.targets, self.bridged_ids) = (clusters.nodes, clusters.method_ids);
-        self.configured = clusters.known;
+        Self {
+            nodes: clusters.nodes.into(),
+            bridged_ids: clusters.method_ids,
+            coverage: Coverage { total: clusters.known, ..Coverage::default() },
+            ..Self::default()
+        }
     }
 
-    /// Sets the targets of the call. A quorum counts only nodes that the topology declares,
-    /// deduplicated by name.
-    fn set_targets(
-        &mut self,
-        own_node: &CallingNode,
-        plan: &CallPlan,
-        found: Result<Candidates, NoCandidates>,
-        vote: bool,
-    ) {
-        let mut candidates = found.unwrap_or_else(|none| {
-            self.why = none.into_why(plan);
-            let joined = own_node.mesh.joining().borrow().joined;
-            let complete = joined && own_node.mesh.view().is_complete();
-            Candidates { complete, ..Candidates::default() }
+    /// Whether this is a member of a replica set that is not eligible.
+    pub(super) fn is_absent(&self, node: &NodeRef) -> bool {
+        self.replicas.is_some() && node.node().is_none()
+    }
+
+    /// The numbers of live nodes and of required successes, for each set that needs a quorum.
+    pub(super) fn quorums(&self, threshold: &dyn Required) -> impl Iterator<Item = (usize, usize)> {
+        let sets = self.replicas.iter().flat_map(|replicas| &replicas.sets).map(|set| {
+            (set.len(), set.iter().filter(|at| !self.is_absent(&self.nodes[**at])).count())
         });
-        let any = Selector::any();
-        let selector = match &plan.targets {
-            TargetFilter::AnyNode => Some(&any),
-            TargetFilter::Selector(selector) => Some(selector),
-            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
-        };
-        let topology = plan.topology.as_deref().filter(|_| selector.is_some());
-        let named = topology.zip(selector).map(|(own, selector)| own.topology.configured(selector));
-        if vote && let Some(selector) = selector {
-            candidates.keep_voters(own_node, topology.map(|own| &*own.topology), selector);
-            let (ours, view) = (topology.map(|own| own.hash), own_node.mesh.view());
-            self.disagreement =
-                TopologyMismatch::among(ours, &candidates.nodes, &own_node.id(), &view);
-            let is_there = |name: &str| candidates.nodes.iter().any(|node| *node.name == *name);
-            for missing in named.iter().flatten().filter(|name| !is_there(name)) {
-                self.why.add(missing, "is not up, or not eligible for this call");
+        let all = self.replicas.is_none().then_some((self.coverage.total, self.nodes.len()));
+        sets.chain(all).map(|(total, live)| (live, threshold.required(total, live)))
+    }
+
+    /// The time until which better targets are worth waiting for.
+    fn wait_until(&self, own_node: &CallingNode, plan: &CallPlan, goal: &Goal) -> Option<Instant> {
+        let deadline = plan.term.deadline();
+        let roster = self.roster.as_deref();
+        let fetching_since = roster.and_then(|roster| roster.fetching_since);
+        match (goal, plan.wait) {
+            _ if goal.is_majority() && fetching_since.is_some() => return Some(deadline),
+            (_, ProviderWaitLimit::No) => return None,
+            _ if matches!(plan.targets, TargetFilter::Node(_)) => return None,
+            (Goal::Quorum(threshold), ProviderWaitLimit::ToDeadline)
+                if self.is_total_unknown
+                    || self.quorums(&**threshold).any(|(live, required)| live < required) =>
+            {
+                return Some(deadline);
             }
+            _ => {}
         }
-        let live = candidates.nodes.len();
-        self.configured = match (&named, selector) {
-            (Some(named), _) => named.len(),
-            (None, Some(selector)) => {
-                let method = plan.method.wire_id();
-                own_node.live.seen_serving(&own_node.mesh, method, selector).max(live)
-            }
-            (None, None) if matches!(plan.targets, TargetFilter::Node(_)) => 1,
-            (None, None) => live,
-        };
-        // Without a topology, the other nodes are known only once their records have arrived.
-        self.is_certain = selector.is_none() || topology.is_some() || candidates.complete;
-        self.targets = candidates.nodes.to_vec();
+        let lacks_topology = roster.is_some_and(|roster| roster.topology.is_none());
+        let topology = fetching_since.filter(|_| lacks_topology).map(|at| at + TOPOLOGY_TIMEOUT);
+        let join = (!own_node.live.has_synced(&own_node.mesh)).then(|| {
+            let is_defined =
+                self.replicas.is_some() || roster.is_some_and(|it| it.nodes.is_defined);
+            let is_whole = is_defined && self.coverage.missing.is_empty();
+            let timeout = if is_whole { SHORT_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
+            own_node.live.joined_at().unwrap_or(plan.started) + timeout
+        });
+        // The call can do without either, so it keeps half of its time.
+        let until = topology.max(join)?;
+        Some(until.min(plan.started + deadline.saturating_duration_since(plan.started) / 2))
     }
 }
 
-/// Counts an attempt that is dropped because its call has timed out.
-struct WatchedAttempt<'p> {
-    attempt: RunningAttempt,
-    plan: &'p CallPlan,
-    has_ended: bool,
-}
-
-impl Drop for WatchedAttempt<'_> {
-    fn drop(&mut self) {
-        if !self.has_ended
-            && self.plan.remaining().is_zero()
-            && let Some(recorder) = self.plan.recorder()
-        {
-            let mut attempt = self.attempt.cancelled_entry();
-            attempt.outcome = Outcome::TimedOut;
-            recorder.unanswered(&attempt);
-        }
+/// Waits until the cluster has changed since `revision`, but not beyond `until`.
+pub(super) async fn changed(
+    own_node: &CallingNode,
+    plan: &CallPlan,
+    revision: u64,
+    until: Instant,
+) -> Result<(), NoCandidates> {
+    let mut joining = own_node.mesh.joining();
+    tokio::select! {
+        biased;
+        () = cancelled(plan.cancellation.as_ref()) => return Err(NoCandidates::Cancelled),
+        () = own_node.live.changed_since(revision) => {}
+        Ok(()) = joining.changed() => {}
+        () = sleep_until(until) => {}
     }
-}
-
-/// Runs the attempt on the target with this index. Its reply is stored in `values`.
-async fn run_attempt(
-    index: usize,
-    attempt: RunningAttempt,
-    mut values: Box<dyn CallPayload>,
-    plan: Arc<CallPlan>,
-) -> FanoutAttemptResult {
-    let mut watched = WatchedAttempt { attempt, plan: &plan, has_ended: false };
-    let result = poll_fn(|task| watched.attempt.poll(&plan, &mut *values, task)).await;
-    watched.has_ended = true;
-    let result = match result {
-        Ok(headers) => Ok((values, headers)),
-        Err(failed) => {
-            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
-            Err(failed.into_call_error(&plan.method, AttemptLog::default()))
-        }
-    };
-    (index, result)
+    Ok(())
 }

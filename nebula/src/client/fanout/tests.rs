@@ -2,7 +2,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, pending};
 use macula::rpc::DeadlineExtension;
 
 use super::deadlines::AttemptDeadline;
@@ -32,25 +33,16 @@ impl Method for Next {
 /// Creates a call to two nodes with these deadlines and results.
 fn call(
     deadlines: [Instant; 2],
-    results: impl Stream<Item = FanoutAttemptResult> + Send + 'static,
+    results: [BoxFuture<'static, FanoutAttemptResult>; 2],
 ) -> FanoutCall {
-    let latest = deadlines[1];
-    let deadlines =
-        deadlines.into_iter().map(|at| AttemptDeadline::Remote(at, DeadlineExtension::default()));
-    FanoutCall {
-        bridged_ids: Vec::new(),
-        targets: vec![node(1), node(2)],
-        configured: 2,
-        is_certain: true,
-        disagreement: None,
-        why: CandidateReport::new("Api", "method"),
-        started: Instant::now(),
-        deadlines: deadlines.collect(),
-        latest,
-        stragglers: Stragglers::Cancel,
-        own_node: None,
-        results: results.boxed(),
+    let targets = Targets::exactly([node(1), node(2)].into());
+    let mut call = FanoutCall::new(CalledMethod::typed::<Next>(None), targets, Instant::now());
+    call.latest = deadlines[1];
+    for (index, result) in results.into_iter().enumerate() {
+        let deadline = AttemptDeadline::Remote(deadlines[index], DeadlineExtension::default());
+        call.add(index, Ok((TargetAttempt { index, bytes: 0, result }, deadline)));
     }
+    call
 }
 
 /// Returns the result of an attempt that replied with its index.
@@ -72,15 +64,14 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
             replied(1)
         }
     };
-    let quick = stream::once(async { replied(0) });
-    let results = stream::select(quick, stream::once(straggler)).boxed();
+    let results = [async { replied(0) }.boxed(), straggler.boxed()];
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
-    let arrived: Vec<_> = Judge { decode: decode_typed::<Next>, success: None }
-        .votes(call.next().await.unwrap())
-        .collect();
+    assert!(call.receive().await);
+    let arrived: Vec<_> =
+        Judge { decode: decode_typed::<Next>, success: None }.votes(&mut call.arrived).collect();
     assert!(matches!(arrived[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
-    call.decided();
+    call.decided(false);
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)
 }
@@ -94,18 +85,20 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 }
 
 /// Returns the indices of the attempts that timed out.
-fn late(came: &[TargetResult<Box<dyn CallPayload>>]) -> Vec<usize> {
-    let late = came.iter().filter(|came| matches!(came.result, Err(CallError::Deadline(_))));
+async fn late(call: &mut FanoutCall) -> Vec<usize> {
+    assert!(call.receive().await);
+    let late = call.arrived.drain(..).filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn deadline_expires_only_its_own_attempts() {
     let (start, second) = (Instant::now(), Duration::from_secs(1));
-    let mut call = call([start + 3 * second, start + 2 * second], stream::pending());
-    assert_eq!(late(&call.next().await.unwrap()), [1]);
+    let mut call =
+        call([start + 3 * second, start + 2 * second], [pending().boxed(), pending().boxed()]);
+    assert_eq!(late(&mut call).await, [1]);
     assert_eq!(start.elapsed(), 2 * second);
-    assert_eq!(late(&call.next().await.unwrap()), [0]);
+    assert_eq!(late(&mut call).await, [0]);
     assert_eq!(start.elapsed(), 3 * second);
 }
 
@@ -123,8 +116,8 @@ async fn attempts_with_one_deadline_expire_together() {
             }
             (1, Err(CallError::Deadline(AttemptLog::default())))
         };
-        let mut call = call([deadline; 2], stream::once(late_attempt));
-        let mut ended = late(&call.next().await.unwrap());
+        let mut call = call([deadline; 2], [pending().boxed(), late_attempt.boxed()]);
+        let mut ended = late(&mut call).await;
         ended.sort_unstable();
         assert_eq!(ended, [0, 1], "{own_timer}");
     }

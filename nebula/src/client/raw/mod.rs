@@ -24,6 +24,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
+use self::multicast::RawTarget;
 use self::nearest::nearest;
 use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
@@ -34,6 +35,7 @@ use crate::client::future::UnicastState;
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::options::Options;
+use crate::client::replicas::ReplicaSet;
 use crate::client::reply::{FullReply, ReplyMetadataSlot};
 use crate::client::state::ClientState;
 use crate::client::streams::source::OpenedStream;
@@ -61,7 +63,7 @@ pub struct RawCall<'a, V: Wire = Value> {
     /// Whether the arguments are a JSON array or object.
     is_complete: bool,
     options: Options,
-    to: Option<NodeId>,
+    to: RawTarget,
 }
 
 impl<'a> RawCall<'a> {
@@ -112,7 +114,14 @@ impl<'a, V: Wire> RawCall<'a, V> {
         is_complete: bool,
     ) -> Self {
         let method = CalledMethod::named(service, method, own_node.contracts.find(service, method));
-        Self { own_node, method, args, is_complete, options: Options::default(), to: None }
+        Self {
+            own_node,
+            method,
+            args,
+            is_complete,
+            options: Options::default(),
+            to: RawTarget::Unsaid,
+        }
     }
 
     /// Sets the call's timeout, measured from its first poll and capped at 24 hours.
@@ -165,7 +174,13 @@ impl<'a, V: Wire> RawCall<'a, V> {
 
     /// Sends the call to exactly this node.
     pub fn to(mut self, node: NodeId) -> Self {
-        self.to = Some(node);
+        self.to = RawTarget::Node(node);
+        self
+    }
+
+    /// Restricts the call to a replica set, like [`Call::among`](crate::Call::among).
+    pub fn among(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.to = RawTarget::Among(ReplicaSet::new(names));
         self
     }
 

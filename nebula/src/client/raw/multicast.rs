@@ -1,8 +1,11 @@
 //! Calls by name to many nodes.
 
 use std::any::Any;
+use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use macula::identity::NodeId;
 use nebula_codec::wire::Wire;
 
 use super::{JsonPayload, RawCall, RawRequest};
@@ -11,7 +14,8 @@ use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::multicast::Multicast;
-use crate::client::fanout::targets::PreparedCall;
+use crate::client::fanout::prepared::PreparedCall;
+use crate::client::replicas::ReplicaSet;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
 use crate::payload::codec::{HEADER, JSON};
@@ -33,14 +37,14 @@ impl<'a, V: Wire> RawCall<'a, V> {
     pub fn multicast(self) -> Multicast<'a, V, V> {
         let rejection = self.check(RawRequest::Call).err().and_then(|error| error.split().err());
         let Self { own_node, method, args, options, to, .. } = self;
-        Multicast::new(Some(own_node.clone()), decode::<V>, move |kind| {
+        Multicast::new(Some(own_node.clone()), decode::<V>, move |goal| {
             let prepare = async move {
                 let shared = ClientState::by_name(own_node, &method);
                 let (options, target) = (options.header(HEADER, JSON), target(to));
                 let spec = CallSpec { options, target, ..CallSpec::new(&shared, method) };
                 let empty = || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
                 let payload = Box::new(JsonPayload::new(Some(args)));
-                PreparedCall::new(spec, payload, empty, kind).await.unless(rejection)
+                PreparedCall::new(spec, payload, empty, goal).await.unless(rejection)
             };
             prepare.boxed()
         })
@@ -51,6 +55,15 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self.inspect(|spec| spec.available_nodes())
     }
 
+    /// Returns the missing nodes, like [`Call::missing_nodes`](crate::Call::missing_nodes).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
+        self.inspect(|spec| spec.missing_nodes())
+    }
+
     /// Reports why nodes are eligible or not, like [`Call::why`](crate::Call::why).
     pub fn why(&self) -> CandidateReport {
         self.inspect(|spec| spec.why())
@@ -58,13 +71,25 @@ impl<'a, V: Wire> RawCall<'a, V> {
 
     fn inspect<R>(&self, query: fn(&CallSpec<'_>) -> R) -> R {
         let shared = ClientState::by_name(self.own_node, &self.method);
-        let (options, target) = (self.options.clone(), target(self.to));
+        let (options, target) = (self.options.clone(), target(self.to.clone()));
         query(&CallSpec { options, target, ..CallSpec::new(&shared, self.method.clone()) })
     }
 }
 
-pub(super) fn target<'a>(to: Option<macula::identity::NodeId>) -> CallTarget<'a> {
-    to.map_or(CallTarget::Unsaid, CallTarget::Node)
+/// A [`CallTarget`] without closures, which would keep a call from being `Sync`.
+#[derive(Clone, Debug)]
+pub(super) enum RawTarget {
+    Unsaid,
+    Node(NodeId),
+    Among(Arc<ReplicaSet>),
+}
+
+pub(super) fn target<'a>(to: RawTarget) -> CallTarget<'a> {
+    match to {
+        RawTarget::Unsaid => CallTarget::Unsaid,
+        RawTarget::Node(id) => CallTarget::Node(id),
+        RawTarget::Among(replicas) => CallTarget::Among(replicas),
+    }
 }
 
 fn decode<V: Wire>(payload: Box<dyn CallPayload>) -> Result<V, CallError<V>> {

@@ -35,12 +35,13 @@ pub enum QuorumError<T, E = Infallible> {
     /// No node can ever match, for example because the selector names a tag that the topology does
     /// not declare. Rejected before any call, so nothing ran.
     NoTarget(CandidateReport),
-    /// A [`majority`](crate::call::majority) was requested among nodes with different topologies.
+    /// A [`majority`](crate::call::majority) was requested among nodes whose topologies declare
+    /// different voters, or could not be fetched for a comparison.
     /// Rejected before any call, so nothing ran, because majorities computed from different
     /// topologies need not overlap. `Display` names the hashes.
     ///
-    /// During a rolling topology change, quorums fail with this error until all voters have the
-    /// same topology.
+    /// While a change of the voters is rolled out, quorums fail with this error until all voters
+    /// have loaded it.
     TopologyMismatch {
         /// This node's topology, if it has one.
         ours: Option<TopologyHash>,

@@ -5,13 +5,9 @@
 
 use std::fmt;
 
-use macula::directory::View;
-use macula::identity::NodeId;
-
 use super::fanout_error::{QuorumError, write_mismatch};
 use crate::client::reply::NodeRef;
 use crate::cluster::TopologyHash;
-use crate::cluster::logic::conflict::hash_of;
 
 /// The voters' differing topologies.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -21,22 +17,8 @@ pub(crate) struct TopologyMismatch {
 }
 
 impl TopologyMismatch {
-    /// Compares the topologies for a quorum call made by the node `itself`, whose topology is
-    /// `ours`. `None` if that node and all targets that have a topology agree.
-    pub(crate) fn among(
-        ours: Option<TopologyHash>,
-        targets: &[NodeRef],
-        itself: &NodeId,
-        view: &View,
-    ) -> Option<Self> {
-        let others = targets.iter().filter(|target| target.id != *itself);
-        Self::compare(
-            ours,
-            others.filter_map(|node| Some((node.clone(), hash_of(view, &node.id)?))),
-        )
-    }
-
-    fn compare(
+    /// Returns `None` if this node, whose topology is `ours`, and the other voters all agree.
+    pub(crate) fn compare(
         ours: Option<TopologyHash>,
         others: impl Iterator<Item = (NodeRef, TopologyHash)>,
     ) -> Option<Self> {

@@ -15,7 +15,7 @@ use super::edge::{CallEnding, EndedCalls};
 use super::report::FailureCause;
 use super::{MethodStatistics, Origin};
 use crate::client::error::CallError;
-use crate::client::error::attempt::Attempt;
+use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::reply::NodeRef;
 use crate::payload::codec::CallCodec;
 use crate::payload::values::CallPayload;
@@ -70,8 +70,10 @@ impl CallRecorder<'_> {
     #[cold]
     pub(crate) fn unanswered(self, attempt: &Attempt) {
         let cause = FailureCause::from_attempt(attempt);
-        // Draining nodes and cancelled stragglers are routine.
-        if !matches!(cause, FailureCause::NoProvider | FailureCause::Cancelled) {
+        // Draining nodes and cancelled stragglers are routine, and a declined reply is counted.
+        if !matches!(cause, FailureCause::NoProvider | FailureCause::Cancelled)
+            && attempt.outcome != Outcome::Declined
+        {
             let (ending, at) = (CallEnding::Unanswered(cause), Instant::now());
             let calls = EndedCalls { ending, count: 1, took: attempt.elapsed, at };
             self.record(target_of(attempt), calls, &mut || attempt.to_string());

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::client::error::CallError;
 use crate::client::reply::fanout_error::{QuorumError, brief};
-use crate::client::reply::{Entry, NodeRef, Reply};
+use crate::client::reply::{Coverage, Entry, NodeRef, Reply};
 use crate::error::Error;
 
 /// The maximum number of groups, and of nodes per group, in a one-line message.
@@ -24,6 +24,7 @@ pub struct Answers<T, E = Infallible> {
     groups: Vec<Vec<Reply<T>>>,
     failures: Vec<Entry<T, E>>,
     required: usize,
+    coverage: Coverage,
 }
 
 impl<T, E> Answers<T, E> {
@@ -36,6 +37,17 @@ impl<T, E> Answers<T, E> {
     /// replied when the call was decided, which have [`CallError::Cancelled`].
     pub fn failures(&self) -> &[Entry<T, E>] {
         &self.failures
+    }
+
+    /// The nodes that should have been called but were not: see
+    /// [`Replies::missing`](crate::call::Replies::missing).
+    pub fn missing(&self) -> &[String] {
+        &self.coverage.missing
+    }
+
+    /// The number of nodes that should exist: see [`Replies::total`](crate::call::Replies::total).
+    pub fn total(&self) -> usize {
+        self.coverage.total
     }
 
     /// The number of equal values that was needed.
@@ -70,7 +82,7 @@ impl<T, E> Agreement<T, E> {
     }
 
     /// The targets that are not known to have the agreed value: they dissented, failed, or had not
-    /// replied yet.
+    /// replied yet. Nodes that were not called are [missing](Answers::missing) instead.
     ///
     /// Such a node may be healthy and have a newer value. Writing the agreed value to it can revert
     /// an acknowledged write, unless the node ignores older versions.
@@ -98,7 +110,7 @@ pub enum AgreementError<T, E = Infallible> {
 /// Names the nodes, but not the values, which belong to the application.
 impl<T, E: fmt::Display> fmt::Display for AgreementError<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Answers { groups, failures, required } = match self {
+        let Answers { groups, failures, required, .. } = match self {
             Self::NotSent(error) => return error.fmt(f),
             Self::NotReached(answers) => answers,
         };
@@ -158,13 +170,19 @@ pub(crate) struct AgreementMachine<T, E> {
 impl<T, E> AgreementMachine<T, E> {
     /// Waits for `required` equal values, which must be at least one.
     pub(crate) fn new(targets: Vec<NodeRef>, required: usize) -> Self {
-        let answers = Answers { groups: Vec::new(), failures: Vec::new(), required };
+        let coverage = Coverage::default();
+        let answers = Answers { groups: Vec::new(), failures: Vec::new(), required, coverage };
         Self {
             open: targets.len(),
             pending: targets.into_iter().map(Some).collect(),
             largest: 0,
             answers,
         }
+    }
+
+    pub(crate) fn with_coverage(mut self, coverage: Coverage) -> Self {
+        self.answers.coverage = coverage;
+        self
     }
 
     /// Adds a target's result, paired with whether it counts as a success. Later results from the

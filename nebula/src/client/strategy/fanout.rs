@@ -17,7 +17,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{
-    Entry, NodeRef, QuorumTally, Replies, Reply, ReplyHeadersByNode, Votes,
+    Coverage, Entry, NodeRef, QuorumTally, Replies, Reply, ReplyHeadersByNode, Votes,
 };
 
 /// The final outcome of a multicast call, which later replies cannot change.
@@ -39,6 +39,17 @@ pub(crate) struct TargetResult<T, E = Infallible> {
     pub(crate) headers: Headers,
 }
 
+/// One of the sets of a joint quorum, each of which needs its own quorum.
+#[derive(Clone, Debug)]
+struct QuorumSet {
+    /// The sorted indices of the members.
+    members: Vec<usize>,
+    /// The successes that are still needed.
+    lacking: usize,
+    open: usize,
+    timed_out: usize,
+}
+
 /// The state of `.all()`, `.first()` or `.quorum(..)`.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
@@ -46,6 +57,9 @@ pub(crate) struct FanoutMachine<T, E> {
     targets: Vec<NodeRef>,
     /// The number of successes that complete the call. `None` waits for all targets.
     required: Option<usize>,
+    /// Empty unless the quorum is joint.
+    sets: Vec<QuorumSet>,
+    coverage: Coverage,
     answered: Vec<bool>,
     open: usize,
     /// The successes and the other results, each with the target's index and in the order of
@@ -62,15 +76,14 @@ impl<T, E> FanoutMachine<T, E> {
     /// for each cluster.
     fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
         let mut known = std::collections::BTreeSet::new();
-        targets.retain(|node| {
-            known.insert((node.id, node.cluster().map(str::to_owned)))
-                || cfg!(mutant = "node_counts_twice")
-        });
+        targets.retain(|node| known.insert(node.clone()) || cfg!(mutant = "node_counts_twice"));
         Self {
             answered: vec![false; targets.len()],
             open: targets.len(),
             targets,
             required,
+            sets: Vec::new(),
+            coverage: Coverage::default(),
             successes: Vec::new(),
             others: Vec::new(),
             reply_headers: ReplyHeadersByNode::default(),
@@ -110,6 +123,22 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
+    pub(crate) fn with_coverage(self, coverage: Coverage) -> Self {
+        Self { coverage, ..self }
+    }
+
+    /// Also requires this many successes among `members`, which are sorted indices of targets.
+    pub(crate) fn require_among(&mut self, members: Vec<usize>, required: usize) {
+        self.sets.push(QuorumSet { open: members.len(), members, lacking: required, timed_out: 0 });
+    }
+
+    /// The least number of further results that can complete the call.
+    pub(crate) fn lacking(&self) -> usize {
+        let Some(required) = self.required else { return self.open };
+        let lacking = required.saturating_sub(self.successes.len());
+        self.sets.iter().map(|set| set.lacking).fold(lacking, usize::max)
+    }
+
     /// Processes a batch of simultaneous results, each paired with whether the caller accepts its
     /// value. The call is decided as soon as there are enough successes, whereas failures are
     /// evaluated as a batch. Later results from the same target are ignored, as are all results
@@ -123,9 +152,10 @@ impl<T, E> FanoutMachine<T, E> {
         }
         let is_reached = results.into_iter().any(|(arrived, success)| {
             self.accept(arrived, success);
-            self.required.map_or(self.open == 0, |required| self.successes.len() >= required)
+            self.lacking() == 0
         });
-        let can_reach = self.successes.len() + self.open >= self.required.unwrap_or(0);
+        let can_reach =
+            self.open >= self.lacking() && self.sets.iter().all(|set| set.open >= set.lacking);
         self.decision = match is_reached {
             true => Some(FanoutDecision::Reached),
             false => (!can_reach).then_some(FanoutDecision::CannotReach),
@@ -141,6 +171,11 @@ impl<T, E> FanoutMachine<T, E> {
         };
         if std::mem::replace(answered, true) {
             return;
+        }
+        for set in self.sets.iter_mut().filter(|set| set.members.binary_search(&index).is_ok()) {
+            set.open -= 1;
+            set.lacking = set.lacking.saturating_sub(usize::from(success && result.is_ok()));
+            set.timed_out += usize::from(matches!(result, Err(CallError::Deadline(_))));
         }
         let node = node.clone();
         self.reply_headers.put(node.id, headers);
@@ -186,6 +221,7 @@ impl<T, E> FanoutMachine<T, E> {
         entries.sort_by_key(|(index, _)| *index);
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
         let mut replies = Replies::new(entries, tally);
+        replies.coverage = self.coverage;
         replies.reply_headers = self.reply_headers;
         replies
     }
@@ -213,12 +249,21 @@ impl<T, E> FanoutMachine<T, E> {
         if self.decision == Some(FanoutDecision::Reached) {
             let successes = self.successes.into_iter().map(|(_, reply)| reply).collect();
             let failures = self.others.into_iter().map(|(_, entry)| entry).collect();
-            return Ok(Votes { successes, failures, required, reply_headers: self.reply_headers });
+            let Self { coverage, reply_headers, .. } = self;
+            return Ok(Votes {
+                successes,
+                failures,
+                required,
+                coverage,
+                late: None,
+                reply_headers,
+            });
         }
         // A node whose timer fired before the caller's counts as timed out, not as failed.
         let results = self.others.iter().map(|(_, entry)| &entry.result);
         let late = results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
-        let could_have = self.successes.len() + self.open + late >= required;
+        let could_have = self.successes.len() + self.open + late >= required
+            && self.sets.iter().all(|set| set.open + set.timed_out >= set.lacking);
         let error = if could_have { QuorumError::Deadline } else { QuorumError::NotReached };
         Err(error(self.into_replies(elapsed, log)))
     }

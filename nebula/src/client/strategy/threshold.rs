@@ -5,32 +5,28 @@
 
 /// More than half of the *configured* nodes, live or not.
 ///
-/// With a [`Topology`](crate::Topology), the configured nodes are the declared nodes whose declared
-/// tags match the selector. A live node is not called unless the topology declares it with matching
-/// tags.
+/// The configured nodes are the members of the [replica set](crate::Call::among), if there is one.
+/// Otherwise they are the nodes that the selector names, and the matching nodes in the
+/// [`Topology`](crate::Topology) of this node or else of the providers. A live node is not called
+/// unless it is one of them.
 ///
 /// Any two majorities then overlap, even across a partition, provided that no two live processes
 /// have the same declared name. An orchestrator that starts a second `a` while the first is only
 /// partitioned breaks this, because each side then counts its own `a`. Give replicas an
 /// [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
 ///
-/// If this node and the targets do not all have the same topology (ignoring nodes without one), two
-/// majorities might not overlap. If this node knows of such a mismatch, it rejects the quorum with
-/// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch). This also happens
-/// briefly during a rolling topology change, until all voters agree. [`at_least`] and
-/// [`available_majority`] are not rejected.
+/// If the topologies of this node and the targets declare different matching nodes, two majorities
+/// might not overlap, so the quorum is rejected with
+/// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch). Other differences
+/// do not matter. [`at_least`] and [`available_majority`] are not rejected.
 ///
-/// Without a topology, the configured nodes are the matching nodes that *this node* has seen
-/// serving the method, minus those that have since left gracefully. Each name counts once. Nodes
-/// that have seen different parts of the cluster count differently, so only a topology guarantees
-/// that two majorities overlap. A node computes a majority only once it has joined its cluster and
-/// knows the services of every live node. It waits two seconds for that, and then rejects the
-/// quorum with [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
+/// **If nothing defines the total, two majorities need not overlap**, and a warning is logged once
+/// per method. This node then counts the matching names that it has seen serving the method, minus
+/// those that have since left gracefully, so to a new caller a single survivor is a majority. Until
+/// this node has joined its cluster, and while no provider sends its topology, the quorum is
+/// rejected with [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
-///
-/// **The calling node needs the topology.** One on the servers is not enough: to a new caller
-/// without it, a single survivor is a majority.
 pub const fn majority() -> Majority {
     Majority(())
 }

@@ -6,6 +6,7 @@ pub(crate) mod conflict;
 pub(crate) mod contract_conflict;
 pub(crate) mod gauges;
 pub(crate) mod names;
+pub(crate) mod roster;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;
 pub(crate) mod topology;

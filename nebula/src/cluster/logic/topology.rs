@@ -105,6 +105,22 @@ impl Topology {
             .map_err(|error| TopologyError::InFile { path: path.into(), error: Box::new(error) })
     }
 
+    /// Reads `name tag tag`, one line for each node: the format of the macro and of the wire.
+    pub(crate) fn from_lines(text: &str) -> Result<Self, TopologyError> {
+        text.lines().try_fold(Self::new(), |topology, line| {
+            let mut words = line.split(' ');
+            topology.node(words.next().unwrap_or_default(), words)
+        })
+    }
+
+    pub(crate) fn to_lines(&self) -> String {
+        let lines = self.nodes.iter().flat_map(|(name, tags)| {
+            let tags = tags.iter().flat_map(|tag| [" ", tag.as_str()]);
+            [name.as_str()].into_iter().chain(tags).chain(["\n"])
+        });
+        lines.collect()
+    }
+
     /// A hash of all nodes and their tags.
     pub fn hash(&self) -> TopologyHash {
         // Length prefixes ensure that different topologies never produce the same hash input.
@@ -218,11 +234,7 @@ impl fmt::Debug for TopologyHash {
 /// Panics if the topology is invalid, which means that the macro and this crate are from different
 /// releases.
 pub fn topology(known: &'static str) -> Topology {
-    let read = known.lines().try_fold(Topology::new(), |topology, line| {
-        let mut words = line.split(' ');
-        topology.node(words.next().unwrap_or_default(), words)
-    });
-    match read {
+    match Topology::from_lines(known) {
         Ok(topology) => topology,
         Err(error) => {
             panic!("invalid topology, although it passed validation at compile time: {error}")

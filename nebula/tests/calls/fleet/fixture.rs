@@ -129,3 +129,7 @@ pub(super) fn numbers<'a>(
     numbers.sort_unstable();
     numbers
 }
+
+pub(super) fn names<const N: usize>(numbers: [usize; N]) -> Vec<String> {
+    numbers.map(|at| format!("app-{at:03}")).into()
+}

@@ -4,6 +4,8 @@
 mod agreed;
 mod fixture;
 mod gauges;
+mod replica_sets;
 mod rolling;
 mod routing;
 mod scatter;
+mod totals;

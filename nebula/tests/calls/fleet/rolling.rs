@@ -125,3 +125,43 @@ fn call_by_name_has_the_same_endings() {
         }
     });
 }
+
+#[test]
+fn rolling_call_follows_names_across_restarts() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2, 3, 4]).await;
+        let restart = async |at: usize| {
+            let new = cluster.restart_as_new(&fleet.nodes[at]).await;
+            while fleet.web.nodes().get(new.id()).is_none() {
+                sleep(ms(10)).await;
+            }
+        };
+        // The crashes have not been detected yet.
+        restart(1).await;
+        assert_eq!(fleet.admin.value().all().await.unwrap().len(), 4);
+        let mut entries = fleet.admin.value().all().rolling(1).stream().await.unwrap();
+        restart(2).await;
+        for value in 1..=3 {
+            assert_eq!(entries.next().await.unwrap().result, Ok(value));
+        }
+        // This node is down at its turn.
+        cluster.shutdown(&fleet.nodes[3]).await.unwrap();
+        let rest = entries.map(|entry| entry.result).collect::<Vec<_>>();
+        assert_eq!(tokio::join!(rest, restart(3)).0, [Ok(4)]);
+    });
+}
+
+#[test]
+fn pause_separates_batches_and_a_signal_lets_the_calls_in_flight_finish() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2, 3, 4, 5]).await;
+        fleet.apps[1].delay_ms.store(1000, SeqCst);
+        let rolling = || fleet.admin.value().all().rolling(2).pause(ms(10_000));
+        let replies = rolling().await.unwrap();
+        assert!(replies.iter().map(|entry| entry.elapsed.as_secs()).eq([0, 1, 11, 11, 21]));
+        for signal in [500, 5000] {
+            let error = rolling().stop_on(sleep(ms(signal))).await.unwrap_err().to_string();
+            assert!(error.contains("stopped by its signal: 2 of 5 nodes succeeded"), "{error}");
+        }
+    });
+}

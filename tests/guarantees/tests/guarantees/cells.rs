@@ -14,6 +14,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("job,event,feed,*group/cold,leaf/*", "hidden nodes cannot run jobs, publish or subscribe"),
     ("all,first,quorum,keyed,event,feed,*group/preferred/*", "they ignore routing rules"),
     ("all,first,quorum/bridged/*", "a multicast cannot address the nodes of another cluster"),
+    ("among*/bridged/*", "a replica set names nodes of the local cluster"),
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
     ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),

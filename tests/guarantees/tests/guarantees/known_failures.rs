@@ -32,42 +32,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         sometimes: &["idempotent/gateway/restart"],
     },
     KnownFailure {
-        fault: "a caller without a topology counts only the surviving providers",
-        rule: Rule::MajoritiesIntersect,
-        cells: &["quorum/cold/majority_crash,partition"],
-        sometimes: &[],
-    },
-    KnownFailure {
-        fault: "`all` omits declared providers that are down",
-        rule: Rule::AllMeansAll,
-        cells: &["all/*/*crash,shutdown,partition"],
-        sometimes: &["all/*/caller_freezes"],
-    },
-    KnownFailure {
-        fault: "`all` lists a provider twice after it has restarted with a new key",
-        rule: Rule::AllMeansAll,
-        cells: &["all/cold/restart"],
-        sometimes: &["all/*/restart"],
-    },
-    KnownFailure {
-        fault: "a nested `all` waits for a hung provider until its own caller has timed out",
-        rule: Rule::Avoidance,
-        cells: &["all/nested/*hangs"],
-        sometimes: &["all/nested/*crash,partition"],
-    },
-    KnownFailure {
-        fault: "a nested `all` waits for a lost provider until its own caller has timed out",
-        rule: Rule::Failover,
-        cells: &["all/nested/*crash,partition"],
-        sometimes: &["all/nested/restart"],
-    },
-    KnownFailure {
-        fault: "a multicast waits for the record of each member that joins",
-        rule: Rule::Isolation,
-        cells: &["quorum/local/visitors"],
-        sometimes: &["all,first,quorum/*/visitors"],
-    },
-    KnownFailure {
         fault: "a hung method takes all slots of its service",
         rule: Rule::Isolation,
         cells: &["!stream,upload/*/hung_method"],

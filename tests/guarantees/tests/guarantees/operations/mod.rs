@@ -25,6 +25,8 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     multicast::ALL,
     multicast::FIRST,
     multicast::QUORUM,
+    multicast::AMONG,
+    multicast::AMONG_QUORUM,
     keyed::KEYED,
     jobs::JOB,
     events::EVENT,

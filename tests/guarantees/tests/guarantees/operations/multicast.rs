@@ -1,11 +1,11 @@
-//! Calls to many providers.
+//! Calls to many providers, and to replica sets.
 
 use futures_util::FutureExt as _;
 use nebula::prelude::*;
 
 use super::Operation;
 use super::calls::client;
-use crate::history::{Contract, Outcome, Receipt, Targets};
+use crate::history::{Contract, Failure, Outcome, PROVIDERS, Receipt, Targets};
 use crate::workload::{Caller, Ticket};
 use crate::world::provider_id;
 
@@ -27,9 +27,44 @@ pub(super) const QUORUM: Operation = Operation {
     ..Operation::new("quorum", |it, ticket| quorum(it, ticket).boxed())
 };
 
+/// A unicast call that fails over along a replica set, also after an error of the method.
+pub(super) const AMONG: Operation = Operation {
+    contract: Contract { is_idempotent: true, ..Contract::CALL },
+    ..Operation::new("among", |it, ticket| among(it, ticket).boxed())
+};
+
+/// A hedged majority of a replica set.
+pub(super) const AMONG_QUORUM: Operation = Operation {
+    contract: Contract { targets: Targets::Majority, ..Contract::CALL },
+    rate: 4,
+    ..Operation::new("among_quorum", |it, ticket| among_quorum(it, ticket).boxed())
+};
+
+/// All providers, in an order that depends on the request.
+fn replicas(ticket: Ticket) -> [String; PROVIDERS] {
+    std::array::from_fn(|at| format!("p{}", (ticket.request().unwrap_or(0) + at) % PROVIDERS))
+}
+
+async fn among(caller: Caller, ticket: Ticket) -> Outcome {
+    let client = client(&caller);
+    let read = client.read(ticket).among(replicas(ticket)).failover_if(Result::is_err);
+    read.await.map_or_else(Outcome::from, Outcome::replied)
+}
+
+async fn among_quorum(caller: Caller, ticket: Ticket) -> Outcome {
+    let client = client(&caller);
+    from_votes(&client.read(ticket).among(replicas(ticket)).quorum(majority()).hedge().await)
+}
+
 async fn all(caller: Caller, ticket: Ticket) -> Outcome {
     match client(&caller).write(ticket).all().await {
-        Ok(replies) => with_entries(Outcome::ok(), &replies),
+        Ok(replies) => {
+            let missing = replies.missing().iter().map(|name| {
+                let provider = provider_id(name).expect("only providers can be missing");
+                (provider, Failure { executed: Some(false), message: "missing".into() })
+            });
+            with_entries(Outcome { failures: missing.collect(), ..Outcome::ok() }, &replies)
+        }
         Err(error) => Outcome::failed(Some(false), error),
     }
 }
@@ -45,7 +80,11 @@ async fn first(caller: Caller, ticket: Ticket) -> Outcome {
 }
 
 async fn quorum(caller: Caller, ticket: Ticket) -> Outcome {
-    match &client(&caller).write(ticket).quorum(majority()).await {
+    from_votes(&client(&caller).write(ticket).quorum(majority()).await)
+}
+
+fn from_votes(result: &Result<Votes<Receipt, String>, QuorumError<Receipt, String>>) -> Outcome {
+    match result {
         Ok(votes) => {
             let receipts = votes.successes().iter().map(|reply| reply.value).collect();
             with_entries(Outcome { receipts, ..Outcome::ok() }, votes.failures())

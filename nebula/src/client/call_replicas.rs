@@ -1,0 +1,71 @@
+//! The methods of a call to the replicas of some data.
+
+use crate::client::call::Call;
+use crate::client::call_spec::CallTarget;
+use crate::client::key::ChoosesNodes;
+use crate::client::replicas::{FailoverPredicate, ReplicaSet};
+use crate::client::strategy::threshold::Configured;
+use crate::payload::method::{Idempotent, Method};
+use crate::payload::streams::SentToMany;
+
+impl<'a, M: Method> Call<'a, M> {
+    /// Restricts the call to a replica set: an ordered list of full node names.
+    ///
+    /// - A unicast call tries the members in order, except that unresponsive, ejected and
+    ///   overloaded members come last. A [`policy`](Call::policy) on the call replaces the order.
+    /// - [`majority`](crate::call::majority) is more than half of the names, live or not.
+    /// - [`all`](Call::all) returns one entry per name, in order. The entry of an absent member has
+    ///   [`NoProvider`](crate::CallError::NoProvider), and a node id of zeros.
+    ///
+    /// The set replaces any selector, ignores the topology, and stays in this cluster. A repeated
+    /// name counts once, and an empty set fails the call. Of several live nodes with one name, the
+    /// newest responsive node is called.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Blocks { #[api(idempotent)] async fn delete(&self, id: u64); }
+    /// # async fn run(blocks: BlocksClient) -> nebula::Result<()> {
+    /// let votes = blocks.delete(7).among(["db-4", "db-1", "db-2"]).quorum(majority()).await?;
+    /// assert_eq!((votes.required(), votes.total()), (2, 3));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn among(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Call<'a, M, Configured> {
+        self.spec.target = CallTarget::Among(ReplicaSet::new(names));
+        self.retyped()
+    }
+}
+
+impl<M: Method, Targets> Call<'_, M, Targets> {
+    /// Fails over to the next node if `is_declined` matches the method's return value, such as "not
+    /// here". This is not charged to the retry budget.
+    ///
+    /// The call returns such a reply only if every candidate has given one. If a node failed, a
+    /// member of the [replica set](Call::among) is absent, or the limit of 32 attempts is reached,
+    /// the call fails instead, because that node may have the data. A closure that panics does not
+    /// match. Multicast calls ignore the closure, and have `success` instead.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Blocks { #[api(idempotent)] async fn get(&self, id: u64) -> Option<Vec<u8>>; }
+    /// # async fn run(blocks: BlocksClient) -> nebula::Result<()> {
+    /// let block = blocks.get(7).among(["db-4", "db-1"]).failover_if(Option::is_none).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn failover_if(
+        mut self,
+        is_declined: impl Fn(&M::Reply) -> bool + Send + Sync + 'static,
+    ) -> Self
+    where
+        Targets: ChoosesNodes,
+        M: Idempotent,
+        M::Input: SentToMany,
+        M::Shape: SentToMany,
+    {
+        self.spec.options.set_failover_if(FailoverPredicate::new(is_declined));
+        self
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides that an attempt has failed, and asks the call's route what follows.
+
+use super::{CallDriver, NextStep};
+use crate::client::attempt::RunningAttempt;
+use crate::client::candidates::Candidates;
+use crate::client::counters;
+use crate::client::encoded_args::is_input_taken;
+use crate::client::error::CallError;
+use crate::client::error::attempt::{Attempt, Executed, Outcome};
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::failed::FailedAttempt;
+use crate::client::picker::RepeatedPick;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::reply::NodeRef;
+use crate::payload::values::CallPayload;
+use crate::routing::failover::{RetryDecision, RetryFacts};
+
+impl CallDriver {
+    /// Abandons the attempt on the only candidate if that node has become unresponsive, another
+    /// candidate has appeared, and the call may be retried. If there were several candidates from
+    /// the start, the connection aborts the attempt instead.
+    pub(super) fn abandon_unresponsive_node(
+        &mut self,
+        payload: &dyn CallPayload,
+    ) -> Option<Box<FailedAttempt>> {
+        let Self { own_node, plan, candidates, running, route, .. } = self;
+        let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
+        else {
+            return None;
+        };
+        let may_leave = plan.idempotent && candidates.nodes.len() == 1;
+        if !may_leave || !attempt.is_node_unresponsive() || is_input_taken(payload) {
+            return None;
+        }
+        if !route.may_lose_another(plan.router()?) {
+            return None;
+        }
+        plan.local = own_node.serving(&plan.method);
+        let now = Candidates::now(own_node, plan).ok()?;
+        now.nodes.iter().find(|node| !own_node.mesh.peer(&node.id).suspect)?;
+        let failed = attempt.abandon(plan)?;
+        *running = None;
+        Some(failed)
+    }
+
+    /// Handles a failed attempt. Returns `None` if the call continues with another attempt. That is
+    /// impossible once a node has read from the caller's stream, or a local handler has consumed
+    /// the only copy of the arguments.
+    pub(super) fn failed(
+        &mut self,
+        mut error: FailedAttempt,
+        is_input_taken: bool,
+        can_repeat: bool,
+    ) -> Option<NextStep> {
+        error.explain(&self.plan.method);
+        if is_input_taken {
+            // Only the handler reads the input, so the method must have run.
+            error.attempt.executed = Executed::Yes;
+        }
+        let is_waiting = self.running.is_some() || self.hedged.is_some();
+        if !is_waiting || error.term.deadline() > self.plan.term.deadline() {
+            // The next attempt inherits the extended deadline and the count of extensions used.
+            self.plan.term = error.term;
+        }
+        // The decision of the actor's node is final, because no other node would run the call.
+        let is_open = |retry: &RetryFacts| retry.again || !self.plan.policy.is_keyed();
+        let retry = error.retry.filter(is_open);
+        let Some(failed) = retry.filter(|_| can_repeat && !is_input_taken) else {
+            let running = self.running.iter().chain(self.hedged.as_deref());
+            running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
+            return Some(self.end(error));
+        };
+        if !self.route.has_begun() {
+            self.find_other_candidates();
+        }
+        if !is_waiting {
+            self.pick_again_after(failed);
+            self.fail_over_to_bridges_after(failed);
+        }
+        let Self { own_node: Some(own_node), plan, candidates, route, .. } = self else {
+            return Some(self.end(error));
+        };
+        let Some(providers) = candidates.providers(Some(own_node), plan) else {
+            return Some(self.end(error));
+        };
+        let deadline = plan.term.deadline();
+        let step =
+            route.after_failure(&providers, failed, error.attempt.elapsed, deadline, is_waiting);
+        if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
+            counters::count(counters::RETRIES, &own_node.name);
+        }
+        let next = match step {
+            Some(RetryDecision::GiveUp) => {
+                if route.failover.lacks_budget() {
+                    self.log.set_lacks_budget();
+                }
+                if route.failover.has_lost_too_many() {
+                    let (service, method) = plan.method.names();
+                    let node = &*error.attempt.name;
+                    tracing::warn!(
+                        target: "nebula::client::driver",
+                        service,
+                        method,
+                        node,
+                        "two nodes were lost while running this call, which may have crashed them; \
+                         not retrying on a third node"
+                    );
+                }
+                return Some(self.end(error));
+            }
+            None => None,
+            Some(RetryDecision::TryNext) if failed.lost && !is_waiting => Some(NextStep::Confirm),
+            Some(RetryDecision::TryNext) => {
+                self.starts_next = true;
+                None
+            }
+            Some(RetryDecision::StartOver { after }) => Some(NextStep::StartOver(after)),
+        };
+        self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
+        self.log.push(error.attempt);
+        next
+    }
+
+    /// Finds the other candidates after the local service has rejected the call. An attempt on any
+    /// of them counts as an ordinary retry.
+    fn find_other_candidates(&mut self) {
+        if let (Some(own_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
+            (&self.own_node, &self.plan.targets)
+        {
+            self.begin_round(Candidates::now(own_node, &self.plan).unwrap_or_default());
+        }
+    }
+
+    /// Records a failure in the node's failed-call log, for operators.
+    pub(crate) fn note_failure(&self, ended: &Result<(), CallError>) {
+        if let (Err(error), Some(own_node)) = (ended, &self.own_node) {
+            own_node.failed_calls.note(self.plan.method.names(), error);
+            self.plan.recorder().inspect(|recorder| recorder.failed(error));
+        }
+    }
+
+    /// Fails the call with this attempt's error.
+    fn end(&mut self, error: FailedAttempt) -> NextStep {
+        let log = self.log.take(&self.plan.method);
+        (self.running, self.hedged) = (None, None);
+        NextStep::End(Err(error.into_call_error(&self.plan.method, log)))
+    }
+}
+
+/// Whether every node but `last` has given a reply that matched `failover_if`.
+#[cold]
+pub(super) fn have_others_declined(
+    last: &NodeRef,
+    plan: &CallPlan,
+    candidates: &Candidates,
+    repick: Option<&RepeatedPick>,
+    log: &AttemptLog,
+) -> bool {
+    let has_declined = |node| {
+        let is_reply = |it: &Attempt| it.node == Some(node) && it.outcome == Outcome::Declined;
+        node == last.id || log.attempts().iter().any(is_reply)
+    };
+    let has_others = match &plan.targets {
+        TargetFilter::Among(set) => (1..set.names.len()).contains(&candidates.nodes.len()),
+        _ => repick.is_some_and(|it| it.has_others || !it.tried.iter().copied().all(has_declined)),
+    };
+    !has_others && candidates.nodes.iter().all(|node| has_declined(node.id))
+}

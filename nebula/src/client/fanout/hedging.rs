@@ -1,0 +1,62 @@
+//! A hedged quorum calls only the targets that it needs, and keeps the others as spares.
+//!
+//! Spares are not charged to the retry budget, because a plain quorum would call all of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::FanoutCall;
+use super::prepared::Request;
+use super::targets::Targets;
+use crate::client::candidates::Candidates;
+use crate::routing::route::Route;
+
+/// The hedging delay is at most this fraction of the timeout, so that the spares can reply in time.
+const TIMEOUT_DIVISOR: u32 = 4;
+
+pub(super) struct Spares {
+    request: Request,
+    /// The indices of the uncalled targets, in the order of the routing engine.
+    order: std::vec::IntoIter<usize>,
+    delay: Duration,
+    /// When the attempts in flight count as slow.
+    pub(super) due: Instant,
+}
+
+impl Spares {
+    pub(super) fn new(request: Request, targets: &Targets) -> Box<Self> {
+        let Request { own_node, plan, .. } = &request;
+        let live = targets.nodes.iter().cloned().enumerate();
+        let (mut order, nodes): (Vec<_>, _) = live.filter(|it| !targets.is_absent(&it.1)).unzip();
+        let candidates = own_node.as_ref().map(|own_node| Candidates::from_nodes(own_node, nodes));
+        if let Some(candidates) = &candidates
+            && let Some(providers) = candidates.providers(own_node.as_deref(), plan)
+        {
+            order = Route::preview(&providers).iter().map(|it| order[it.index]).collect();
+        }
+        let latency = plan.history.as_ref().map_or(Duration::MAX, |method| method.latency.get());
+        let delay = latency.min(plan.remaining() / TIMEOUT_DIVISOR);
+        Box::new(Self { request, order: order.into_iter(), delay, due: Instant::now() + delay })
+    }
+}
+
+impl FanoutCall {
+    /// Calls spares until the attempts in flight can supply the `lacking` successes. Slow attempts
+    /// keep running, but are not relied on.
+    pub(super) fn call_spares(&mut self, lacking: usize) {
+        let Some(mut spares) = self.spares.take() else { return };
+        let now = Instant::now();
+        let reliable = if now < spares.due { self.deadlines.len() } else { 0 };
+        let nodes = Arc::clone(&self.targets.nodes);
+        for index in spares.order.by_ref().take(lacking.saturating_sub(reliable)) {
+            let started = spares.request.start(&self.targets, (index, &nodes[index]), false);
+            self.add(index, started);
+        }
+        if reliable == 0 {
+            spares.due = now + spares.delay;
+        }
+        self.spares = (spares.order.len() > 0).then_some(spares);
+    }
+}

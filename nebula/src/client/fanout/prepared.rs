@@ -1,0 +1,281 @@
+//! The requests of a multicast call, from which it starts one attempt on each target.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use macula::rpc::{DeadlineBudget, DeadlineExtension};
+use tokio::time::Instant;
+
+use super::deadlines::AttemptDeadline;
+use super::hedging::Spares;
+use super::targets::{Goal, Targets};
+use super::{FanoutAttemptResult, FanoutCall};
+use crate::client::attempt::RunningAttempt;
+use crate::client::attempt::remote::AttemptOptions;
+use crate::client::call_spec::CallSpec;
+use crate::client::calling_node::CallingNode;
+use crate::client::encoded_args::EncodedArgs;
+use crate::client::error::CallError;
+use crate::client::error::attempt::Outcome;
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::margin::DeadlineMargin;
+use crate::client::method::CalledMethod;
+use crate::client::observe::{CallObservers, span_of, within};
+use crate::client::plan::{CallPlan, CallStart};
+use crate::client::reply::NodeRef;
+use crate::client::state::ClientHome;
+use crate::payload::values::CallPayload;
+
+/// A multicast call whose targets are known, and that has sent nothing yet.
+pub(crate) struct PreparedCall {
+    pub(super) call: FanoutCall,
+    /// Either one request shared by all targets, or one per target. An `Err` becomes the result of
+    /// the targets that it covers.
+    requests: Vec<Result<Request, CallError>>,
+    pub(super) spans: Vec<CallObservers>,
+}
+
+/// What is sent to a target.
+pub(super) struct Request {
+    pub(super) own_node: Option<Arc<CallingNode>>,
+    pub(super) plan: Arc<CallPlan>,
+    margin: Option<Box<DeadlineMargin>>,
+    payload: Box<dyn CallPayload>,
+    args: EncodedArgs,
+    /// Creates the payload for a reply.
+    empty: fn() -> Box<dyn CallPayload>,
+}
+
+/// The attempt on one target. Nothing is sent before the first poll.
+pub(super) struct TargetAttempt {
+    pub(super) index: usize,
+    /// The size of the encoded arguments.
+    pub(super) bytes: usize,
+    pub(super) result: BoxFuture<'static, FanoutAttemptResult>,
+}
+
+pub(super) type StartedAttempt = Result<(TargetAttempt, AttemptDeadline), CallError>;
+
+impl Future for TargetAttempt {
+    type Output = FanoutAttemptResult;
+
+    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
+        self.result.poll_unpin(task)
+    }
+}
+
+impl PreparedCall {
+    /// Runs the interceptors, and finds the targets.
+    pub(crate) async fn new(
+        mut spec: CallSpec<'_>,
+        mut payload: Box<dyn CallPayload>,
+        empty: fn() -> Box<dyn CallPayload>,
+        goal: Goal,
+    ) -> Self {
+        let mut span = span_of(&mut spec, &mut *payload, goal.name());
+        let prepare = async move {
+            let (start, mut may_begin) = CallStart::now(&spec);
+            let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
+            let margin = DeadlineMargin::new(&spec);
+            plan.term = margin.as_ref().map_or(plan.term, |margin| margin.apply(plan.term));
+            let targets = match &spec.shared.place {
+                ClientHome::Alone(served) => {
+                    plan.local = Some(Arc::clone(served));
+                    Targets::exactly([NodeRef::in_process()].into())
+                }
+                ClientHome::Node { own_node, local } => {
+                    plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
+                    let pick = spec.take_pick();
+                    Targets::find(own_node, &mut plan, &goal, pick, may_begin.is_ok()).await
+                }
+            };
+            if may_begin.is_ok() && Instant::now() >= plan.term.deadline() {
+                may_begin = Err(CallError::Deadline(AttemptLog::default()));
+            }
+            let call = FanoutCall {
+                latest: plan.term.deadline() + plan.term.room(),
+                stragglers: spec.stragglers(matches!(goal, Goal::Quorum(_))),
+                straggler_budget: spec.shared.options.straggler_budget_option(),
+                own_node: spec.node(),
+                ..FanoutCall::new(spec.method.clone(), targets, plan.started)
+            };
+            let request = may_begin.map(|()| Request {
+                own_node: spec.node(),
+                plan: Arc::new(plan),
+                margin,
+                payload,
+                args: EncodedArgs::default(),
+                empty,
+            });
+            (call, request)
+        };
+        let (call, request) = within(span.as_mut(), prepare).await;
+        Self { call, requests: vec![request], spans: Vec::from_iter(span) }
+    }
+
+    /// Makes this error, if any, the result of every target.
+    #[cfg(feature = "json")]
+    pub(crate) fn unless(mut self, error: Option<CallError>) -> Self {
+        self.requests = error.map_or(self.requests, |error| vec![Err(error)]);
+        self
+    }
+
+    /// Merges single-target calls, each paired with its target node, into one call.
+    pub(crate) fn merge(parts: Vec<(NodeRef, Self)>, method: CalledMethod) -> Self {
+        let targets = Targets::exactly(parts.iter().map(|(node, _)| node.clone()).collect());
+        let mut call = FanoutCall::new(method, targets, Instant::now());
+        match parts.first() {
+            Some((_, first)) => {
+                call.stragglers = first.call.stragglers;
+                call.straggler_budget = first.call.straggler_budget;
+            }
+            None => call.targets.why = Some(call.why().fault("the list of nodes to call is empty")),
+        }
+        let mut all = Self { call, requests: Vec::new(), spans: Vec::new() };
+        let mut missing = Vec::new();
+        for (target, Self { call, requests, spans }) in parts {
+            // A client without a node has only its own service, whatever the target.
+            if call.targets.nodes.iter().any(|found| found.id == target.id) {
+                all.requests.extend(requests);
+            } else {
+                all.requests.push(Err(CallError::NoProvider(call.why())));
+                missing.push(target.name.to_string());
+            }
+            all.spans.extend(spans);
+            all.call.latest = all.call.latest.max(call.latest);
+            all.call.own_node = all.call.own_node.or(call.own_node);
+        }
+        all.call.targets.coverage.set_missing(missing);
+        all
+    }
+
+    /// The plan, if all targets share one.
+    pub(super) fn plan(&self) -> Option<&Arc<CallPlan>> {
+        match &self.requests[..] {
+            [Ok(request)] => Some(&request.plan),
+            _ => None,
+        }
+    }
+
+    /// Starts one attempt on each target, except for the spares of a hedged call. Nothing is sent
+    /// until the results are polled.
+    pub(super) fn start(mut self) -> FanoutCall {
+        let is_hedged = self.plan().is_some_and(|plan| plan.hedge);
+        for (index, node) in Arc::clone(&self.call.targets.nodes).iter().enumerate() {
+            if !is_hedged || self.call.targets.is_absent(node) {
+                let started = self.start_on(index, node, false);
+                self.call.add(index, started);
+            }
+        }
+        if is_hedged && let Some(Ok(request)) = self.requests.pop() {
+            self.call.spares = Some(Spares::new(request, &self.call.targets));
+        }
+        self.call
+    }
+
+    /// Starts the attempt of the target `index` on `node`. With `restarts_clock`, the call's timeout
+    /// is measured from now.
+    pub(super) fn start_on(
+        &mut self,
+        index: usize,
+        node: &NodeRef,
+        restarts_clock: bool,
+    ) -> StartedAttempt {
+        if self.call.targets.is_absent(node) {
+            let fault = format!("{node} is not up, or does not accept calls to this method");
+            return Err(CallError::NoProvider(self.call.empty_report().fault(&fault)));
+        }
+        let at = index.min(self.requests.len() - 1);
+        let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
+        request.start(&self.call.targets, (index, node), restarts_clock)
+    }
+}
+
+impl Request {
+    pub(super) fn start(
+        &mut self,
+        targets: &Targets,
+        (index, node): (usize, &NodeRef),
+        restarts_clock: bool,
+    ) -> StartedAttempt {
+        let Self { own_node, plan, margin, payload, args, empty } = self;
+        let began = Instant::now();
+        let mut plan = Arc::clone(plan);
+        if let Some(id) = targets.bridged_ids.get(index) {
+            Arc::make_mut(&mut plan).bridged_id = Some(*id);
+        }
+        if restarts_clock {
+            let CallPlan { term, started, .. } = Arc::make_mut(&mut plan);
+            let deadline = began + term.deadline().saturating_duration_since(*started);
+            let full = DeadlineBudget::new(deadline, term.room(), term.extensions());
+            *term = margin.as_ref().map_or(full, |margin| margin.apply(full));
+            *started = began;
+        }
+        if began >= plan.term.deadline() {
+            return Err(CallError::Deadline(AttemptLog::default()));
+        }
+        let moved = DeadlineExtension::default();
+        // An unresponsive node remains a target, so the call does not fail over.
+        let options = AttemptOptions {
+            began,
+            keeps_args: true,
+            can_fail_over: false,
+            moved: Some(moved.clone()),
+            is_raced: false,
+            task: None,
+        };
+        let values = (&mut *args, &mut **payload);
+        let attempt = RunningAttempt::start(own_node.as_ref(), &plan, node, values, options)
+            .map_err(|reason| CallError::Protocol(plan.unsent(own_node.as_deref(), reason)))?;
+        let deadline = match &attempt {
+            RunningAttempt::Local(attempt) => AttemptDeadline::Local(attempt.control.clone()),
+            RunningAttempt::Remote(_) => AttemptDeadline::Remote(plan.term.deadline(), moved),
+        };
+        let result = run_attempt(index, attempt, empty(), plan).boxed();
+        Ok((TargetAttempt { index, bytes: args.kept_bytes(), result }, deadline))
+    }
+}
+
+/// Counts an attempt that is dropped because its call has timed out.
+struct WatchedAttempt<'p> {
+    attempt: RunningAttempt,
+    plan: &'p CallPlan,
+    has_ended: bool,
+}
+
+impl Drop for WatchedAttempt<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended
+            && self.plan.remaining().is_zero()
+            && let Some(recorder) = self.plan.recorder()
+        {
+            let mut attempt = self.attempt.cancelled_entry();
+            attempt.outcome = Outcome::TimedOut;
+            recorder.unanswered(&attempt);
+        }
+    }
+}
+
+/// Runs the attempt on the target with this index. Its reply is stored in `values`.
+async fn run_attempt(
+    index: usize,
+    attempt: RunningAttempt,
+    mut values: Box<dyn CallPayload>,
+    plan: Arc<CallPlan>,
+) -> FanoutAttemptResult {
+    let mut watched = WatchedAttempt { attempt, plan: &plan, has_ended: false };
+    let result = poll_fn(|task| watched.attempt.poll(&plan, &mut *values, task)).await;
+    watched.has_ended = true;
+    let result = match result {
+        Ok(headers) => Ok((values, headers)),
+        Err(failed) => {
+            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
+            Err(failed.into_call_error(&plan.method, AttemptLog::default()))
+        }
+    };
+    (index, result)
+}

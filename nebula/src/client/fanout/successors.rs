@@ -1,0 +1,82 @@
+//! Lets a rolling call follow the name of a target that restarts before its turn.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use macula::directory::View;
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use super::prepared::PreparedCall;
+use super::targets::changed;
+use crate::client::calling_node::CallingNode;
+use crate::client::candidates::names::{newest, with_name};
+use crate::client::candidates::query::ProviderQuery;
+use crate::client::plan::CallPlan;
+use crate::client::reply::NodeRef;
+use crate::contract::ProviderWaitLimit;
+
+/// How long a target that has gone may take to return, unless the call waits for providers.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) struct Successors {
+    own_node: Arc<CallingNode>,
+    plan: Arc<CallPlan>,
+    /// The eligible nodes in `view`, sorted by name.
+    eligible: Vec<NodeRef>,
+    view: Weak<View>,
+    /// The nodes that have a turn of their own, and so succeed no other node of their name.
+    taken: BTreeSet<NodeId>,
+}
+
+impl Successors {
+    /// Returns `None` if the targets were chosen by id, or are clusters.
+    pub(super) fn new(prepared: &PreparedCall) -> Option<Self> {
+        let targets = &prepared.call.targets;
+        let has_names = targets.roster.is_some() || targets.replicas.is_some();
+        Some(Self {
+            own_node: prepared.call.own_node.clone().filter(|_| has_names)?,
+            plan: Arc::clone(prepared.plan()?),
+            eligible: Vec::new(),
+            view: Weak::new(),
+            taken: targets.nodes.iter().map(|node| node.id).collect(),
+        })
+    }
+
+    /// Returns the node that has replaced `target`, or else `target`. Cancel safe.
+    pub(super) async fn resolve(&mut self, target: &NodeRef) -> NodeRef {
+        let Self { own_node, plan, eligible, view, taken } = self;
+        let mesh = &own_node.mesh;
+        let timeout = plan.term.deadline().saturating_duration_since(plan.started);
+        let patience = match plan.wait {
+            ProviderWaitLimit::ToDeadline => timeout,
+            ProviderWaitLimit::Briefly if target.node().is_some() => timeout.min(RESTART_TIMEOUT),
+            ProviderWaitLimit::Briefly | ProviderWaitLimit::No => Duration::ZERO,
+        };
+        let until = Instant::now() + patience;
+        loop {
+            let revision = own_node.live.revision();
+            let current = mesh.view();
+            if view.as_ptr() != Arc::as_ptr(&current) {
+                *eligible = ProviderQuery { own_node, plan }.find(&current).nodes;
+                *view = Arc::downgrade(&current);
+            }
+            let namesakes = with_name(eligible, &target.name);
+            let is_eligible = namesakes.binary_search(target).is_ok();
+            if let Some(new) = newest(mesh, namesakes.iter().filter(|it| !taken.contains(&it.id)))
+                && (!is_eligible || mesh.answering(&[target.id], PING_TIMEOUT).await.is_empty())
+            {
+                taken.insert(new.id);
+                return new.clone();
+            }
+            if is_eligible
+                || Instant::now() >= until
+                || changed(own_node, plan, revision, until).await.is_err()
+            {
+                return target.clone();
+            }
+        }
+    }
+}

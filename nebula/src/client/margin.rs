@@ -1,0 +1,43 @@
+//! Ends a multicast call before the handler that makes it, which can then return partial results.
+
+use std::time::Duration;
+
+use macula::rpc::DeadlineBudget;
+use tokio::time::Instant;
+
+use crate::client::call_spec::CallSpec;
+use crate::context::{Context, OuterCall};
+
+/// The default margin is this fraction of the handler's remaining time, up to the maximum.
+const MARGIN_DIVISOR: u32 = 10;
+const MAX_MARGIN: Duration = Duration::from_millis(500);
+
+/// The time that a call leaves to the calling handler.
+pub(crate) struct DeadlineMargin {
+    within: Option<Context>,
+    margin: Duration,
+}
+
+impl DeadlineMargin {
+    /// Returns `None` if the call inherits no deadline.
+    pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Box<Self>> {
+        let within = spec.shared.within.clone();
+        let remaining = inherited(within.as_ref())?.saturating_duration_since(Instant::now());
+        let default = MAX_MARGIN.min(remaining / MARGIN_DIVISOR);
+        let margin = spec.shared.options.deadline_margin_option().unwrap_or(default);
+        Some(Box::new(Self { within, margin: margin.min(remaining) }))
+    }
+
+    /// Caps a deadline and its extensions. The handler may have extended its own deadline by now.
+    pub(crate) fn apply(&self, term: DeadlineBudget) -> DeadlineBudget {
+        let outer = inherited(self.within.as_ref());
+        let Some(limit) = outer.and_then(|it| it.checked_sub(self.margin)) else { return term };
+        let deadline = term.deadline().min(limit);
+        DeadlineBudget::new(deadline, term.room().min(limit - deadline), term.extensions())
+    }
+}
+
+fn inherited(within: Option<&Context>) -> Option<Instant> {
+    let outer = OuterCall::now().map(|outer| outer.deadline);
+    outer.into_iter().chain(within.map(Context::deadline)).min()
+}

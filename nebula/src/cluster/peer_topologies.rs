@@ -1,0 +1,166 @@
+//! Fetches the topologies of other nodes, whose records contain only a hash.
+//!
+//! A node with a topology serves the unlisted method `nebula.topology/get`. Each topology is fetched
+//! once, by a task that all calls share, and is checked against its hash.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use macula::Mesh;
+use macula::identity::NodeId;
+use macula::rpc::admission::Gate;
+use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Headers, Request, RpcError};
+use macula::sync::Mutex;
+use nebula_util::fnv::method_id;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Topology, TopologyHash};
+
+const SERVICE: &str = "nebula.topology";
+const METHOD: &str = "get";
+/// The signature key, which identifies the format of the reply.
+const FORMAT: [u8; 8] = *b"lines-v1";
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// Several nodes are asked concurrently, because some may be dead.
+const CONCURRENT_REQUESTS: usize = 8;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which nodes of older releases are asked again, since they may be upgraded.
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(30);
+/// Beyond this number of topologies, those that no live node has are forgotten.
+const MAX_UNUSED: usize = 16;
+
+/// What this node knows of a topology.
+#[derive(Clone, Debug)]
+pub(crate) enum PeerTopology {
+    Known(Arc<Topology>),
+    /// No node has sent it since this time, when it was first requested.
+    Pending(Instant),
+    /// Its nodes run a release up to 0.1.1, which cannot send it.
+    Unsupported,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    state: PeerTopology,
+    /// `None` while the fetch runs, and after it has succeeded.
+    retry_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PeerTopologies {
+    fetches: Arc<Mutex<BTreeMap<TopologyHash, Fetch>>>,
+    /// Incremented when a fetch ends.
+    revision: watch::Sender<u64>,
+}
+
+impl PeerTopologies {
+    pub(super) fn new(revision: watch::Sender<u64>) -> Self {
+        Self { fetches: Arc::default(), revision }
+    }
+
+    /// Looks up a topology, and starts to fetch it from its `holders` if that is due.
+    pub(crate) fn get(
+        &self,
+        (mesh, runtime): (&Mesh, &Handle),
+        hash: TopologyHash,
+        holders: Vec<NodeId>,
+    ) -> PeerTopology {
+        let now = Instant::now();
+        let mut fetches = self.fetches.lock();
+        if fetches.len() >= MAX_UNUSED && !fetches.contains_key(&hash) {
+            let view = mesh.view();
+            let used = view.nodes().iter().filter_map(|node| node.record.as_ref()?.topology);
+            let used = used.filter_map(|it| fetches.remove_entry(&TopologyHash::from_bytes(it)));
+            *fetches = used.collect();
+        }
+        let new = Fetch { state: PeerTopology::Pending(now), retry_at: Some(now) };
+        let entry = fetches.entry(hash).or_insert(new);
+        if entry.retry_at.take_if(|at| *at <= now).is_some() {
+            let fetches = Arc::clone(&self.fetches);
+            let revision = self.revision.clone();
+            let task = fetch(mesh.clone(), hash, holders, entry.state.clone()).map(move |fetch| {
+                fetches.lock().insert(hash, fetch);
+                revision.send_modify(|revision| *revision += 1);
+            });
+            runtime.spawn(task.boxed());
+        }
+        entry.state.clone()
+    }
+}
+
+async fn fetch(
+    mesh: Mesh,
+    hash: TopologyHash,
+    mut holders: Vec<NodeId>,
+    state: PeerTopology,
+) -> Fetch {
+    holders.sort_by_cached_key(|node| {
+        let peer = mesh.peer(node);
+        (peer.suspect, !peer.connected)
+    });
+    let term = DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT);
+    let ask = |node| {
+        let request = Request {
+            method: method_id(SERVICE, METHOD),
+            key: FORMAT,
+            body: Bytes::new(),
+            headers: Headers::new(),
+            term,
+            moved: None,
+            sent: None,
+            leave_if_silent: true,
+        };
+        mesh.call_to(node, request)
+    };
+    let mut responses = stream::iter(holders).map(ask).buffer_unordered(CONCURRENT_REQUESTS);
+    let mut failure = (state, RETRY_INTERVAL);
+    while let Some(response) = responses.next().await {
+        match response.result {
+            Ok(body) => {
+                let topology = str::from_utf8(&body).ok().map(Topology::from_lines);
+                if let Some(Ok(topology)) = topology
+                    && topology.hash() == hash
+                {
+                    return Fetch { state: PeerTopology::Known(topology.into()), retry_at: None };
+                }
+            }
+            Err(RpcError::UnknownMethod) => failure = (PeerTopology::Unsupported, UPGRADE_INTERVAL),
+            Err(error) => tracing::debug!(
+                target: "nebula::cluster::live",
+                %hash,
+                %error,
+                "cannot fetch a topology"
+            ),
+        }
+    }
+    Fetch { state: failure.0, retry_at: Some(Instant::now() + failure.1) }
+}
+
+/// Creates the service that replies with `lines`, the node's current topology.
+pub(super) fn service(lines: impl Fn() -> Bytes + Send + Sync + 'static) -> rpc::Service {
+    let method = rpc::Method::new(METHOD, method_id(SERVICE, METHOD), FORMAT, Gate::new(64, 1024));
+    rpc::Service::new(SERVICE, [method], Arc::new(TopologyHandler(lines))).advertised(false)
+}
+
+struct TopologyHandler<F>(F);
+
+impl<F: Fn() -> Bytes + Send + Sync + 'static> Handler for TopologyHandler<F> {
+    fn handle(&self, _: rpc::Incoming) -> HandlerFuture {
+        Box::pin(ready(Ok(self.0().into())))
+    }
+
+    fn is_internal(&self) -> bool {
+        true
+    }
+
+    /// A leaf counts majorities too, and already sees names and tags in the directory.
+    fn is_open_to_leaves(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,170 @@
+//! The total of a majority, and the nodes that a result lists as missing.
+
+use std::sync::Arc;
+
+use macula::rpc::{DeadlineBudget, Headers, Request};
+use nebula::call::scatter;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, ms, run};
+use test_support::CapturedLog;
+use tokio::time::{Instant, sleep};
+
+use super::fixture::*;
+
+fn topology() -> Topology {
+    (0..5).fold(Topology::new(), |all, at| all.node(format!("app-{at:03}"), ["db"]).unwrap())
+}
+
+/// Starts these of the five declared nodes.
+async fn declared(cluster: &mut Cluster, names: Vec<String>) -> Vec<TestNode> {
+    let mut nodes = Vec::new();
+    for name in names {
+        let node = cluster.node(name).tag("db").with(|node| node.topology(topology()));
+        nodes.push(node.serve(App::new(7, &Arc::default())).start().await);
+    }
+    cluster.settle().await;
+    nodes
+}
+
+fn rejection(result: Result<Votes<u64, String>, QuorumError<u64, String>>) -> (usize, usize) {
+    match result {
+        Err(QuorumError::Unreachable { workers, required }) => (workers, required),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn new_caller_uses_the_topology_of_the_providers_and_can_wait_for_enough_of_them() {
+    run(1, async |mut cluster| {
+        declared(&mut cluster, names([0])).await;
+        let web = cluster.node("web").start().await;
+        let admin = AdminClient::new(&web);
+        assert_eq!(rejection(admin.value().quorum(majority()).await), (1, 3));
+        assert_eq!(rejection(admin.value().on(sel!(&db)).quorum(majority()).await), (1, 3));
+
+        let waiting = admin.value().wait_for_provider().quorum(majority());
+        let (votes, _) = tokio::join!(waiting, async {
+            sleep(ms(500)).await;
+            declared(&mut cluster, names([1, 2])).await
+        });
+        let votes = votes.unwrap();
+        assert_eq!((votes.required(), votes.total()), (3, 5));
+        assert_eq!(votes.missing(), names([3, 4]));
+    });
+}
+
+#[test]
+fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
+    run(1, async |mut cluster| {
+        let nodes = declared(&mut cluster, names([0])).await;
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        cluster.pause(&nodes[0]);
+        let admin = AdminClient::new(&web);
+        assert_eq!(rejection(admin.value().timeout(ms(1000)).quorum(majority()).await).0, 0);
+        cluster.resume(&nodes[0]);
+        assert_eq!(rejection(admin.value().quorum(majority()).await), (1, 3));
+    });
+}
+
+#[test]
+fn topology_keeps_its_wire_format() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1]).await;
+        let topology = Topology::from_toml("[nodes]\na = []\n'b@h' = ['eu', 'db']").unwrap();
+        fleet.nodes[0].reload_topology(topology).unwrap();
+        let request = Request {
+            method: nebula_util::fnv::method_id("nebula.topology", "get"),
+            key: *b"lines-v1",
+            body: Default::default(),
+            headers: Headers::new(),
+            term: DeadlineBudget::fixed(Instant::now() + ms(1000)),
+            moved: None,
+            sent: None,
+            leave_if_silent: false,
+        };
+        let response = fleet.web.mesh().call_to(fleet.nodes[0].id(), request).await;
+        assert_eq!(response.result.unwrap(), "a\nb@h db eu\n");
+    });
+}
+
+#[test]
+fn named_nodes_count_when_absent_and_an_undefined_total_is_logged_once() {
+    test_support::isolate!();
+    let log = CapturedLog::default();
+    tracing_subscriber::fmt().with_writer(log.clone()).init();
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1]).await;
+        let call = || fleet.admin.value().on(node("app-000") | node("b") | node("web"));
+        assert_eq!(rejection(call().quorum(majority()).await), (1, 2));
+        assert_eq!(call().all().await.unwrap().missing(), ["b", "web"]);
+        assert!(log.lines("majorities may not overlap").is_empty());
+
+        // Like a node of an older release, this one announces a topology that it cannot send.
+        fleet.nodes[0].mesh().set_topology(Some([1; 8])).unwrap();
+        cluster.settle().await;
+        for _ in 0..2 {
+            assert_eq!(fleet.admin.value().quorum(majority()).await.unwrap().total(), 1);
+        }
+        assert_eq!(log.lines("majorities may not overlap").len(), 1);
+
+        let twice = fleet.admin.value().available_nodes().into_iter().cycle().take(2);
+        assert_eq!(scatter(twice, |_| fleet.admin.value()).all().await.unwrap().len(), 1);
+        assert_eq!(log.lines("use `scatter_each`").len(), 1);
+    });
+}
+
+#[test]
+fn topology_edit_vetoes_a_majority_only_if_it_changes_the_voters() {
+    run(1, async |mut cluster| {
+        let nodes = declared(&mut cluster, names([0, 1, 2])).await;
+        let web = cluster.node("web").start().await;
+        for (tag, is_reached) in [("web", true), ("db", false)] {
+            nodes[2].reload_topology(topology().node("new", [tag]).unwrap()).unwrap();
+            cluster.settle().await;
+            for caller in [&nodes[0], &nodes[2], &web] {
+                match AdminClient::new(caller).value().on(sel!(&db)).quorum(majority()).await {
+                    Ok(votes) if is_reached => assert_eq!(votes.total(), 5),
+                    Err(QuorumError::TopologyMismatch { .. }) if !is_reached => {}
+                    other => panic!("{tag}, {}: {other:?}", caller.name()),
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn results_list_the_declared_nodes_beyond_a_partition() {
+    run(1, async |mut cluster| {
+        let nodes = declared(&mut cluster, names([0, 1, 2, 3, 4])).await;
+        cluster.partition(&[&nodes[0], &nodes[1], &nodes[2]], &[&nodes[3], &nodes[4]]);
+        cluster.settle().await;
+        let admin = AdminClient::new(&nodes[0]);
+        let replies = admin.value().all().rolling(2).await.unwrap();
+        assert!(replies.all_ok() && !replies.is_complete());
+        assert_eq!((replies.len(), replies.total(), replies.missing()), (3, 5, &*names([3, 4])));
+        let agreement = admin.value().agreed(majority()).await.unwrap();
+        assert_eq!(agreement.answers().missing(), names([3, 4]));
+        assert_eq!(admin.value().missing_nodes().await, names([3, 4]));
+
+        let minority = AdminClient::new(&nodes[4]);
+        let call = minority.value().among(topology().names());
+        assert_eq!(rejection(call.quorum(majority()).await), (2, 3));
+    });
+}
+
+#[test]
+fn lost_and_drained_providers_are_missing_without_a_topology() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2, 3, 4]).await;
+        assert!(fleet.admin.value().all().await.unwrap().is_complete());
+        fleet.apply(&cluster, 0, Fault::Killed).await;
+        fleet.apply(&cluster, 2, Fault::Drained).await;
+        cluster.shutdown(&fleet.nodes[3]).await.unwrap();
+        cluster.settle().await;
+        assert_eq!(fleet.admin.value().all().await.unwrap().missing(), names([0, 2]));
+        assert_eq!(fleet.admin.value().on(sel!(&eu)).missing_nodes().await, names([0]));
+        fleet.web.cluster().forget("app-000").await;
+        assert_eq!(fleet.admin.value().missing_nodes().await, names([2]));
+    });
+}
