@@ -12,14 +12,13 @@ use nebula::bridging::{
 };
 use nebula::call::TURNS_HEADER;
 use nebula::{Status, VersionRequirement};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::audience::{self, AUDIENCE_METADATA};
 use crate::names::{Via, routing_loop_message};
 use crate::offers::Offer;
-use crate::quota::Usage;
+use crate::quota::{Flow, Permit};
 use crate::route::Route;
 use crate::state::{BridgeState, Direction};
 
@@ -87,10 +86,11 @@ impl Route {
                     via.enter(from, own).map(|()| self.bridge.usages.for_cluster(from, now))
                 });
                 let used = used.ok_or(HandlerError::Draining)?.map_err(denied)?;
-                let permit = used.admit(body.len(), now);
+                let id = self.ids(*method).next().map_or(0, |(_, id)| id);
+                let permit = used.admit(Flow::Calls(id), body.len(), now);
                 let permit =
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
-                usage = Some((used, permit));
+                usage = Some((permit, id));
                 headers.remove(VERSION_HEADER);
                 // This header names actors of the caller's cluster, whose keys may collide with
                 // those of local actors.
@@ -113,8 +113,8 @@ struct Crossing {
     /// Index of the method in the offer.
     method: usize,
     targets: Vec<Target>,
-    /// The quota that the call uses, if it comes from another cluster.
-    usage: Option<(Arc<Usage>, OwnedSemaphorePermit)>,
+    /// The quota that the call uses and the id of its method, if it comes from another cluster.
+    usage: Option<(Permit, u64)>,
 }
 
 impl Hop for Crossing {
@@ -132,8 +132,15 @@ impl Hop for Crossing {
         }
     }
 
-    fn charge(&self, bytes: usize) -> Duration {
-        self.usage.as_ref().map_or(Duration::ZERO, |(usage, _)| usage.count(bytes, Instant::now()))
+    fn charge(&self, bytes: usize) {
+        if let Some((permit, id)) = &self.usage {
+            permit.usage.count(Flow::Calls(*id), bytes);
+        }
+    }
+
+    fn pace(&self, bytes: usize) -> Duration {
+        let Some((permit, id)) = &self.usage else { return Duration::ZERO };
+        permit.usage.count(Flow::Items(*id), bytes)
     }
 
     fn stopping(&self) -> &CancellationToken {

@@ -1,22 +1,26 @@
 //! Concurrency and bandwidth limits for each remote cluster.
 
+mod bandwidth;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::sync::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use nebula::bridging::method_id;
 use tokio::time::{Instant, sleep};
 
-/// Burst allowance: how long unused bandwidth accumulates.
-const BURST: Duration = Duration::from_secs(1);
+use self::bandwidth::Bandwidth;
+
+/// Dynamic threshold: a flow gets another slot only while it has fewer than this many per free slot.
+const SLOTS_PER_FREE_SLOT: u32 = 8;
 /// Retry delay suggested to a cluster that exceeds its concurrency limit.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Limits on what each remote cluster may use of one bridge.
 ///
 /// A call over the quota is rejected as overloaded, and has not run. Streams and events are
-/// throttled.
+/// throttled. Methods and event types share the quota fairly, so a heavy one is limited first.
 ///
 /// ```
 /// let mut quota = nebula_federation::Quota::default();
@@ -26,14 +30,14 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 #[non_exhaustive]
 pub struct Quota {
     /// Maximum number of concurrent calls, including streams. Defaults to 1024. Zero allows none.
+    ///
+    /// One method gets at most eight ninths, rounded up, of the slots that the others leave.
     pub calls: u32,
     /// Maximum bytes per second of arguments, results, stream items and events. Defaults to 100
     /// MiB.
     ///
-    /// Zero is treated as one. A call that has started runs to completion, and later calls are
-    /// rejected until the quota has refilled enough to cover its bytes.
-    ///
-    /// A stream that uses the whole quota therefore makes the bridge reject that cluster's calls.
+    /// Zero is treated as one. A call that has started runs to completion, and later calls of its
+    /// method are rejected until the quota has refilled enough to cover its bytes.
     pub bytes_per_second: u64,
 }
 
@@ -43,63 +47,101 @@ impl Default for Quota {
     }
 }
 
+/// The unit of fairness within a quota. Only exports and imports have flows, which bounds their
+/// number.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Flow {
+    /// The arguments and replies of the method with this id.
+    Calls(u64),
+    /// Its stream items, which can wait and so must not get its calls rejected.
+    Items(u64),
+    Events(u64),
+}
+
+impl Flow {
+    pub(crate) fn from_event(name: &str) -> Self {
+        Self::Events(method_id(name, ""))
+    }
+}
+
 /// The quota usage of one remote cluster.
 #[derive(Debug)]
 pub(crate) struct Usage {
-    calls: Arc<Semaphore>,
-    bytes_per_second: f64,
-    /// The theoretical arrival time of GCRA: when all bytes so far would have been sent at the
-    /// allowed rate. It may be up to [`BURST`] in the future without causing a wait.
-    used_until: Mutex<Instant>,
+    slots: Mutex<Slots>,
+    bandwidth: Mutex<Bandwidth>,
+}
+
+#[derive(Debug)]
+struct Slots {
+    free: u32,
+    used: BTreeMap<Flow, u32>,
+}
+
+/// A call's slot, which is freed on drop.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    pub(crate) usage: Arc<Usage>,
+    flow: Flow,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut slots = self.usage.slots.lock();
+        slots.free += 1;
+        slots.used.entry(self.flow).and_modify(|used| *used -= 1);
+    }
 }
 
 impl Usage {
     fn new(quota: Quota, now: Instant) -> Self {
-        let calls = Arc::new(Semaphore::new((quota.calls as usize).min(Semaphore::MAX_PERMITS)));
-        let bytes_per_second = quota.bytes_per_second.max(1) as f64;
-        Self { calls, bytes_per_second, used_until: Mutex::new(now) }
+        Self {
+            slots: Mutex::new(Slots { free: quota.calls, used: BTreeMap::new() }),
+            bandwidth: Mutex::new(Bandwidth::new(quota.bytes_per_second, now)),
+        }
     }
 
     /// Admits a call with `bytes` of arguments, or returns the retry delay.
     pub(crate) fn admit(
-        &self,
+        self: &Arc<Self>,
+        flow: Flow,
         bytes: usize,
         now: Instant,
-    ) -> Result<OwnedSemaphorePermit, Duration> {
-        let mut until = self.used_until.lock();
-        let wait = until.saturating_duration_since(now + BURST);
+    ) -> Result<Permit, Duration> {
+        let mut bandwidth = self.bandwidth.lock();
+        let wait = bandwidth.charge(flow, 0, now);
         if !wait.is_zero() {
             return Err(wait);
         }
-        let permit = self.begin().ok_or(RETRY_AFTER)?;
-        *until = (*until).max(now) + self.time_for(bytes);
+        let permit = self.begin(flow).ok_or(RETRY_AFTER)?;
+        bandwidth.charge(flow, bytes, now);
         Ok(permit)
     }
 
     /// Admits a call that [paces](Self::pace) itself, if the concurrency limit allows it.
-    pub(crate) fn begin(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.calls).try_acquire_owned().ok()
+    pub(crate) fn begin(self: &Arc<Self>, flow: Flow) -> Option<Permit> {
+        let Slots { free, used } = &mut *self.slots.lock();
+        let used = used.entry(flow).or_default();
+        if *used >= free.saturating_mul(SLOTS_PER_FREE_SLOT) {
+            return None;
+        }
+        *used += 1;
+        *free -= 1;
+        Some(Permit { usage: Arc::clone(self), flow })
     }
 
     /// The number of bytes that may be sent in one burst.
     pub(crate) fn burst_bytes(&self) -> usize {
-        (self.bytes_per_second * BURST.as_secs_f64()) as usize
+        self.bandwidth.lock().burst_bytes()
     }
 
-    /// Charges `bytes` to the quota, and returns the delay before more may be sent.
-    pub(crate) fn count(&self, bytes: usize, now: Instant) -> Duration {
-        let mut until = self.used_until.lock();
-        *until = (*until).max(now) + self.time_for(bytes);
-        until.saturating_duration_since(now + BURST)
+    /// Charges `bytes` to the quota, and returns the delay before the flow may send more.
+    pub(crate) fn count(&self, flow: Flow, bytes: usize) -> Duration {
+        self.bandwidth.lock().charge(flow, bytes, Instant::now())
     }
 
-    fn time_for(&self, bytes: usize) -> Duration {
-        Duration::from_secs_f64(bytes as f64 / self.bytes_per_second)
-    }
-
-    /// Charges `bytes` to the quota, and waits until more may be sent.
-    pub(crate) async fn pace(&self, bytes: usize) {
-        let wait = self.count(bytes, Instant::now());
+    /// Charges `bytes` to the quota, and waits until the flow may send more.
+    pub(crate) async fn pace(&self, flow: Flow, bytes: usize) {
+        let wait = self.count(flow, bytes);
         if !wait.is_zero() {
             sleep(wait).await;
         }
@@ -130,8 +172,9 @@ impl Usages {
 
     /// Evicts the entries of idle clusters.
     pub(crate) fn evict_idle(&self, now: Instant) {
-        let is_used =
-            |usage: &Arc<Usage>| Arc::strong_count(usage) > 1 || *usage.used_until.lock() > now;
+        let is_used = |usage: &Arc<Usage>| {
+            Arc::strong_count(usage) > 1 || !usage.bandwidth.lock().is_idle(now)
+        };
         self.clusters.lock().retain(|_, usage| is_used(usage));
     }
 }
@@ -140,17 +183,18 @@ impl Usages {
 mod tests {
     use super::*;
 
+    const FLOW: Flow = Flow::Calls(1);
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
     fn call_is_rejected_until_bandwidth_quota_refills() {
         let (usages, now) =
             (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }), Instant::now());
-        assert!(usages.for_cluster("us", now).admit(3000, now).is_ok());
+        assert!(usages.for_cluster("us", now).admit(FLOW, 3000, now).is_ok());
         usages.evict_idle(now + SECOND);
-        assert_eq!(usages.for_cluster("us", now).admit(1, now + SECOND).unwrap_err(), SECOND);
-        assert!(usages.for_cluster("eu", now).admit(1, now + SECOND).is_ok());
-        assert!(usages.for_cluster("us", now).admit(1, now + 2 * SECOND).is_ok());
+        assert_eq!(usages.for_cluster("us", now).admit(FLOW, 1, now + SECOND).unwrap_err(), SECOND);
+        assert!(usages.for_cluster("eu", now).admit(FLOW, 1, now + SECOND).is_ok());
+        assert!(usages.for_cluster("us", now).admit(FLOW, 1, now + 2 * SECOND).is_ok());
         usages.evict_idle(now + 9 * SECOND);
         assert!(usages.clusters.lock().is_empty());
     }

@@ -18,7 +18,7 @@ use super::log::{Item, Log, LogOffset, Page};
 use crate::audience::{self, AUDIENCE_METADATA, Audience};
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_of};
-use crate::quota::Usage;
+use crate::quota::{Flow, Usage};
 use crate::state::BridgeState;
 
 /// How long `fetch` waits for an entry.
@@ -60,6 +60,7 @@ impl EventExports {
                 bridge: Arc::clone(bridge),
                 feed: Arc::clone(&feed),
                 audience: audience.clone(),
+                flow: Flow::from_event(name),
             };
             let mut service = Service::new(service).name(format!("{FEED_PREFIX}{name}"));
             if let Some(audience) = audience.metadata() {
@@ -151,6 +152,7 @@ struct FeedService {
     bridge: Arc<BridgeState>,
     feed: Arc<Feed>,
     audience: Audience,
+    flow: Flow,
 }
 
 impl FeedService {
@@ -174,7 +176,7 @@ const QUOTA_EXCEEDED: &str = "cluster quota exceeded";
 impl EventFeed for FeedService {
     async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String> {
         let (feed, (cluster, usage)) = (&self.feed, self.caller(cx)?);
-        let permit = usage.admit(0, Instant::now()).map_err(|_| QUOTA_EXCEEDED)?;
+        let permit = usage.admit(self.flow, 0, Instant::now()).map_err(|_| QUOTA_EXCEEDED)?;
         let (from, end) = {
             let log = feed.log.lock();
             (log.end_offset(), log.end())
@@ -192,7 +194,7 @@ impl EventFeed for FeedService {
             loop {
                 match items.pop_front() {
                     Some(Item::Event(event, _)) => {
-                        usage.pace(event.size()).await;
+                        usage.pace(self.flow, event.size()).await;
                         let advance = |it: &mut Consumer| {
                             let checkpoint = it.checkpoint.get_or_insert_default();
                             checkpoint.delivered.advance(event.run, event.number.saturating_add(1))
@@ -234,9 +236,9 @@ impl EventFeed for FeedService {
         all_retained: bool,
     ) -> Result<Page, String> {
         let (cluster, usage) = self.caller(cx)?;
-        let _permit = usage.begin().ok_or(QUOTA_EXCEEDED)?;
+        let _permit = usage.begin(self.flow).ok_or(QUOTA_EXCEEDED)?;
         let page = self.feed.log.lock().seek(&position, all_retained);
-        usage.count(page.items.iter().map(Item::size).sum(), Instant::now());
+        usage.count(self.flow, page.items.iter().map(Item::size).sum());
         self.feed.with_consumer(&cluster, |consumer| {
             consumer.checkpoint.get_or_insert_default().merge(&checkpoint);
             consumer.sent = Some((checkpoint.reader.epoch, position));
@@ -251,10 +253,10 @@ impl EventFeed for FeedService {
         from: LogOffset,
     ) -> Result<Option<Page>, String> {
         let (cluster, usage) = self.caller(cx)?;
-        let _permit = usage.begin().ok_or(QUOTA_EXCEEDED)?;
+        let _permit = usage.begin(self.flow).ok_or(QUOTA_EXCEEDED)?;
         self.feed.with_consumer(&cluster, |it| it.fetched = Some((Instant::now(), from.index)))?;
         let next = async {
-            usage.pace(0).await;
+            usage.pace(self.flow, 0).await;
             self.feed.next_page(from, PAGE_BYTES.min(usage.burst_bytes())).await
         };
         let polled = self.bridge.stopping.run_until_cancelled(timeout(POLL_TIMEOUT, next)).await;
@@ -262,7 +264,7 @@ impl EventFeed for FeedService {
             return Ok(Some(Page { items: Vec::new(), next: from }));
         };
         let Some(page) = page else { return Ok(None) };
-        usage.count(page.items.iter().map(Item::size).sum(), Instant::now());
+        usage.count(self.flow, page.items.iter().map(Item::size).sum());
         self.feed.with_consumer(&cluster, |consumer| {
             if let Some((_, sent)) = consumer.sent.as_mut().filter(|(of, _)| *of == epoch) {
                 for (run, end) in page.items.iter().map(Item::end) {

@@ -17,6 +17,7 @@ use super::commit::StoredCopies;
 use super::contract::{EventFeedClient, FEED_PREFIX, FeedState, ImporterClient};
 use super::import::{Exporter, Import};
 use super::log::Item;
+use crate::quota::Flow;
 use crate::state::BridgeState;
 
 /// The initial and the maximum backoff after a failure.
@@ -29,9 +30,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the reader waits for another exporter before it accepts a loss. After an outage, the
 /// bridges of a cluster do not all return at the same time.
 const EXPORTER_GRACE: Duration = Duration::from_secs(5);
-/// How long a full queue to a subscribing node applies backpressure, and for how long that node
-/// then misses events instead of delaying the others.
-const BACKPRESSURE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+/// How long a subscribing node or a group with a full queue may delay the other receivers.
+const BACKPRESSURE: Duration = Duration::from_secs(2);
 
 /// Reads an import until `stop` is cancelled, and then stores a final checkpoint.
 pub(super) async fn run(
@@ -70,8 +70,7 @@ pub(super) struct Reader {
     /// Whether the retained events were republished since the takeover.
     has_retained: AtomicBool,
     failures: AtomicU32,
-    /// Until then, full queues drop events.
-    drops_until: Mutex<Instant>,
+    flow: Flow,
 }
 
 impl Reader {
@@ -87,7 +86,7 @@ impl Reader {
             has_taken_over: AtomicBool::new(false),
             has_retained: AtomicBool::new(false),
             failures: AtomicU32::new(0),
-            drops_until: Mutex::new(Instant::now()),
+            flow: Flow::from_event(&in_cluster(&import.event, &import.cluster)),
             bridge,
             import,
             id,
@@ -293,7 +292,7 @@ impl Reader {
     /// Republishes an item unless it is a duplicate. This method is cancel safe.
     async fn apply(&self, item: Item) -> Result<(), String> {
         let usage = self.bridge.usages.for_cluster(&self.import.cluster, Instant::now());
-        usage.pace(item.size()).await;
+        usage.pace(self.flow, item.size()).await;
         let (run, end) = item.end();
         let is_read = self.import.state.lock().position.get(run).is_some_and(|next| next >= end);
         match item {
@@ -335,13 +334,11 @@ impl Reader {
     }
 
     async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
-        let drops = Instant::now() < *self.drops_until.lock();
-        let wait = if drops { Duration::ZERO } else { BACKPRESSURE.0 };
         let mut event = event.clone();
         event.run = scoped_run(&self.import.cluster, event.run);
-        match self.events.republish(&event, delivery, wait).await {
-            Ok(0) => {}
-            Ok(_) => *self.drops_until.lock() = Instant::now() + BACKPRESSURE.1,
+        match self.events.republish(&event, delivery, BACKPRESSURE).await {
+            // Subscribers learn of dropped events from their next batch.
+            Ok(_) => {}
             // Reading it again would not help.
             Err(PublishError::TooLarge { .. } | PublishError::KeyTooLarge { .. }) => {
                 self.events.report_missed(1);

@@ -8,6 +8,7 @@ mod event_faults;
 mod events;
 mod failures;
 mod fixture;
+mod isolation;
 mod keyed;
 mod multicast;
 mod routing;

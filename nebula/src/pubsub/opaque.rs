@@ -29,6 +29,9 @@ use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 use crate::node::Node;
 
+/// Upper bound for the bytes that an origin and a cluster's name add to a queued event.
+const MAX_IMPORT_OVERHEAD: usize = 512;
+
 /// An event as its publisher encoded it, with field names: see [`OpaqueEvents`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OpaqueEvent {
@@ -69,7 +72,7 @@ impl OpaqueEvent {
         (frame.format == Format::Cbor).then_some(event)
     }
 
-    fn encode(&self, time: u64) -> Result<OutgoingEvent, PublishError> {
+    fn encode(&self, time: u64) -> Result<EncodedEvent, PublishError> {
         if self.key.len() > MAX_KEY {
             return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY });
         }
@@ -81,14 +84,13 @@ impl OpaqueEvent {
             out.extend_from_slice(bytes);
             Ok::<_, PublishError>(())
         };
-        let named = EncodedEvent::encode(
+        EncodedEvent::encode(
             Format::Cbor,
             trace,
             time,
             |out| write(out, &self.key),
             |out| write(out, &self.body),
-        )?;
-        Ok(OutgoingEvent { key: named.key(), compact: None, named: Some(named) })
+        )
     }
 }
 
@@ -218,9 +220,9 @@ impl OpaqueEvents {
     pub async fn publish(&self, event: OpaqueEvent) -> Result<(), PublishError> {
         let topic = Arc::clone(&self.topic);
         let published = publish_encoded(&self.node, topic, Arc::new(event), |event, _, _, _| {
-            event
-                .downcast_ref()
-                .map_or(Err(PublishError::NodeStopped), |it: &OpaqueEvent| it.encode(0))
+            let event: &OpaqueEvent = event.downcast_ref().ok_or(PublishError::NodeStopped)?;
+            let named = event.encode(0)?;
+            Ok(OutgoingEvent { key: named.key(), compact: None, named: Some(named) })
         });
         in_runtime(&self.node, published).await
     }
@@ -266,7 +268,9 @@ impl OpaqueEvents {
     /// a [time](OpaqueEvent::time) is retained as the last one of its key.
     ///
     /// If a queue is full, this waits up to `wait` for capacity, and then drops that queue's oldest
-    /// events. Returns the number of dropped events. This method is cancel safe.
+    /// events, for a lossless node only if another receiver is waiting. Until that queue is half
+    /// empty, it delays no other receiver again. Returns the number of dropped events. This method
+    /// is cancel safe.
     ///
     /// # Errors
     ///
@@ -361,7 +365,7 @@ impl Topic {
         observers.len() < all
     }
 
-    /// Returns the number of dropped events, or `None` if a queue has no capacity.
+    /// Returns the number of dropped events, or `None` if the event has to wait.
     fn republish(
         &self,
         event: &OpaqueEvent,
@@ -375,18 +379,17 @@ impl Topic {
             1.. if !is_retained => self.time_of_next(&event.key),
             time => time,
         };
-        let outgoing = event.encode(time)?;
+        let named = event.encode(time)?;
         let mut outbox = self.outbox.lock();
         if outbox.is_closed() {
             return Err(PublishError::NodeStopped);
         }
-        let Some(named) = outgoing.named.as_ref().filter(|_| outbox.has_room(&outgoing, waits))
-        else {
+        if outbox.delays_import(&event.key, named.len() + MAX_IMPORT_OVERHEAD, waits) {
             return Ok(None);
-        };
+        }
         let retains = time > 0 && self.newest.lock().add(&event.key, time);
         let origin = Origin { run: event.run, number: event.number, is_retained };
-        let dropped = outbox.republish(named, (origin, cluster, delivery), retains).dropped;
+        let dropped = outbox.republish(&named, (origin, cluster, delivery), retains).dropped;
         drop(outbox);
         self.metrics.published(false, dropped);
         Ok(Some(dropped))

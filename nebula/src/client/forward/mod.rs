@@ -61,8 +61,10 @@ pub trait Hop: Send + Sync {
     fn targets(&self) -> &[Target];
     /// Says where a lost target was, such as "in cluster `hq`".
     fn location(&self, target: &Target) -> String;
-    /// Charges bytes of replies and stream items, and returns the delay before the next item.
-    fn charge(&self, bytes: usize) -> Duration;
+    /// Charges bytes that cannot be delayed: a reply, or the items that open a stream.
+    fn charge(&self, bytes: usize);
+    /// Charges bytes of later stream items, and returns the delay before the next item.
+    fn pace(&self, bytes: usize) -> Duration;
     /// Once this is cancelled, idle streams are aborted.
     fn stopping(&self) -> &CancellationToken;
 }

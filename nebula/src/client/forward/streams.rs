@@ -160,14 +160,16 @@ impl ForwardedAttempt<'_> {
                 Poll::Ready(None)
             });
             let end = gather.await;
-            is_first = false;
+            if std::mem::take(&mut is_first) {
+                self.call.hop.charge(std::mem::take(&mut bytes));
+            }
             if let Some(Ok(())) = end {
                 buffer.push_end();
             }
             let flushed = poll_fn(|task| writer.poll_flush(&mut buffer, task)).await;
             flushed.map_err(|_| Interrupted::Unread)?;
             has_moved.store(true, Ordering::Relaxed);
-            let delay = self.call.hop.charge(bytes);
+            let delay = self.call.hop.pace(bytes);
             if !delay.is_zero() {
                 sleep(delay).await;
             }

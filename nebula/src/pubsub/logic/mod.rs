@@ -15,6 +15,7 @@ pub(super) mod kept;
 pub(super) mod key_bytes;
 pub(super) mod keys;
 pub(super) mod outbox;
+mod pacing;
 pub(super) mod peer_queue;
 pub(super) mod receipt;
 pub(super) mod sequence;

@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use super::frames::{EncodedEvent, Origin};
 use super::group_queue::{GroupJob, JobQueue};
 use super::kept::LastEvents;
+use super::pacing::{self, Level, Pace};
 use super::peer_queue::{PeerQueue, SendSession};
 use super::receipt::{Receipt, ReceiptSender, receipt};
 use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
@@ -49,6 +50,7 @@ pub(crate) struct RemoteSubscriber {
     /// field names.
     needs_names: bool,
     pub(crate) queue: PeerQueue,
+    pace: Pace,
     /// Wakes the task that sends the events.
     pub(crate) wake: Arc<Notify>,
 }
@@ -57,6 +59,7 @@ pub(crate) struct RemoteSubscriber {
 #[derive(Debug, Default)]
 pub(crate) struct WorkerGroup {
     pub(crate) queue: JobQueue,
+    pace: Pace,
     /// Whether the directory lists a worker. If not, the queue is kept for a grace period.
     pub(crate) has_workers: bool,
     /// Wakes the task that calls the workers.
@@ -172,11 +175,14 @@ impl Outbox {
     /// Whether an event can be published now. With `waits`, every destination queue must have
     /// capacity; otherwise only the queues to lossless nodes.
     pub(crate) fn has_room(&self, event: &OutgoingEvent, waits: bool) -> bool {
-        let length = event.len();
+        self.fits(&event.key, event.len(), waits)
+    }
+
+    fn fits(&self, key: &[u8], length: usize, waits: bool) -> bool {
         let blocks = |peer: &RemoteSubscriber| {
             (waits || peer.queue.filter.is_lossless())
                 && !peer.queue.has_room(length)
-                && peer.queue.filter.passes(&event.key)
+                && peer.queue.filter.passes(key)
         };
         !self.peers.values().any(blocks)
             && (!waits || self.groups.values().all(|group| group.queue.has_room(length)))
@@ -217,6 +223,19 @@ impl Outbox {
             self.taps.iter().for_each(|tap| tap.send(named));
         }
         queued
+    }
+
+    /// Whether an imported event of this length [has to wait](pacing) for a receiver.
+    pub(crate) fn delays_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
+        let fits = self.fits(key, length, may_wait);
+        let peers = self.peers.values_mut().filter(|peer| peer.queue.filter.passes(key));
+        let peers = peers.map(|RemoteSubscriber { queue, pace, .. }| {
+            (pace, Level::new(queue.has_room(length), queue.is_half_empty()))
+        });
+        let groups = self.groups.values_mut().map(|WorkerGroup { queue, pace, .. }| {
+            (pace, Level::new(queue.has_room(length), queue.is_half_empty()))
+        });
+        pacing::must_wait(peers.chain(groups), may_wait, fits)
     }
 
     /// Like [`publish`](Self::publish), for an event with an origin. With `retains`, it replaces
@@ -330,7 +349,8 @@ impl Outbox {
                 let queue = PeerQueue::new(session, kept.unwrap_or_default());
                 let (needs_names, wake) = (other.needs_names(types), Arc::new(Notify::new()));
                 new.push((EventDestination::Node(other.node.clone()), Arc::clone(&wake)));
-                RemoteSubscriber { subscribing_node: other.clone(), needs_names, queue, wake }
+                let pace = Pace::default();
+                RemoteSubscriber { subscribing_node: other.clone(), needs_names, queue, pace, wake }
             });
         }
         for (name, group) in &mut self.groups {

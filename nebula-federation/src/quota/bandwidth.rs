@@ -1,0 +1,66 @@
+//! A leaky bucket that flows share by generalized processor sharing.
+//!
+//! Each flow has a debt: the time that its bytes take at the full rate. The flows with a debt split
+//! the rate and the burst allowance equally. So one flow can use the whole rate, and a flow that
+//! stays within its share never waits.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Flow;
+
+/// Burst allowance: the debt that causes no wait.
+const BURST: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Bandwidth {
+    bytes_per_second: f64,
+    /// In ascending order of debt.
+    debts: Vec<(Flow, Duration)>,
+    updated: Instant,
+}
+
+impl Bandwidth {
+    pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
+        Self { bytes_per_second: bytes_per_second.max(1) as f64, debts: Vec::new(), updated: now }
+    }
+
+    pub(super) fn burst_bytes(&self) -> usize {
+        (self.bytes_per_second * BURST.as_secs_f64()) as usize
+    }
+
+    pub(super) fn is_idle(&mut self, now: Instant) -> bool {
+        self.repay(now);
+        self.debts.is_empty()
+    }
+
+    /// Charges `bytes` to a flow, and returns the delay before the flow may send more.
+    pub(super) fn charge(&mut self, flow: Flow, bytes: usize, now: Instant) -> Duration {
+        self.repay(now);
+        let mut debt = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second);
+        if let Some(at) = self.debts.iter().position(|(other, _)| *other == flow) {
+            debt += self.debts.remove(at).1;
+        }
+        let at = self.debts.partition_point(|(_, other)| *other < debt);
+        self.debts.insert(at, (flow, debt));
+        let excess = debt.saturating_sub(BURST / self.debts.len() as u32);
+        self.debts.iter().map(|(_, debt)| excess.min(*debt)).sum()
+    }
+
+    /// Divides the elapsed time among the flows. What a small debt leaves goes to the larger ones.
+    fn repay(&mut self, now: Instant) {
+        let mut time = now.saturating_duration_since(self.updated);
+        self.updated += time;
+        let mut flows = self.debts.len() as u32;
+        self.debts.retain_mut(|(_, debt)| {
+            let repaid = (time / flows).min(*debt);
+            time -= repaid;
+            flows -= 1;
+            *debt -= repaid;
+            !debt.is_zero()
+        });
+    }
+}

@@ -1,0 +1,223 @@
+//! A heavy or stalled user of a bridge beside a healthy one in the same cluster.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use nebula::prelude::*;
+use nebula::{event, stream};
+use nebula_federation::Quota;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::fixture::{SECOND, World, offered};
+
+const RATE: usize = 100_000;
+
+#[service(global)]
+trait Files {
+    #[api]
+    async fn ping(&self);
+    #[api]
+    async fn hang(&self);
+    #[api]
+    async fn read(&self, length: usize) -> Bytes;
+    #[api]
+    async fn download(&self, length: usize) -> impl Stream<Item = Bytes>;
+    #[api]
+    async fn upload(&self, chunks: Incoming<Bytes>);
+}
+
+struct Disk;
+
+impl Files for Disk {
+    async fn ping(&self) {}
+
+    async fn hang(&self) {
+        std::future::pending().await
+    }
+
+    async fn read(&self, length: usize) -> Bytes {
+        vec![0; length].into()
+    }
+
+    async fn download(&self, length: usize) -> impl Stream<Item = Bytes> {
+        chunks(length)
+    }
+
+    async fn upload(&self, chunks: Incoming<Bytes>) {
+        chunks.count().await;
+    }
+}
+
+fn chunks(length: usize) -> impl Stream<Item = Bytes> {
+    stream::iter(std::iter::repeat(Bytes::from(vec![0; length])))
+}
+
+#[event]
+#[derive(Debug, Deserialize, Serialize)]
+struct Scan(Bytes);
+
+#[event]
+#[derive(Debug, Deserialize, Serialize)]
+struct Alarm(u32);
+
+/// Returns a node that serves and publishes, and a node of the importing cluster.
+async fn start(world: &mut World, quota: Quota) -> (Node, Node) {
+    let office = world.node("hq", "office").serve(Disk).start().await.unwrap();
+    let till = world.start("shop", "till").await;
+    let hq = world.bridge("hq", "hq").export(["Files"]).export_events(["Scan", "Alarm"]);
+    hq.quota(quota).start().await.unwrap();
+    let shop = world.bridge("shop", "shop").import(["Files@hq"]);
+    shop.import_events(["Scan@hq", "Alarm@hq"]).start().await.unwrap();
+    offered(&till, "Files@hq", 1).await;
+    sleep(5 * SECOND).await;
+    (office, till)
+}
+
+fn small_quota() -> Quota {
+    let mut quota = Quota::default();
+    quota.calls = 32;
+    quota.bytes_per_second = RATE as u64;
+    quota
+}
+
+async fn publish_scans(office: &Node, count: usize) {
+    for scan in std::iter::repeat_n(Bytes::from(vec![0; 100_000]), count) {
+        office.publish(Scan(scan)).wait().await.unwrap();
+    }
+}
+
+/// Asserts that calls and events are not delayed while `heavy` runs, or after it.
+async fn assert_unaffected_by(heavy: impl AsyncFnOnce(&Node, &FilesClient)) {
+    let (office, till) = start(&mut World::new(), small_quota()).await;
+    let files = FilesClient::new(&till);
+    let mut alarms = till.subscribe::<Alarm>().await.unwrap();
+    let healthy = async {
+        for number in 0..10 {
+            sleep(SECOND / 2).await;
+            files.ping().timeout(SECOND / 10).await.unwrap();
+            office.publish(Alarm(number)).await.unwrap();
+            let alarm = timeout(SECOND / 10, alarms.next()).await.expect("the event is late");
+            assert_eq!(alarm.unwrap().unwrap().0, number);
+        }
+    };
+    let _ = tokio::join!(timeout(6 * SECOND, heavy(&office, &files)), healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_leave_bandwidth_for_calls_and_events() {
+    assert_unaffected_by(async |_, files| {
+        files.download(64_000).await.unwrap().count().await;
+    })
+    .await;
+    assert_unaffected_by(async |_, files| files.upload(chunks(64_000)).await.unwrap()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_reply_gets_only_its_own_method_rejected() {
+    assert_unaffected_by(async |_, files| {
+        files.read(10 * RATE).await.unwrap();
+        assert!(matches!(files.read(1).await, Err(CallError::Overloaded { .. })));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_one_event_leaves_bandwidth_for_calls_and_other_events() {
+    assert_unaffected_by(async |office, _| publish_scans(office, 10).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_method_leaves_slots_for_other_methods_and_events() {
+    assert_unaffected_by(async |_, files| {
+        let mut calls = JoinSet::new();
+        for files in std::iter::repeat_n(files.clone(), 100) {
+            calls.spawn(async move { files.hang().await });
+            sleep(SECOND / 100).await;
+        }
+        calls.join_all().await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn downloads_and_calls_share_the_quota_without_exceeding_it() {
+    let (_office, till) = start(&mut World::new(), small_quota()).await;
+    let files = FilesClient::new(&till);
+    let end = Instant::now() + 30 * SECOND;
+    let download = async |delay| {
+        sleep(delay).await;
+        let chunks = files.download(10_000).await.unwrap();
+        10_000 * chunks.take_until(tokio::time::sleep_until(end)).count().await
+    };
+    let calls = async {
+        let mut bytes = 0;
+        while Instant::now() < end {
+            bytes += files.read(RATE / 2).await.map_or(0, |reply| reply.len());
+            sleep(SECOND / 4).await;
+        }
+        bytes
+    };
+    let (first, second, called) = tokio::join!(download(SECOND), download(5 * SECOND), calls);
+    let shares = [first, second, called].map(|bytes| bytes / RATE);
+    assert!(shares[0] >= 4 && shares[1] >= 4 && shares[2] >= 13, "{shares:?}");
+    assert!(first + second + called <= 35 * RATE, "{shares:?}");
+}
+
+/// Reads a burst that overflows the queue of a node, but not the exporter's log.
+async fn assert_burst_arrives(office: &Node, till: &Node, interval: Duration) {
+    const EVENTS: u32 = 100;
+    let mut scans = till.subscribe::<Scan>().buffer(2).lossless().await.unwrap();
+    sleep(SECOND).await;
+    let read = async {
+        for _ in 0..EVENTS {
+            scans.next().await.unwrap().unwrap();
+            sleep(interval).await;
+        }
+    };
+    let read = timeout(EVENTS * interval + 4 * SECOND, read);
+    tokio::join!(read, publish_scans(office, EVENTS as usize)).0.expect("the events are late");
+}
+
+/// The subscriber and its neighbour each take this long per event.
+async fn assert_burst_arrives_beside(own: Duration, other: Duration) {
+    let mut world = World::new();
+    let (office, till) = start(&mut world, Quota::default()).await;
+    let neighbour = world.start("shop", "neighbour").await;
+    let mut scans = neighbour.subscribe::<Scan>().buffer(2).lossless().await.unwrap();
+    tokio::spawn(async move {
+        while scans.next().await.is_some() {
+            sleep(other).await;
+        }
+    });
+    assert_burst_arrives(&office, &till, own).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscriber_gets_every_event_beside_a_stalled_one() {
+    assert_burst_arrives_beside(SECOND / 50, Duration::MAX).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "nightly: many megabytes of events"]
+async fn nightly_fastest_subscriber_gets_every_event_at_any_speed() {
+    assert_burst_arrives_beside(SECOND / 50, SECOND).await;
+    assert_burst_arrives_beside(SECOND / 2, Duration::MAX).await;
+    assert_burst_arrives_beside(SECOND / 2, SECOND / 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscriber_gets_every_event_beside_a_hung_queue_group() {
+    let mut world = World::new();
+    let (office, till) = start(&mut world, Quota::default()).await;
+    let worker = world.start("shop", "worker").await;
+    worker
+        .subscribe::<Scan>()
+        .group("archive")
+        .each(|_| std::future::pending::<()>())
+        .await
+        .unwrap();
+    assert_burst_arrives(&office, &till, SECOND / 50).await;
+}
