@@ -42,6 +42,19 @@ pub(crate) struct NewJob {
     pub(crate) after: Duration,
 }
 
+/// Each kind of insert has its own queue, and at most one statement in flight.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum InsertKind {
+    /// The first try of small requests.
+    Batch,
+    /// One request of a batch that met a locked unique key, which may have been another request's.
+    Isolated,
+    /// One request whose unique key was locked.
+    Retry,
+    /// One request that is larger than a batch.
+    Bulk,
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Inserted {
     pub(crate) id: JobId,
@@ -73,6 +86,8 @@ pub(crate) struct Quota {
     pub(crate) jobs: usize,
     /// The maximum number of leases on the method's jobs, among those claimed with such a limit.
     pub(crate) cluster_limit: Option<usize>,
+    /// Whether no node accepted most of the method's recent jobs.
+    pub(crate) is_mostly_refused: bool,
 }
 
 pub(crate) struct Claim<'a> {
@@ -81,7 +96,8 @@ pub(crate) struct Claim<'a> {
     pub(crate) quota_bytes: usize,
     /// What is left of the runner's budget for [suspects](crate::runner::isolation).
     pub(crate) spare_weight: u32,
-    /// Each job's token is this seed XOR the job id.
+    /// Each job's token is this random seed XOR the job id. Its last two bits decide whether other
+    /// jobs overtake those that no node accepts: see `nebula_jobs_claim`.
     pub(crate) seed: i64,
     pub(crate) runner: &'a str,
     pub(crate) lease: Duration,
@@ -158,7 +174,7 @@ macro_rules! operations {
 
 operations! {
     /// Stores all jobs or none, and returns an entry for each, in order.
-    fn insert(jobs: &[&NewJob]) -> Vec<Inserted>;
+    fn insert(kind: InsertKind, jobs: &[&NewJob]) -> Vec<Inserted>;
     /// Returns those of the transactions that have committed or rolled back.
     fn finished_transactions(transactions: &[TransactionId]) -> Vec<TransactionId>;
     /// Returns the store's time, and the origin of the recurring job's schedule.

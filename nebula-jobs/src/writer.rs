@@ -3,21 +3,28 @@
 //! Jobs that are added concurrently are batched into one statement. For a job in an application
 //! transaction, the writer polls the database until the transaction finishes. `NOTIFY` would avoid
 //! polling, but it serializes commits, and `LISTEN` does not work through connection poolers.
+//!
+//! A request whose unique key an open transaction holds polls for the key in a separate queue.
+//! Further requests with that key wait in memory for the one that polls.
+
+mod polled_keys;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use macula::sync::Mutex;
 use nebula::{Node, event};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::polled_keys::PolledKeys;
 use crate::error::JobsError;
-use crate::store::{Inserted, LOCK_NOT_AVAILABLE, NewJob, Store, TransactionId};
+use crate::store::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Store, TransactionId};
 
 /// Maximum number of requests per statement, and of requests queued for the next statement.
 const MAX_BATCH: usize = 256;
@@ -31,7 +38,9 @@ const COMMIT_POLL_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(1), Duration::from_millis(50));
 /// How long an insert is retried while an open transaction holds its unique key.
 const UNIQUE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
-const UNIQUE_KEY_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Initial and maximum backoff of those retries.
+const UNIQUE_KEY_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(250));
 
 /// Notifies the runners that a job of this queue may be due earlier than they expect.
 #[event(name = "nebula.jobs", key = queue)]
@@ -69,7 +78,9 @@ struct Request {
 }
 
 pub(crate) struct Writer {
-    requests: mpsc::Sender<Request>,
+    /// By [`InsertKind`].
+    queues: [mpsc::Sender<Request>; 4],
+    polled_keys: PolledKeys,
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,
 }
@@ -85,36 +96,66 @@ impl Writer {
     pub(crate) fn start(node: &Node, queue: &str, store: Arc<Store>) -> Self {
         let (changed, opened) = (Notify::new(), Notify::new());
         let shared = Arc::new(Shared { store, changed, open: Mutex::default(), opened });
-        let (requests, received) = mpsc::channel(MAX_BATCH);
+        let mut receivers = Vec::new();
+        let kinds = [InsertKind::Batch, InsertKind::Isolated, InsertKind::Retry, InsertKind::Bulk];
+        let queues = kinds.map(|kind| {
+            let (sender, receiver) = mpsc::channel(MAX_BATCH);
+            receivers.push((kind, receiver));
+            sender
+        });
         let (own, publisher, queue) = (Arc::clone(&shared), node.clone(), queue.to_owned());
         let run = async move {
-            tokio::join!(own.write(received), own.watch(), own.publish(&publisher, &queue));
+            let writes = receivers.into_iter().map(|(kind, requests)| own.write(kind, requests));
+            tokio::join!(join_all(writes), own.watch(), own.publish(&publisher, &queue));
         };
-        Self { requests, shared, _task: AbortOnDropHandle::new(node.runtime().spawn(run.boxed())) }
+        let _task = AbortOnDropHandle::new(node.runtime().spawn(run.boxed()));
+        Self { queues, polled_keys: PolledKeys::default(), shared, _task }
     }
 
     pub(crate) async fn add(&self, jobs: &Arc<[NewJob]>) -> Result<Vec<Inserted>, JobsError> {
-        let (began, mut is_alone) = (Instant::now(), jobs.len() > 1);
+        let deadline = Instant::now() + UNIQUE_KEY_TIMEOUT;
+        let bytes: usize = jobs.iter().map(|job| job.call.len()).sum();
+        let is_bulk = jobs.len() > MAX_BATCH || bytes > FULL_BATCH_BYTES;
+        let mut kind = if is_bulk { InsertKind::Bulk } else { InsertKind::Batch };
+        let (mut backoff, max_backoff) = UNIQUE_KEY_BACKOFF;
+        let mut polling = None;
         loop {
-            match self.send(Arc::clone(jobs), is_alone).await {
-                Err(error)
-                    if error.has_code(LOCK_NOT_AVAILABLE)
-                        && began.elapsed() < UNIQUE_KEY_TIMEOUT =>
-                {
-                    if std::mem::replace(&mut is_alone, true) {
-                        sleep(UNIQUE_KEY_RETRY_DELAY).await;
-                    }
+            if polling.is_none()
+                && let Some(done) = self.polled_keys.poller(jobs)
+            {
+                // After a timeout, the last try returns the database's error.
+                let _ = timeout_at(deadline, done.cancelled()).await;
+            }
+            let inserted = self.send(kind, Arc::clone(jobs)).await;
+            if !is_locked(&inserted) || Instant::now() >= deadline {
+                return inserted;
+            }
+            if kind == InsertKind::Batch {
+                polling = self.polled_keys.try_poll(jobs);
+                if polling.is_some() {
+                    kind = InsertKind::Isolated;
                 }
-                inserted => return inserted,
+            } else {
+                kind = if is_bulk { InsertKind::Bulk } else { InsertKind::Retry };
+                sleep(backoff).await;
+                backoff = max_backoff.min(2 * backoff);
             }
         }
     }
 
-    async fn send(&self, jobs: Arc<[NewJob]>, is_alone: bool) -> Result<Vec<Inserted>, JobsError> {
+    async fn send(
+        &self,
+        kind: InsertKind,
+        jobs: Arc<[NewJob]>,
+    ) -> Result<Vec<Inserted>, JobsError> {
         let ended = || "the node's runtime has shut down".to_owned();
         let (reply, stored) = oneshot::channel();
+        let is_alone = kind != InsertKind::Batch || jobs.len() > 1;
         let request = Request { jobs, is_alone, reply };
-        self.requests.send(request).await.map_err(|_| JobsError::Unreachable(ended()))?;
+        self.queues[kind as usize]
+            .send(request)
+            .await
+            .map_err(|_| JobsError::Unreachable(ended()))?;
         stored.await.unwrap_or_else(|_| Err(JobsError::Unconfirmed(ended())))
     }
 
@@ -132,8 +173,12 @@ impl Writer {
     }
 }
 
+fn is_locked<T>(result: &Result<T, JobsError>) -> bool {
+    result.as_ref().is_err_and(|error| error.has_code(LOCK_NOT_AVAILABLE))
+}
+
 impl Shared {
-    async fn write(&self, mut requests: mpsc::Receiver<Request>) {
+    async fn write(&self, kind: InsertKind, mut requests: mpsc::Receiver<Request>) {
         let mut left_over = None;
         loop {
             let first = match left_over.take() {
@@ -154,21 +199,29 @@ impl Shared {
                 bytes += request.jobs[0].call.len();
                 batch.push(request);
             }
-            self.insert(batch).await;
+            while !batch.is_empty() {
+                batch = self.insert(kind, batch).await;
+            }
         }
     }
 
-    async fn insert(&self, batch: Vec<Request>) {
+    /// Returns the requests that have no unique key, if the key of another request was locked.
+    async fn insert(&self, kind: InsertKind, mut batch: Vec<Request>) -> Vec<Request> {
         let jobs = Vec::from_iter(batch.iter().flat_map(|request| request.jobs.iter()));
-        let mut inserted = self.store.insert(&jobs).await.map(Vec::into_iter);
+        let mut inserted = self.store.insert(kind, &jobs).await.map(Vec::into_iter);
+        let has_key = |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
+        let mut bystanders = Vec::new();
         if inserted.is_ok() {
             self.changed.notify_one();
+        } else if is_locked(&inserted) && batch.iter().any(has_key) {
+            (batch, bystanders) = batch.into_iter().partition(has_key);
         }
         for Request { jobs, reply, .. } in batch {
             let own = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
             // The caller may have dropped its future.
             drop(reply.send(own.map_err(|error| error.clone())));
         }
+        bystanders
     }
 
     async fn watch(&self) {

@@ -20,7 +20,8 @@ pub(crate) const IS_INHERITED: &str = "case max(version) when 1 then true
 
 /// The next statement that the indexes need, or null. An index gets its name only once it is valid,
 /// because the functions choose their queries by that name. The index of format 1 goes last: the
-/// planner might prefer it, and then read the backlog of other methods.
+/// planner might prefer it, and then read the backlog of other methods. Likewise, `coalesce` keeps
+/// it from using `nebula_jobs_ready` for the query of `nebula_jobs_unrefused`.
 pub(crate) const INDEX_STEP: &str = r#"coalesce(
     (select case
         when not built.indisvalid then format('drop index concurrently %s.%s', target, name)
@@ -31,7 +32,9 @@ pub(crate) const INDEX_STEP: &str = r#"coalesce(
     end
     from (values
         ('nebula_jobs_ready', '(method collate "C", priority, due) where has_turn and not held and not failed'),
-        ('nebula_jobs_counted', '(method collate "C") where counted and lease is not null')
+        ('nebula_jobs_counted', '(method collate "C") where counted and lease is not null'),
+        ('nebula_jobs_unrefused', '(method collate "C", priority, due) where coalesce(has_turn, false) '
+            'and not held and not failed and refused_since is null and token is null')
     ) as wanted (name, definition)
     left join pg_index built on built.indexrelid = to_regclass(target || '.' || name)
     left join pg_index draft on draft.indexrelid = to_regclass(target || '.' || name || '_new')
@@ -40,7 +43,7 @@ pub(crate) const INDEX_STEP: &str = r#"coalesce(
      where to_regclass(target || '.nebula_jobs_due') is not null))"#;
 
 /// Two drops, a build and a rename for each new index, and a drop of the old one.
-pub(super) const MAX_INDEX_STEPS: usize = 9;
+pub(super) const MAX_INDEX_STEPS: usize = 13;
 
 /// A `from` clause: the locks of other sessions on the table.
 pub(super) const TABLE_LOCKS: &str = "pg_locks l

@@ -31,15 +31,15 @@ pub(crate) const TIMEOUTS: &str =
 /// atomic, and running it again changes nothing. Its leading comment lists the grants that the
 /// program's role needs.
 ///
-/// On a table of release 0.1.0, it blocks the queue while it builds indexes, and fails if another
-/// transaction uses the table for 5 s. [`online_migration_sql`] does neither.
+/// On a table of an earlier release, it blocks the queue while it builds indexes, and fails if
+/// another transaction uses the table for 5 s. [`online_migration_sql`] does neither.
 ///
 /// ```
 /// assert!(nebula_jobs::migration_sql().contains("grant select, insert, update, delete"));
 /// ```
 pub fn migration_sql() -> String {
     format!(
-        "{}-- For a large or busy table of release 0.1.0, use `nebula jobs migration --online`.\n{}",
+        "{}-- For a large or busy table of an earlier release, use `nebula jobs migration --online`.\n{}",
         header(),
         step(Mode::Atomic)
     )

@@ -72,10 +72,12 @@ impl PostgresStore {
     pub(crate) async fn claim(&self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
         let quotas = claim.quotas;
         let int = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
+        let mut sizes_and_flags = column(quotas, |it| int(it.jobs));
+        sizes_and_flags.extend(quotas.iter().map(|it| i32::from(it.is_mostly_refused)));
         let params: &Params<'_> = &[
             (&column(quotas, |it| &*it.method), Type::TEXT_ARRAY),
             (&column(quotas, |it| it.priority as i16), Type::INT2_ARRAY),
-            (&column(quotas, |it| int(it.jobs)), Type::INT4_ARRAY),
+            (&sizes_and_flags, Type::INT4_ARRAY),
             (&column(quotas, |it| it.cluster_limit.map(int)), Type::INT4_ARRAY),
             (&(claim.quota_bytes as i64), Type::INT8),
             (&(claim.spare_weight as i32), Type::INT4),

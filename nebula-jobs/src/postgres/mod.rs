@@ -31,10 +31,8 @@ use crate::JobId;
 use crate::add::MAX_TIME;
 use crate::error::JobsError;
 use crate::schedule::{Rescheduled, Rule};
-use crate::store::{Inserted, NewJob, TransactionId};
+use crate::store::{InsertKind, Inserted, NewJob, TransactionId};
 
-/// How long an insert waits for a unique key. All other inserts of the node wait behind it.
-const UNIQUE_KEY_WAIT: Duration = Duration::from_millis(50);
 /// An insert gets this much more time for each job.
 const INSERT_TIME_PER_JOB: Duration = Duration::from_micros(500);
 const PURGE_BATCH: usize = 10_000;
@@ -47,6 +45,7 @@ pub(crate) struct PostgresStore {
     migrator: Arc<Migrator>,
     _migration: AbortOnDropHandle<()>,
     inserts: Arc<Connection>,
+    bulk_inserts: Connection,
     admin: Connection,
     claims: Connection,
     renewals: Connection,
@@ -75,6 +74,7 @@ impl PostgresStore {
             migrator,
             _migration: AbortOnDropHandle::new(database.node.runtime().spawn(migration)),
             inserts,
+            bulk_inserts: database.connection(),
             admin: database.connection(),
             claims: database.connection(),
             renewals: database.connection(),
@@ -107,10 +107,21 @@ impl PostgresStore {
         self.admin.query(&self.qualify(sql), params).await
     }
 
-    pub(crate) async fn insert(&self, jobs: &[&NewJob]) -> Result<Vec<Inserted>, JobsError> {
-        let insert = Insert::new(self, jobs, Some(UNIQUE_KEY_WAIT));
+    pub(crate) async fn insert(
+        &self,
+        kind: InsertKind,
+        jobs: &[&NewJob],
+    ) -> Result<Vec<Inserted>, JobsError> {
+        // While a statement waits for a unique key, the others on its connection wait too. A batch
+        // waits long enough for the commit of another node's batch.
+        let (connection, wait_ms) = match kind {
+            InsertKind::Batch => (&*self.inserts, 10),
+            InsertKind::Isolated | InsertKind::Retry => (&*self.inserts, 1),
+            InsertKind::Bulk => (&self.bulk_inserts, 50),
+        };
+        let insert = Insert::new(self, jobs, Some(Duration::from_millis(wait_ms)));
         let extra_time = INSERT_TIME_PER_JOB * jobs.len() as u32;
-        let rows = self.inserts.slow_query(&insert.sql, &insert.params(), extra_time).await?;
+        let rows = connection.slow_query(&insert.sql, &insert.params(), extra_time).await?;
         Ok(insert::read(&rows).0)
     }
 

@@ -68,6 +68,7 @@ impl Attempt {
                     Instant::now(),
                 );
             }
+            Outcome::Refused => runner.scheduler.lock().found_refused(&slot),
             Outcome::Busy(delay) => {
                 runner.scheduler.lock().found_busy(&slot, delay, Instant::now())
             }

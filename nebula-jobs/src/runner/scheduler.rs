@@ -4,7 +4,8 @@
 //! its limits. Higher priorities go first. Within a priority, methods share the free slots equally
 //! (max-min fairness) and take turns. The last eighth of the slots goes only to methods with few
 //! jobs in flight, by a threshold that falls as the reserve fills, so that slow methods always
-//! leave slots for another one.
+//! leave slots for another one. After no node has accepted a job, its method and priority go last
+//! in the next claim, so that jobs that cannot run do not starve less urgent ones.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -37,6 +38,8 @@ const MIN_BATCH: usize = 4;
 const CLAIM_BYTES: (usize, usize) = (256 << 10, 32 << 20);
 /// Claims are sized to take about this long, which is how long they delay an urgent job.
 const CLAIM_TIME: Duration = Duration::from_millis(200);
+/// A method counts as mostly refused once its refusals outnumber its runs by this many.
+const MANY_REFUSALS: u8 = 100;
 /// Idle methods are forgotten once this many are known.
 const MAX_IDLE_METHODS: usize = 1024;
 
@@ -66,6 +69,10 @@ struct MethodState {
     limits: Option<ConcurrencyLimits>,
     batch: usize,
     last_turn: u64,
+    /// By priority: whether a job was refused since the last claim.
+    yields: [bool; 3],
+    /// A saturating counter of refusals minus runs.
+    refusals: u8,
     delayed_until: Option<Instant>,
     saturated_since: Option<Instant>,
     /// Since when, and for how long before that, calls were rejected for lack of a provider.
@@ -159,7 +166,8 @@ impl Scheduler {
             let delay = state.delayed_until.map(|until| until - now).unwrap_or_default();
             match delay.max(due_in.saturating_sub(age)) {
                 Duration::ZERO => {
-                    due.push(((head.priority.index(), state.total(), state.last_turn), head))
+                    let level = head.priority.index();
+                    due.push(((state.yields[level], level, state.total(), state.last_turn), head))
                 }
                 wait => plan.retry_within(wait),
             }
@@ -173,8 +181,18 @@ impl Scheduler {
             let jobs = capacity.min(self.share(head, peers, &plan));
             if jobs > 0 {
                 let (method, priority) = (Arc::clone(&head.method), head.priority);
-                plan.quotas.push(Quota { method, priority, jobs, cluster_limit });
+                let is_mostly_refused = self.methods[&method].refusals >= MANY_REFUSALS;
+                plan.quotas.push(Quota {
+                    method,
+                    priority,
+                    jobs,
+                    cluster_limit,
+                    is_mostly_refused,
+                });
             }
+        }
+        if !plan.quotas.is_empty() {
+            self.methods.values_mut().for_each(|state| state.yields = [false; 3]);
         }
         plan
     }
@@ -310,6 +328,13 @@ impl Scheduler {
         state.delayed_until = Some(now + interval);
     }
 
+    /// Records that no provider of the method has accepted a call, as when none matches its selector.
+    pub(super) fn found_refused(&mut self, slot: &Slot) {
+        let Some(state) = self.methods.get_mut(&slot.method) else { return };
+        state.yields[slot.priority.index()] = true;
+        state.refusals = state.refusals.saturating_add(1);
+    }
+
     /// Records that a call was rejected as overloaded.
     pub(super) fn found_busy(&mut self, slot: &Slot, retry_after: Duration, now: Instant) {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
@@ -324,6 +349,7 @@ impl Scheduler {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
         state.in_flight[slot.priority.index()] -= 1;
         if has_run {
+            state.refusals = state.refusals.saturating_sub(1);
             (state.absent, state.delayed_until) = (None, None);
         }
     }

@@ -38,7 +38,7 @@ impl Table {
         let (now, mut spare, mut claimed) = (self.now(), claim.spare_weight, Vec::new());
         for (index, quota) in claim.quotas.iter().enumerate() {
             let mut bytes = 0;
-            for id in self.candidates(quota, now) {
+            for id in self.candidates(quota, claim.seed, now) {
                 let size = self.rows[&id].job.call.len();
                 if bytes > 0 && bytes + size > claim.quota_bytes {
                     break;
@@ -54,7 +54,7 @@ impl Table {
         Ok(claimed)
     }
 
-    fn candidates(&self, quota: &Quota, now: SystemTime) -> Vec<JobId> {
+    fn candidates(&self, quota: &Quota, seed: i64, now: SystemTime) -> Vec<JobId> {
         if self.paused.contains(&*quota.method) {
             return Vec::new();
         }
@@ -62,8 +62,19 @@ impl Table {
         let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
         let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
         let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
-        let due = self.ready.range(key(SystemTime::UNIX_EPOCH, 0)..=key(now, JobId::MAX));
-        due.take(quota.jobs.min(allowed)).map(|(.., id)| *id).collect()
+        let limit = quota.jobs.min(allowed);
+        let due = key(SystemTime::UNIX_EPOCH, 0)..=key(now, JobId::MAX);
+        let mut oldest =
+            Vec::from_iter(self.ready.range(due.clone()).take(limit).map(|(.., id)| *id));
+        let has_refused = oldest.iter().any(|id| self.rows[id].refused_since.is_some());
+        let unrefused = self.unrefused.range(due).map(|(.., id)| *id);
+        let overtaking = match seed & 3 {
+            1 | 3 if has_refused => Vec::from_iter(unrefused.take(limit)),
+            2 if quota.is_mostly_refused => Vec::from_iter(unrefused.rev().take(limit)),
+            _ => return oldest,
+        };
+        oldest.retain(|id| !overtaking.contains(id));
+        overtaking.into_iter().chain(oldest).take(limit).collect()
     }
 
     pub(crate) fn renew(&mut self, renewals: &[Renewal]) -> Result<Vec<(Token, bool)>, JobsError> {

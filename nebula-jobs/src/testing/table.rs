@@ -12,7 +12,7 @@ use crate::add::storable;
 use crate::admin::LogEntry;
 use crate::error::JobsError;
 use crate::schedule::{Rescheduled, Schedule};
-use crate::store::{Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
+use crate::store::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
 
 const MAX_LOG_ENTRIES: usize = 20;
 
@@ -109,6 +109,8 @@ pub(crate) struct Table {
     last_ids: (JobId, TransactionId),
     pub(super) rows: BTreeMap<JobId, Row>,
     pub(super) ready: BTreeSet<ReadyKey>,
+    /// The unclaimed jobs in `ready` whose last attempt, if any, a node has accepted.
+    pub(super) unrefused: BTreeSet<ReadyKey>,
     /// The jobs whose leases count against a cluster-wide limit.
     pub(super) counted: BTreeSet<JobId>,
     pub(super) paused: BTreeSet<String>,
@@ -127,6 +129,7 @@ impl Table {
             last_ids: (0, 0),
             rows: BTreeMap::new(),
             ready: BTreeSet::new(),
+            unrefused: BTreeSet::new(),
             counted: BTreeSet::new(),
             paused: BTreeSet::new(),
             by_ordering_key: BTreeMap::new(),
@@ -141,6 +144,9 @@ impl Table {
 
     fn put(&mut self, row: Row) {
         self.ready.extend(row.ready_key());
+        if row.refused_since.is_none() && row.token.is_none() {
+            self.unrefused.extend(row.ready_key());
+        }
         self.counted.extend((row.counted && row.lease.is_some()).then_some(row.id));
         self.rows.insert(row.id, row);
     }
@@ -149,6 +155,7 @@ impl Table {
         let row = self.rows.remove(&id)?;
         if let Some(key) = row.ready_key() {
             self.ready.remove(&key);
+            self.unrefused.remove(&key);
         }
         self.counted.remove(&id);
         Some(row)
@@ -232,7 +239,11 @@ impl Table {
         }
     }
 
-    pub(crate) fn insert(&mut self, jobs: &[&NewJob]) -> Result<Vec<Inserted>, JobsError> {
+    pub(crate) fn insert(
+        &mut self,
+        _: InsertKind,
+        jobs: &[&NewJob],
+    ) -> Result<Vec<Inserted>, JobsError> {
         let transaction = self.begin();
         let inserted = self.stage(transaction, jobs);
         self.commit(transaction);

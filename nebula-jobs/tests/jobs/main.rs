@@ -7,6 +7,7 @@ mod connections;
 mod contract;
 mod database;
 mod fixture;
+mod isolation;
 mod keys;
 mod metrics;
 mod migrations;

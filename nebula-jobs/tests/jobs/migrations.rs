@@ -90,7 +90,7 @@ impl<'a> OldTable<'a> {
         self.until(
             "(select max(version) from nebula_jobs_format) = 3 and (
                 select bool_and(indisvalid) and string_agg(substr(name, 13), ' ' order by name)
-                    = 'counted name pkey ready turn unseen waiting'
+                    = 'counted name pkey ready turn unrefused unseen waiting'
                 from pg_index, concat(indexrelid::regclass) as name where indrelid = 'nebula_jobs'::regclass)",
         )
         .await;

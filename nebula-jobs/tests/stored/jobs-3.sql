@@ -89,6 +89,8 @@ declare
     dues timestamptz[];
     bytes bigint;
     has_losses boolean;
+    has_refused boolean;
+    overtaking bigint[];
     candidate record;
     weight int;
 begin
@@ -102,16 +104,43 @@ begin
             continue when most <= 0;
         end if;
         horizon := nebula_jobs_horizon(priorities[i]);
-        select array_agg(p.ctid), array_agg(p.id), array_agg(p.due), sum(p.size), bool_or(p.was_lost)
-        into tids, ids, dues, bytes, has_losses
+        select array_agg(p.ctid), array_agg(p.id), array_agg(p.due), sum(p.size), bool_or(p.was_lost), bool_or(p.was_refused)
+        into tids, ids, dues, bytes, has_losses, has_refused
         from (
-            select j.ctid, j.id, j.due, octet_length(j.call) as size, j.token is not null or j.losses > 1 as was_lost
+            select j.ctid, j.id, j.due, octet_length(j.call) as size, j.token is not null or j.losses > 1 as was_lost,
+                j.refused_since is not null as was_refused
             from nebula_jobs j
             where j.has_turn and not j.held and not j.failed
                 and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
             order by j.due limit most for update skip locked
         ) p;
         continue when ids is null;
+        -- Jobs that no node accepts must not delay the others, nor starve. So in half of the claims, others overtake
+        -- the refused jobs. In a quarter, the newest overtake a backlog that is still to be refused (adaptive LIFO).
+        overtaking := '{}';
+        if seed & 1 = 1 and has_refused and to_regclass('nebula_jobs_unrefused') is not null then
+            overtaking := array(
+                select j.id from nebula_jobs j
+                where coalesce(j.has_turn, false) and not j.held and not j.failed
+                    and j.refused_since is null and j.token is null
+                    and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
+                order by j.due limit most for update skip locked
+            );
+        elsif seed & 3 = 2 and quotas[cardinality(methods) + i] = 1 and to_regclass('nebula_jobs_unrefused') is not null then
+            overtaking := array(
+                select j.id from nebula_jobs j
+                where coalesce(j.has_turn, false) and not j.held and not j.failed
+                    and j.refused_since is null and j.token is null
+                    and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
+                order by j.due desc limit most for update skip locked
+            );
+        end if;
+        if overtaking <> '{}' then
+            ids := (overtaking || array(select other from unnest(ids) as other where other <> all(overtaking)))[:most];
+            select array_agg(j.ctid), array_agg(j.due order by array_position(ids, j.id)), sum(octet_length(j.call)),
+                bool_or(j.token is not null or j.losses > 1)
+            into tids, dues, bytes, has_losses from nebula_jobs j where j.id = any(ids);
+        end if;
         if has_losses or bytes > quota_bytes then
             tids := '{}';
             bytes := 0;
@@ -525,20 +554,20 @@ CREATE TABLE public.nebula_jobs_unique (
     until timestamp with time zone NOT NULL
 )
 WITH (autovacuum_vacuum_scale_factor='0.02');
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (1, '2026-12-30 00:17:25.739609+00', '2026-12-30 00:17:25.800274+00', 600000, 1, 1, 2, false, true, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735825a262746f666661696c6564666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, 'node-1', NULL, '{"{\"at_ms\": 1798589845800, \"error\": \"failed: hello\", \"runner\": \"node-1\", \"attempt\": 1, \"outcome\": \"failed\"}"}', NULL, NULL, NULL, 0, 3, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (2, '2026-12-30 00:17:25.833134+00', '2026-12-30 00:17:25.866155+00', 600000, 1, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735823a262746f646c6f7374666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, 5, '2026-12-30 00:17:25.866155+00', 'gone', NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (3, '2026-12-30 00:17:25.892715+00', '2026-12-30 00:17:25.892715+00', 600000, 0, 20, 2, true, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735823a262746f6468656c64666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (4, '2026-12-30 00:17:25.89535+00', '2126-12-06 00:17:25.89535+00', 600000, 0, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735824a262746f656c61746572666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (5, '2026-12-30 00:17:25.899454+00', '2026-12-30 00:17:25.899454+00', 600000, 0, 20, 2, false, false, NULL, 'Mail.send', '\xaa6773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735824a262746f656669727374666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a6768656164657273a16674656e616e746461636d65626f6e67406e6f64652d3170696e6865726974735f74696d656f7574f5', 'k', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (6, '2026-12-30 00:17:25.903247+00', '2026-12-30 00:17:25.903247+00', 600000, 0, 20, 1, false, false, NULL, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735825a262746f667365636f6e64666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', 'k', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (7, '2026-12-30 00:17:25.90763+00', '2026-12-30 00:17:25.904259+00', 600000, 0, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735828a262746f69726563757272696e67666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, 'report', 3153600000000, '2026-12-30 00:17:25.904259+00', 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (8, '2026-12-30 00:17:25.922586+00', '2172-02-29 07:00:00+00', 600000, 0, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735823a262746f6463726f6e666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, 'leap', NULL, '2169-11-13 00:00:00+00', 0, 0, false, NULL, '0 8 29 2 *', 'Europe/Berlin', NULL);
-INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (9, '2026-12-30 00:17:25.927261+00', '2026-12-30 00:17:25.927261+00', 1800000, 0, 20, 2, false, false, true, 'Mail.weigh', '\xa96773657276696365644d61696c666d6574686f64657765696768697369676e6174757265811bc803a8625d822bf96866616c6c69626c65f4646172677349a1666f756e636573016a74696d656f75745f6d731a001b77406a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5736861735f64656661756c745f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
-INSERT INTO public.nebula_jobs_format VALUES (1, 1, '6ba00664-7a10-40af-aabe-4dc33ab8b73d');
-INSERT INTO public.nebula_jobs_format VALUES (2, 1, 'e3339edc-6274-45ab-8d41-712e77c20846');
-INSERT INTO public.nebula_jobs_format VALUES (3, 1, 'a135a962-e725-4a97-bbea-cc8a22ae09fa');
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (1, '2026-12-30 06:29:57.946994+00', '2026-12-30 06:29:58.019524+00', 600000, 1, 1, 2, false, true, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735825a262746f666661696c6564666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, 'node-1', NULL, '{"{\"at_ms\": 1798612198020, \"error\": \"failed: hello\", \"runner\": \"node-1\", \"attempt\": 1, \"outcome\": \"failed\"}"}', NULL, NULL, NULL, 0, 3, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (2, '2026-12-30 06:29:58.045226+00', '2026-12-30 06:29:58.078202+00', 600000, 1, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735823a262746f646c6f7374666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, 5, '2026-12-30 06:29:58.078202+00', 'gone', NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (3, '2026-12-30 06:29:58.098436+00', '2026-12-30 06:29:58.098436+00', 600000, 0, 20, 2, true, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735823a262746f6468656c64666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (4, '2026-12-30 06:29:58.104225+00', '2126-12-06 06:29:58.104225+00', 600000, 0, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735824a262746f656c61746572666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (5, '2026-12-30 06:29:58.105362+00', '2026-12-30 06:29:58.105362+00', 600000, 0, 20, 2, false, false, NULL, 'Mail.send', '\xaa6773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735824a262746f656669727374666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a6768656164657273a16674656e616e746461636d65626f6e67406e6f64652d3170696e6865726974735f74696d656f7574f5', 'k', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (6, '2026-12-30 06:29:58.106778+00', '2026-12-30 06:29:58.106778+00', 600000, 0, 20, 1, false, false, NULL, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735825a262746f667365636f6e64666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', 'k', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (7, '2026-12-30 06:29:58.123782+00', '2026-12-30 06:29:58.122561+00', 600000, 0, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735828a262746f69726563757272696e67666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, 'report', 3153600000000, '2026-12-30 06:29:58.122561+00', 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (8, '2026-12-30 06:29:58.160132+00', '2172-02-29 07:00:00+00', 600000, 0, 20, 2, false, false, true, 'Mail.send', '\xa86773657276696365644d61696c666d6574686f646473656e64697369676e6174757265811b462870a868be73eb6866616c6c69626c65f564617267735823a262746f6463726f6e666c6574746572a264746578746568656c6c6f657061676573026a74696d656f75745f6d731a000927c06a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, 'leap', NULL, '2169-11-13 00:00:00+00', 0, 0, false, NULL, '0 8 29 2 *', 'Europe/Berlin', NULL);
+INSERT INTO public.nebula_jobs OVERRIDING SYSTEM VALUE VALUES (9, '2026-12-30 06:29:58.170492+00', '2026-12-30 06:29:58.170492+00', 1800000, 0, 20, 2, false, false, true, 'Mail.weigh', '\xa96773657276696365644d61696c666d6574686f64657765696768697369676e6174757265811bc803a8625d822bf96866616c6c69626c65f4646172677349a1666f756e636573016a74696d656f75745f6d731a001b77406a657874656e73696f6e730a70696e6865726974735f74696d656f7574f5736861735f64656661756c745f74696d656f7574f5', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 0, 0, false, NULL, NULL, NULL, NULL);
+INSERT INTO public.nebula_jobs_format VALUES (1, 1, 'c952a39c-591f-4718-930e-714412e2d206');
+INSERT INTO public.nebula_jobs_format VALUES (2, 1, 'fa29f0d1-f472-4bfa-b5c8-9efedbaa483d');
+INSERT INTO public.nebula_jobs_format VALUES (3, 1, 'a7cd7d25-b58d-49fb-9443-fa333786eda5');
 INSERT INTO public.nebula_jobs_paused VALUES ('Mail.weigh');
-INSERT INTO public.nebula_jobs_unique VALUES ('Mail.weigh', 'parcel', 9, '2026-12-30 00:27:25.927261+00');
+INSERT INTO public.nebula_jobs_unique VALUES ('Mail.weigh', 'parcel', 9, '2026-12-30 06:39:58.170492+00');
 SELECT pg_catalog.setval('public.nebula_jobs_id_seq', 9, true);
 ALTER TABLE ONLY public.nebula_jobs_format
     ADD CONSTRAINT nebula_jobs_format_pkey PRIMARY KEY (version);
@@ -553,6 +582,7 @@ CREATE UNIQUE INDEX nebula_jobs_name ON public.nebula_jobs USING btree (name) WH
 CREATE INDEX nebula_jobs_ready ON public.nebula_jobs USING btree (method COLLATE "C", priority, due) WHERE (has_turn AND (NOT held) AND (NOT failed));
 CREATE UNIQUE INDEX nebula_jobs_turn ON public.nebula_jobs USING btree (key) WHERE (has_turn AND (key IS NOT NULL));
 CREATE INDEX nebula_jobs_unique_until ON public.nebula_jobs_unique USING btree (until);
+CREATE INDEX nebula_jobs_unrefused ON public.nebula_jobs USING btree (method COLLATE "C", priority, due) WHERE (COALESCE(has_turn, false) AND (NOT held) AND (NOT failed) AND (refused_since IS NULL) AND (token IS NULL));
 CREATE INDEX nebula_jobs_unseen ON public.nebula_jobs USING btree (id) WHERE (has_turn IS NULL);
 CREATE INDEX nebula_jobs_waiting ON public.nebula_jobs USING btree (key, id) WHERE (has_turn IS NOT TRUE);
 CREATE TRIGGER nebula_jobs_deleted AFTER DELETE ON public.nebula_jobs FOR EACH ROW WHEN (((old.key IS NOT NULL) AND old.has_turn)) EXECUTE FUNCTION public.nebula_jobs_deleted();

@@ -3,6 +3,7 @@
 use nebula::prelude::*;
 use nebula_jobs::Priority;
 use nebula_jobs::admin::{JobFilter, JobState};
+use tokio::time::Instant;
 
 use crate::fixture::{Backend, HOUR, Run, Runs, Work as _, Worker, eventually, node_in};
 
@@ -51,6 +52,50 @@ async fn backlog_of_an_absent_service_is_probed_and_runs_when_it_appears(store: 
     for _ in 0..200 {
         runs.next().await.succeed();
     }
+}
+
+async fn job_overtakes_a_backlog_that_no_node_accepted(store: Backend) {
+    const BACKLOG: usize = 160;
+    let site = store.queue_with(|jobs| jobs.concurrency(8)).await;
+    let add = |_| site.jobs.add(site.work.step("old".into()).on(sel!(@node-2)));
+    let ids = site.jobs.add_all((0..BACKLOG).map(add)).await.unwrap();
+    let began = Instant::now();
+    let runner = site.jobs.run().await.unwrap();
+    for id in ids {
+        eventually("a rejection", async || site.jobs.show(id).await.unwrap()?.log.pop()).await;
+    }
+    runner.stop().await.unwrap();
+    // No backoff is longer than the time since the first rejection, so this job is due last.
+    let new = site.jobs.add(site.work.step("new".into()).on(sel!(@node-2)));
+    site.job_in(new.after(began.elapsed()).await.unwrap(), JobState::Due).await;
+
+    // The order of the handlers shows the order of the claims.
+    let (worker, runs) = Runs::new();
+    let node = node_in(&site.network, 2).serve(worker).start().await.unwrap();
+    store.connect(&node).concurrency(4).await.unwrap().run().await.unwrap();
+    for position in 0..=BACKLOG {
+        assert!(runs.next().await.name == "old" || position < BACKLOG / 2, "{position}");
+    }
+}
+
+async fn job_overtakes_an_untried_backlog_that_no_node_accepts(store: Backend) {
+    let site = store.queue_with(|jobs| jobs.concurrency(1).first_pause(HOUR)).await;
+    let add = |_| site.jobs.add(site.work.step("old".into()).on(sel!(&abroad)));
+    site.jobs.add_all((0..1000).map(add)).await.unwrap();
+    site.add("new").await.unwrap();
+    site.jobs.run().await.unwrap();
+    let _run = site.runs.expect("new").await;
+    assert!(site.count(JobState::Due).await > 750);
+}
+
+async fn urgent_backlog_that_no_node_accepts_takes_turns_with_other_jobs(store: Backend) {
+    let site = store.queue_with(|jobs| jobs.concurrency(1).first_pause(HOUR)).await;
+    let add = |_| site.jobs.add(site.work.step("a".into()).on(sel!(&abroad)));
+    site.jobs.add_all((0..100).map(|n| add(n).priority(Priority::High))).await.unwrap();
+    site.add("normal").await.unwrap();
+    site.jobs.run().await.unwrap();
+    let _run = site.runs.expect("normal").await;
+    assert_eq!(site.count(JobState::Due).await, 99);
 }
 
 async fn jobs_wait_in_the_store_while_calls_use_up_max_concurrent(store: Backend) {
@@ -123,6 +168,9 @@ async fn paused_method_keeps_its_jobs_until_it_is_resumed(store: Backend) {
 on_both_stores! {
     slow_jobs_leave_slots_for_other_methods_and_for_urgent_jobs,
     backlog_of_an_absent_service_is_probed_and_runs_when_it_appears,
+    job_overtakes_a_backlog_that_no_node_accepted,
+    job_overtakes_an_untried_backlog_that_no_node_accepts,
+    urgent_backlog_that_no_node_accepts_takes_turns_with_other_jobs,
     jobs_wait_in_the_store_while_calls_use_up_max_concurrent,
     method_stays_within_its_limits_per_runner_and_in_the_cluster,
     paused_method_keeps_its_jobs_until_it_is_resumed,
