@@ -1,3 +1,4 @@
-//! Code that the example programs share: the contract of `hello_server` and `hello_client`.
+//! Code that the example programs share with each other or with their tests.
 
 pub mod greeter;
+pub mod kv;

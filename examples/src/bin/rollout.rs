@@ -33,6 +33,12 @@ impl Config for App {
 }
 
 async fn roll_out(config: &ConfigClient, version: u64, pool_size: u32) -> nebula::Result<()> {
+    let missing = config.apply(version, pool_size).missing_nodes().await;
+    if !missing.is_empty() {
+        return Err(nebula::Error::msg(format!("missing nodes: {}", missing.join(", "))));
+    }
+    let everyone = at_least(config.version().available_nodes().len());
+
     let canary = config.apply(version, pool_size).on(sel!(&canary)).reply().await?;
     println!("  {}: canary is on version {version}", canary.node);
 
@@ -44,7 +50,6 @@ async fn roll_out(config: &ConfigClient, version: u64, pool_size: u32) -> nebula
         println!("  {}: updated", entry.node);
     }
 
-    let everyone = at_least(config.version().available_nodes().len());
     let agreement = config.version().agreed(everyone).await?;
     println!("  {} nodes agree on version {}", agreement.agreeing().len(), agreement.value());
     Ok(())

@@ -60,6 +60,12 @@ fn rollout_example_stops_at_a_failing_canary_and_then_updates_all_nodes() {
 }
 
 #[test]
+fn kv_example_hands_a_missed_write_to_the_restarted_replica() {
+    let story = output_of(env!("CARGO_BIN_EXE_kv"));
+    assert_has_lines(&story, &["hints delivered: 1", "after the handoff it has Some(\"black\")"]);
+}
+
+#[test]
 fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
     let story = output_of(env!("CARGO_BIN_EXE_selectors"));
     assert_has_lines(
