@@ -59,6 +59,9 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     if let Some(selector) = &call.on {
         request = request.on(selector.clone());
     }
+    if !call.among.is_empty() {
+        request = request.among(&call.among);
+    }
     let returns_stream = method.is_some_and(|method| method.returns_stream);
     if call.multicast.is_multicast() && returns_stream {
         let advice =
@@ -72,11 +75,8 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
             "`{name}` is available only in other clusters; to call each of them, name `{name}@*`"
         )));
     }
-    if call.multicast.dry_run {
-        return multicast::dry_run(&request, &call.multicast, output);
-    }
-    if call.multicast.is_multicast() {
-        return multicast::call(request, &call.multicast, output).await;
+    if call.multicast.dry_run || call.multicast.is_multicast() {
+        return multicast::call(node, request, call, output).await;
     }
     if !returns_stream {
         return output::json_text(request.await.map_err(command_error)?.get(), output);

@@ -96,12 +96,15 @@ async fn run(cli: &Cli) -> CommandResult {
         }
         command => {
             let node = connect(&target, "nebula-cli").await?;
+            // A rollout handles ctrl-c itself, to finish its calls and say how to resume.
+            let is_rollout =
+                matches!(command, CliCommand::Call(it) if it.multicast.batch.is_some());
             let result = tokio::select! {
                 // A confirmation prompt handles ctrl-c itself, because nothing has changed yet.
                 biased;
                 result = dispatch(&node, &target, command, output) => result,
                 // The node shuts down gracefully, which cancels its calls in flight.
-                Ok(()) = tokio::signal::ctrl_c() => interrupted(command, output),
+                Ok(()) = tokio::signal::ctrl_c(), if !is_rollout => interrupted(command, output),
             };
             (node, result)
         }

@@ -13,11 +13,15 @@ use crate::error::{CommandError, CommandResult};
 impl CommandError {
     pub(crate) fn print(&self) {
         if let Some(text) = self.text() {
-            // Part of the message may come from another node, so indent it to prevent line
-            // spoofing.
-            eprintln!("nebula: {}", escaped(text).replace('\n', "\n  "));
+            note(text);
         }
     }
+}
+
+/// Prints a message to stderr.
+pub(crate) fn note(text: &str) {
+    // Part of the message may come from another node, so indent it to prevent line spoofing.
+    eprintln!("nebula: {}", escaped(text).replace('\n', "\n  "));
 }
 
 /// The output format.

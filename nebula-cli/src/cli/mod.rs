@@ -304,6 +304,9 @@ pub(crate) struct CallCommand {
     /// Call only nodes that match this selector, such as `&db`
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) on: Option<nebula::Selector>,
+    /// Call only the nodes with these comma-separated full names, in this order
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["on", "key"])]
+    pub(crate) among: Vec<String>,
     /// Key of the actor to call, if the service is keyed
     #[arg(long, conflicts_with = "on")]
     pub(crate) key: Option<String>,

@@ -1,11 +1,15 @@
 //! The options of `call` that send it to many nodes.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
+
+use super::values::{MethodName, duration, method};
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Many nodes")]
+#[command(group = ArgGroup::new("many").args(["all", "first", "quorum", "batch"]).multiple(true))]
 pub(crate) struct MulticastOptions {
     /// Call all eligible nodes concurrently, and print the result of each
     #[arg(long, conflicts_with_all = ["key", "first", "quorum"])]
@@ -15,19 +19,36 @@ pub(crate) struct MulticastOptions {
     pub(crate) first: bool,
     /// Call all eligible nodes concurrently, and succeed as soon as N of them have succeeded
     ///
-    /// N is a number, `majority` (more than half of the providers that this command has seen, so
-    /// give a number for writes) or `available-majority` (more than half of the live providers).
+    /// N is a number, `majority` (more than half of the nodes that are named, or that the
+    /// providers' topology declares) or `available-majority` (more than half of the live providers).
     #[arg(long, value_name = "N", value_parser = quorum, conflicts_with_all = ["key", "batch"])]
     pub(crate) quorum: Option<QuorumSize>,
     /// Call all eligible nodes, at most N at a time, as in a rolling update
     ///
-    /// No further node is called once more than `--max-failures` nodes have failed. `--timeout`
-    /// applies to each node separately.
+    /// N is a number, or a share of the nodes such as `25%`. No further node is called after
+    /// Ctrl-C, or once more than `--max-failures` nodes have failed; the command that resumes is
+    /// then printed. `--timeout` applies to each node separately.
     #[arg(long, value_name = "N", value_parser = batch, conflicts_with = "key")]
-    pub(crate) batch: Option<NonZeroUsize>,
+    pub(crate) batch: Option<BatchSize>,
     /// Number of nodes that may fail before `--batch` stops
     #[arg(long, value_name = "N", default_value_t = 0, requires = "batch")]
     pub(crate) max_failures: usize,
+    /// Time to wait after each batch has finished, before the health check and the next batch
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "batch")]
+    pub(crate) pause: Option<Duration>,
+    /// Method without arguments that each node of a batch must pass before the next batch starts
+    ///
+    /// It is retried until it returns anything but an error or `false`. After `--health-timeout`,
+    /// the node counts as failed.
+    #[arg(long, value_name = "METHOD", value_parser = method, requires = "batch")]
+    pub(crate) health_check: Option<MethodName>,
+    /// Time for which a failing health check is retried
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "30s")]
+    #[arg(requires = "health_check")]
+    pub(crate) health_timeout: Duration,
+    /// Fail without calling any node if a declared, named, lost or drained node is missing
+    #[arg(long, requires = "many")]
+    pub(crate) require_all: bool,
     /// List the eligible nodes without calling the method
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -55,6 +76,28 @@ fn quorum(text: &str) -> Result<QuorumSize, &'static str> {
     }
 }
 
-fn batch(text: &str) -> Result<NonZeroUsize, &'static str> {
-    text.parse().map_err(|_| "the batch size must be a number of at least 1")
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BatchSize {
+    Nodes(NonZeroUsize),
+    Percent(usize),
+}
+
+impl BatchSize {
+    /// The size for `total` nodes. A percentage is rounded down, but to at least one node.
+    pub(crate) fn nodes(self, total: usize) -> usize {
+        match self {
+            Self::Nodes(nodes) => nodes.get(),
+            Self::Percent(percent) => (total * percent / 100).max(1),
+        }
+    }
+}
+
+fn batch(text: &str) -> Result<BatchSize, &'static str> {
+    let size = match text.strip_suffix('%') {
+        Some(share) => {
+            share.parse().ok().filter(|it| (1..=100).contains(it)).map(BatchSize::Percent)
+        }
+        None => text.parse().ok().map(BatchSize::Nodes),
+    };
+    size.ok_or("the batch size must be a number of at least 1, or from `1%` to `100%`")
 }

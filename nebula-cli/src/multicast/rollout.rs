@@ -1,0 +1,237 @@
+//! `call --batch`: pauses and health checks between batches, and how to resume after a stop.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{BoxStream, StreamExt as _};
+use nebula::call::{Entry, NodeRef};
+use nebula::{CallError, Node};
+use serde_json::json;
+use tokio::signal::ctrl_c;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::results::Results;
+use super::{Json, Request};
+use crate::cli::{CallCommand, MethodName};
+use crate::error::{CommandError, CommandResult, with_timeout_option};
+use crate::output;
+
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Linux limits an argument to 128 KiB, and a name has up to 255 bytes.
+const NAMES_PER_ARGUMENT: usize = 500;
+
+pub(super) struct Rollout<'a> {
+    node: &'a Node,
+    command: &'a CallCommand,
+    /// The names of the nodes, in the order of their turns.
+    planned: &'a [String],
+    done: Vec<NodeRef>,
+    failed: Vec<NodeRef>,
+    skipped: Vec<NodeRef>,
+    stop: watch::Sender<bool>,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(node: &'a Node, command: &'a CallCommand, planned: &'a [String]) -> Self {
+        let [done, failed, skipped] = Default::default();
+        Self { node, command, planned, done, failed, skipped, stop: watch::Sender::new(false) }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        request: Request<'_>,
+        batch: usize,
+        results: &mut Results,
+    ) -> CommandResult {
+        self.validate_health_check()?;
+        let options = &self.command.multicast;
+        let mut rolling = request.multicast().rolling(batch).max_failures(options.max_failures);
+        if options.pause.is_some() || options.health_check.is_some() {
+            // `follow` pauses, because the health check comes after the pause.
+            rolling = rolling.pause(Duration::ZERO);
+        }
+        let entries = rolling.stop_on(stopped(self.stop.subscribe())).stream().await;
+        let entries = entries.map_err(|error| CommandError::NotRun(error.to_string()))?;
+
+        let stop = self.stop.clone();
+        let mut is_interrupted = false;
+        let second_ctrl_c = async {
+            ctrl_c().await?;
+            is_interrupted = true;
+            stop.send_replace(true);
+            output::note("waiting for the calls in flight; press Ctrl-C again to cancel them");
+            ctrl_c().await
+        };
+        let followed = tokio::select! {
+            biased;
+            Ok(()) = second_ctrl_c => Ok(()),
+            followed = self.follow(entries, batch, results) => followed,
+        };
+        let printed = results.print_groups();
+        if is_interrupted || followed.is_err() || !self.failed.is_empty() {
+            self.print_summary(batch);
+        }
+        if is_interrupted {
+            return Err(CommandError::MayHaveRun("interrupted; the method may have run".into()));
+        }
+        followed.and(results.result(None))?;
+        if !self.failed.is_empty() {
+            let nodes = output::count_of(self.failed.len(), "node");
+            return Err(CommandError::Partial(format!("{nodes} failed the health check")));
+        }
+        printed
+    }
+
+    /// A misspelled health check must not be noticed only after the first batch.
+    fn validate_health_check(&self) -> CommandResult {
+        let Some(MethodName { service, method }) = &self.command.multicast.health_check else {
+            return Ok(());
+        };
+        if self.command.method.service.contains('@') {
+            let advice = "cannot check the health of other clusters; omit `--health-check`";
+            return Err(CommandError::Usage(advice.into()));
+        }
+        let check = self.node.call_raw(service, method, json!([]));
+        if check.available_nodes().is_empty() {
+            return Err(CommandError::NotRun(format!("invalid `--health-check`: {}", check.why())));
+        }
+        Ok(())
+    }
+
+    async fn follow(
+        &mut self,
+        entries: BoxStream<'_, Entry<Json, Json>>,
+        batch: usize,
+        results: &mut Results,
+    ) -> CommandResult {
+        let mut entries = entries.enumerate();
+        let mut checked = 0;
+        results.show_progress();
+        while let Some((at, entry)) = entries.next().await {
+            let list = match &entry.result {
+                Ok(_) => &mut self.done,
+                Err(CallError::Cancelled(log)) if log.attempts().is_empty() => &mut self.skipped,
+                Err(_) => &mut self.failed,
+            };
+            list.push(entry.node.clone());
+            results.add(entry)?;
+            results.show_progress();
+            self.stop_after_too_many_failures();
+            if (at + 1).is_multiple_of(batch) && at + 1 < self.planned.len() {
+                self.end_batch(checked).await;
+                checked = self.done.len();
+            }
+        }
+        if self.command.multicast.health_check.is_some() && checked < self.done.len() {
+            self.end_batch(checked).await;
+        }
+        Ok(())
+    }
+
+    fn stop_after_too_many_failures(&self) {
+        if self.failed.len() > self.command.multicast.max_failures {
+            self.stop.send_replace(true);
+        }
+    }
+
+    /// Pauses, and then checks the health of the nodes that are done, from the index `first`.
+    async fn end_batch(&mut self, first: usize) {
+        let options = &self.command.multicast;
+        if let Some(pause) = options.pause {
+            // The pause ends either way.
+            let _ = timeout(pause, stopped(self.stop.subscribe())).await;
+        }
+        let Some(method) = &options.health_check else { return };
+        let checks = self.done[first..].iter().map(|node| self.await_health(node, method));
+        let verdicts = join_all(checks).await;
+        for (node, verdict) in self.done.split_off(first).into_iter().zip(verdicts) {
+            match verdict {
+                Ok(()) => self.done.push(node),
+                Err(why) => {
+                    output::note(&format!("{node} failed the health check: {why}"));
+                    self.failed.push(node);
+                }
+            }
+        }
+        self.stop_after_too_many_failures();
+    }
+
+    async fn await_health(&self, target: &NodeRef, check: &MethodName) -> Result<(), String> {
+        let deadline = Instant::now() + self.command.multicast.health_timeout;
+        loop {
+            let call = self.node.call_raw(&check.service, &check.method, json!([]));
+            // The rollout may have restarted the node with a new key.
+            let is_live = self.node.nodes().get(target.id).is_some();
+            let call = if is_live { call.to(target.id) } else { call.among([&target.name]) };
+            let why = match call.await {
+                Ok(value) if value == false => "it returned false".to_owned(),
+                Ok(_) => return Ok(()),
+                Err(error) => with_timeout_option(&error.to_string()),
+            };
+            if Instant::now() + HEALTH_CHECK_INTERVAL >= deadline {
+                return Err(why);
+            }
+            sleep(HEALTH_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn print_summary(&self, batch: usize) {
+        let [done, failed, mut remaining] = [&self.done, &self.failed, &self.skipped]
+            .map(|nodes| Vec::from_iter(nodes.iter().map(|node| &*node.name)));
+        let listed = BTreeSet::from_iter(done.iter().chain(&failed).chain(&remaining).copied());
+        let are_unique = listed.len() == done.len() + failed.len() + remaining.len();
+        let mut unanswered =
+            self.planned.iter().map(String::as_str).filter(|it| !listed.contains(it));
+        let cancelled = Vec::from_iter(unanswered.by_ref().take(batch));
+        remaining.extend(unanswered);
+        for (label, names) in [
+            ("done", &done),
+            ("failed", &failed),
+            ("may have run", &cancelled),
+            ("remaining", &remaining),
+        ] {
+            if !names.is_empty() {
+                output::note(&format!("{label}: {}", names.join(", ")));
+            }
+        }
+        let rest = [failed, cancelled, remaining].concat();
+        if !are_unique || self.command.method.service.contains('@') {
+            output::note("cannot resume by name, because the targets are clusters or share names");
+        } else if !rest.is_empty() {
+            let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
+            eprintln!("nebula: resume with: {}", resume_command(args, &rest));
+        }
+    }
+}
+
+async fn stopped(mut stop: watch::Receiver<bool>) {
+    // The channel closes only when the rollout has ended.
+    let _ = stop.wait_for(|is_stopped| *is_stopped).await;
+}
+
+/// The command line `args` for a POSIX shell, with `names` instead of its own targets.
+fn resume_command(args: impl Iterator<Item = String>, names: &[&str]) -> String {
+    let mut args = args.peekable();
+    let mut words = Vec::new();
+    while let Some(arg) = args.next_if(|arg| arg != "--") {
+        if arg == "--on" || arg == "--among" {
+            args.next();
+        } else if !arg.starts_with("--on=") && !arg.starts_with("--among=") {
+            words.push(arg);
+        }
+    }
+    words.extend(names.chunks(NAMES_PER_ARGUMENT).map(|it| format!("--among={}", it.join(","))));
+    words.extend(args);
+    Vec::from_iter(words.iter().map(|word| quote(word))).join(" ")
+}
+
+fn quote(word: &str) -> Cow<'_, str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
+        return word.into();
+    }
+    format!("'{}'", word.replace('\'', r"'\''")).into()
+}
