@@ -5,7 +5,7 @@ use std::task::Waker;
 use futures_util::{StreamExt, stream};
 use macula::rpc::admission::{Entry, Gate};
 use macula::rpc::{CallControl, DeadlineBudget, run_blocking};
-use nebula::call::StoredCall;
+use nebula::call::{StoredCall, scatter_each};
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::testing::ms;
@@ -70,6 +70,17 @@ pub(super) fn rows() -> Vec<Case> {
                 cancels(w, &cut, work().multicast().stream().count()).await;
                 cancels(w, &cut, work().multicast().first()).await;
                 cancels(w, &cut, work().multicast().quorum(at_least(1))).await;
+            },
+        ),
+        row(
+            "scatter_each Votes::stragglers Call::missing_nodes RawCall::missing_nodes",
+            async |w, cut| {
+                cancels(w, &cut, scatter_each(0..3, 2, |_| w.shop.work(1000)).count()).await;
+                cancels(w, &cut, w.shop.work(1000).missing_nodes()).await;
+                cancels(w, &cut, w.web.call_raw("Shop", "work", json!([1000])).missing_nodes())
+                    .await;
+                let votes = w.shop.work(1).quorum(at_least(1)).await.unwrap();
+                cancels(w, &cut, votes.stragglers().count()).await;
             },
         ),
         // A bridge drops this future when its caller cancels.

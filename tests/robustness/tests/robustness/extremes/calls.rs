@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::{StreamExt as _, stream};
 use nebula::bridging::Delivery;
-use nebula::call::StoredCall;
+use nebula::call::{StoredCall, scatter_each};
 use nebula::prelude::*;
 use nebula::pubsub::OpaqueEvents;
 use nebula::shared::{Counter, Key, Presence};
@@ -97,6 +97,26 @@ pub(super) fn rows() -> Vec<Case> {
                 Ok(w.shop.work(1).all().rolling(x.size()).await.map(drop)?)
             },
         ),
+        row("Rolling::pause", [WORKS; 2], async |w, x| {
+            let rolling = w.shop.work(1).among([w.db.name(), "absent"]).all().rolling(1);
+            let rolling = rolling.max_failures(1).pause(x.time());
+            let result = rolling.stop_on(tokio::time::sleep(ms(1000))).await;
+            assert_eq!(result.is_ok(), x == Extreme::Zero);
+            Ok(())
+        }),
+        row("scatter_each", [WORKS; 2], async |w, x| {
+            let results: Vec<_> = scatter_each(0..3, x.size(), |_| w.shop.work(1)).collect().await;
+            assert_eq!(results.iter().filter(|(_, result)| result.is_ok()).count(), 3);
+            Ok(())
+        }),
+        row("Options::straggler_budget", [WORKS; 2], async |w, x| {
+            let shop = w.shop.with(|options| options.straggler_budget(x.size()));
+            Ok(shop.work(1).quorum(at_least(1)).await.map(drop)?)
+        }),
+        row("Options::deadline_margin", [WORKS, "timed out"], async |w, x| {
+            let shop = w.shop.with(|options| options.deadline_margin(x.time()));
+            Ok(shop.within(&Context::detached(ms(1000))).work(1).first().await.map(drop)?)
+        }),
         row("at_least", ["use `at_least(1)`", "quorum"], async |w, x| {
             let _ = w.shop.work(1).agreed(at_least(x.size())).await;
             Ok(w.shop.work(1).quorum(at_least(x.size())).await.map(drop)?)
