@@ -162,6 +162,13 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         self
     }
 
+    /// Retries until the deadline while every node is overloaded: see
+    /// [`Options::wait_for_capacity`](crate::Options::wait_for_capacity).
+    pub fn wait_for_capacity(mut self) -> Self {
+        self.spec.options = self.spec.options.wait_for_capacity();
+        self
+    }
+
     /// Fails immediately if no provider is known: see
     /// [`Options::no_wait`](crate::Options::no_wait).
     pub fn no_wait(mut self) -> Self {

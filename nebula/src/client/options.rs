@@ -44,6 +44,7 @@ struct RareOptions {
     deadline_margin: Option<Duration>,
     failover_if: Option<Arc<FailoverPredicate>>,
     wait: Option<ProviderWaitLimit>,
+    waits_for_capacity: bool,
     headers: CallHeaders,
     /// An interceptor's rejection.
     refused: Option<Refusal>,
@@ -143,6 +144,25 @@ impl Options {
     /// ```
     pub fn wait_for_provider(mut self) -> Self {
         self.extra().wait = Some(ProviderWaitLimit::ToDeadline);
+        self
+    }
+
+    /// Makes a call that every node rejects as overloaded retry until its deadline, so the timeout
+    /// must cover the whole batch. A rejected call has not run, so this is safe for any method.
+    ///
+    /// The retries respect `retry_after`, and do not use the retry budget. Their backoff grows with
+    /// the time waited, so calls are admitted in no particular order. A call with no time left for
+    /// another retry fails with [`Overloaded`](crate::CallError::Overloaded).
+    ///
+    /// This has no effect on multicast calls, on a client without a node, or on calls to actors,
+    /// which a retry would reorder.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// let batch = nebula::Options::default().wait_for_capacity().timeout(Duration::from_secs(600));
+    /// ```
+    pub fn wait_for_capacity(mut self) -> Self {
+        self.extra().waits_for_capacity = true;
         self
     }
 
@@ -264,6 +284,10 @@ impl Options {
     }
 
     #[inline]
+    pub(crate) fn waits_for_capacity(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.waits_for_capacity)
+    }
+
     pub(crate) fn is_near_only(&self) -> bool {
         self.extra.as_ref().is_some_and(|extra| extra.is_near_only)
     }

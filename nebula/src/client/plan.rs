@@ -58,6 +58,7 @@ pub(crate) struct CallPlan {
     pub(crate) cancellation: Option<CancellationToken>,
     /// How long the call waits while no provider is known.
     pub(crate) wait: ProviderWaitLimit,
+    pub(crate) waits_for_capacity: bool,
     /// Whether a second node may be tried while the first is slow.
     pub(crate) hedge: bool,
     /// The local service, if it serves the method.
@@ -147,6 +148,7 @@ impl CallPlan {
             term: start.term,
             cancellation: shared.within.as_ref().map(Context::token),
             wait: options.provider_wait().unwrap_or(spec.defaults().wait),
+            waits_for_capacity: options.waits_for_capacity() || shared.options.waits_for_capacity(),
             hedge: spec.hedge,
             local: None,
             topology,

@@ -16,6 +16,9 @@
 //! overloaded node among them requested. A call whose backoff would pass its deadline fails with
 //! its last error. A call that every node rejected as overloaded also fails fast, so that its
 //! caller sees the overload immediately.
+//!
+//! A call that waits for capacity starts another round instead, limited only by its deadline. Its
+//! backoff also grows with the time that it has waited, so its rounds are logarithmic in that time.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -100,6 +103,9 @@ pub(crate) enum RetryDecision {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FailoverMachine {
     pub(crate) idempotent: bool,
+    pub(crate) waits_for_capacity: bool,
+    /// The sum of the backoffs while waiting for capacity, in milliseconds.
+    waited_ms: u32,
     attempts: u32,
     round: u32,
     /// Whether a node of this round is worth another attempt.
@@ -183,27 +189,34 @@ impl FailoverMachine {
         {
             return RetryDecision::GiveUp;
         }
+        let awaits_capacity = self.waits_for_capacity && self.busy.is_some();
         let step = if has_next {
             RetryDecision::TryNext
         } else {
-            if !self.again {
+            if !self.again && !awaits_capacity {
                 return RetryDecision::GiveUp;
             }
             // Jitter applies here too, so that calls with the same requested delay do not retry in
             // lockstep.
-            let after = self.busy.unwrap_or_default().saturating_add(backoff(self.round, rng));
+            let mut after = self.busy.unwrap_or_default().saturating_add(backoff(self.round, rng));
             if after >= remaining {
                 return RetryDecision::GiveUp;
+            }
+            if awaits_capacity {
+                let waited = Duration::from_millis(self.waited_ms.into());
+                after += (waited / 4).min((remaining - after) / 2).mul_f64(rng.random());
+                self.waited_ms = (waited + after).as_millis().try_into().unwrap_or(u32::MAX);
             }
             RetryDecision::StartOver { after }
         };
         let waits = failed.waits && !cfg!(mutant = "waiting_takes_from_the_budget");
-        let is_free = failed.refused && (waits || step == RetryDecision::TryNext);
+        let is_wait = awaits_capacity && failed.executed == Executed::No;
+        let is_free = is_wait || failed.refused && (waits || step == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
             self.lacks_budget = true;
             return RetryDecision::GiveUp;
         }
-        self.attempts += 1;
+        self.attempts += u32::from(!is_wait);
         self.charged += u32::from(!is_free);
         if !has_next {
             self.round += 1;

@@ -13,7 +13,7 @@ use crate::client::picker::RepeatedPick;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::payload::values::CallPayload;
-use crate::routing::failover::{RetryDecision, RetryFacts};
+use crate::routing::failover::{MAX_ATTEMPTS, RetryDecision, RetryFacts};
 
 impl CallDriver {
     /// Abandons the attempt on the only candidate if that node has become unresponsive, another
@@ -83,6 +83,7 @@ impl CallDriver {
         let Some(providers) = candidates.providers(Some(own_node), plan) else {
             return Some(self.end(error));
         };
+        route.failover.waits_for_capacity = plan.waits_for_capacity;
         let deadline = plan.term.deadline();
         let step =
             route.after_failure(&providers, failed, error.attempt.elapsed, deadline, is_waiting);
@@ -117,7 +118,12 @@ impl CallDriver {
             Some(RetryDecision::StartOver { after }) => Some(NextStep::StartOver(after)),
         };
         self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
-        self.log.push(error.attempt);
+        // The rejections of a call that waits for capacity must leave room for its last attempt.
+        if error.attempt.executed != Executed::No
+            || self.log.attempts().len() < MAX_ATTEMPTS as usize
+        {
+            self.log.push(error.attempt);
+        }
         next
     }
 

@@ -7,3 +7,4 @@ mod isolation;
 mod locality;
 mod picking;
 mod unaffected;
+mod waiting;
