@@ -495,6 +495,21 @@ mod tests {
     }
 
     #[test]
+    fn full_queue_of_one_lock_leaves_capacity_for_other_locks() {
+        let mut table = table(&[1, 2]);
+        let last = MAX_COUNT as u64 + 1;
+        for ticket in 0..=last {
+            let outcome = apply(&mut table, LEADER, &acquire(1, ticket, true));
+            assert_eq!(outcome == Outcome::Full, ticket == last);
+        }
+        for (ticket, outcome) in [(0, Outcome::Held(102)), (1, Outcome::Waiting)] {
+            let claim = Claim { session: 2, ticket };
+            let command = Command::Acquire { claim, name: "y".into(), wait: true };
+            assert_eq!(apply(&mut table, LEADER, &command), outcome);
+        }
+    }
+
+    #[test]
     fn table_rejects_commands_beyond_its_limits() {
         let mut table = table(&(0..MAX_COUNT as u64).collect::<Vec<_>>());
         let open = Command::Open { session: u64::MAX, node: String::new() };

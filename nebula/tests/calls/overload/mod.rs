@@ -6,5 +6,6 @@ mod goodput;
 mod isolation;
 mod locality;
 mod picking;
+mod shared_queues;
 mod unaffected;
 mod waiting;
