@@ -194,7 +194,8 @@ fn remedy(method: &FailingMethod<'_>, caller: &str, only: Option<&str>) -> Strin
         }
         FailureCause::Timeout | FailureCause::Cancelled => {
             "check what the handler waits for, such as a database, a lock or an HTTP API; \
-             `nebula calls` lists the running calls"
+             `nebula calls` lists the running calls. If that is saturated, set a fixed \
+             `max_concurrent`"
         }
         FailureCause::Panicked => "find the panic in that node's log, and fix it or roll back",
         FailureCause::Overloaded => "serve it on more nodes, or reduce the call rate",
@@ -288,7 +289,8 @@ fn failing_for_unknown_callers(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding
                      were denied",
                     method.calls
                 );
-                let remedy = "see that node's log, and `nebula calls` for the running calls";
+                let remedy = "see that node's log, and `nebula calls` for the running calls. If \
+                    they wait for a saturated resource, set a fixed `max_concurrent`";
                 findings.push(notice(FindingId::CallsFailing, text, remedy));
             }
         }

@@ -141,6 +141,7 @@ finding_ids! {
     }
     "overload" {
         MethodOverloaded = "method-overloaded": "A method sheds load",
+        SlowErrors = "slow-errors": "Most calls wait equally long and then return an error",
     }
     "handlers" {
         ThreadBlocked = "thread-blocked": "A handler has blocked its thread",
@@ -217,7 +218,7 @@ mod tests {
             ca-unused revocations-volatile revocations-differ revocations-not-stored \
             reload-failed no-relay proxy-failed write-failed abandoned-writer-ids \
             locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
-            no-provider service-failed activation-failed method-overloaded \
+            no-provider service-failed activation-failed method-overloaded slow-errors \
             thread-blocked node-stalled calls-not-finishing calls-failing error-outlier \
             single-bridge missing-import unpublished-export queue-unreadable \
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \

@@ -97,6 +97,7 @@ fn run_checks(survey: &Survey) -> Vec<Finding> {
         setup::check_topology(survey),
         trust::check_trust(survey),
         symptoms::check_stuck_calls(survey),
+        symptoms::check_slow_errors(survey),
         warnings::check_warnings(survey),
         voters::check_voters(&survey.voters, &survey.locks, &survey.incidents),
         nodes::check_services(survey),

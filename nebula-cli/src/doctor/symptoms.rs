@@ -19,6 +19,10 @@ const MIN_STUCK_CALLS: u32 = 3;
 const MIN_STUCK_AGE: Duration = Duration::from_secs(15);
 const STUCK_LATENCY_FACTOR: u32 = 20;
 
+/// A handler seems to time out by itself if at least this many calls run, each for this long.
+const MIN_WAITING_CALLS: u32 = 10;
+const MIN_OWN_TIMEOUT: Duration = Duration::from_millis(100);
+
 pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
     let all = edges(&reports(&survey.responses));
     let findings = survey.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
@@ -112,6 +116,30 @@ pub(super) fn check_signatures(survey: &Survey) -> Vec<Finding> {
     findings.collect()
 }
 
+/// Reports methods that seem to be overloaded behind a timeout in the handler. The adaptive limit
+/// misses these, because an `Err` is a reply like any other.
+pub(super) fn check_slow_errors(survey: &Survey) -> Vec<Finding> {
+    let times_out = |(_, method): &(&str, &MethodReport)| {
+        method.errors > method.calls / 2
+            && method.running >= MIN_WAITING_CALLS
+            && method.p50 >= MIN_OWN_TIMEOUT.max(method.p99 / 2)
+    };
+    let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
+        nodes.retain(times_out);
+        let p50 = u64::try_from(nodes.first()?.1.p50.as_micros()).unwrap_or(u64::MAX);
+        let names = Vec::from_iter(nodes.iter().map(|(node, _)| node));
+        let text = format!(
+            "most calls of `{name}` on {} return an error after about {}",
+            join_limited(&names, 4),
+            latency(p50),
+        );
+        let remedy = "if the handler times out on a saturated resource, set a fixed \
+            `max_concurrent`, because the adaptive limit cannot see that timeout";
+        Some(notice(FindingId::SlowErrors, text, remedy))
+    });
+    findings.collect()
+}
+
 /// Reports methods whose calls run far longer than those that finish.
 pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
     let is_stuck = |(_, method): &(&str, &MethodReport)| {
@@ -139,13 +167,11 @@ pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
             text += &format!("; they hold {} of the {limit} slots on {node}", worst.running);
         }
         let remedy = "unless these are long polls, find what the handler waits for, and give the \
-            method a shorter `timeout`. A `max_concurrent` of its own protects the other methods";
-        let starves_others = worst.running >= limit - limit / 10
+            method a shorter `timeout`. If the service sets `max_concurrent`, a lower one for this \
+            method protects the others";
+        let is_full = worst.running >= limit - limit / 10
             && service.is_some_and(|service| service.queued > 0);
-        Some(Finding {
-            is_problem: starves_others,
-            ..notice(FindingId::CallsNotFinishing, text, remedy)
-        })
+        Some(Finding { is_problem: is_full, ..notice(FindingId::CallsNotFinishing, text, remedy) })
     });
     findings.collect()
 }

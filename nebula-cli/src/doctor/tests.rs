@@ -341,7 +341,12 @@ fn outgoing(caller: Option<&str>, method: &str, cause: &str, failed: u64, span: 
 #[test]
 fn failing_calls_are_a_problem_unless_they_are_rare_a_burst_or_denied() {
     for (cause, failed, span, expected) in [
-        ("timeout", 50, 10, Some("✗ calls: `Users.find` times out on a; 50 of 100…1 s ago: why")),
+        (
+            "timeout",
+            50,
+            10,
+            Some("✗ calls: `Users.find` times out on a; 50 of 100…1 s ago: why…max_concurrent"),
+        ),
         ("timeout", 4, 10, None),
         ("timeout", 100, 1, None),
         ("denied", 50, 10, Some("! calls: `Users.find` denies calls")),
@@ -400,6 +405,18 @@ fn errors_are_a_finding_only_if_they_stand_out_from_the_peers() {
     assert_found(&errors_on(90, 2), &["! calls: `Users.find` returns far more errors on a"]);
     for (a, b) in [(30, 30), (100, 100), (45, 20), (8, 0)] {
         assert_found(&errors_on(a, b), &[]);
+    }
+}
+
+#[test]
+fn errors_after_a_constant_wait_get_the_advice_of_a_fixed_limit() {
+    let advice = Some("! overload: most calls of `Users.find` on a…`max_concurrent`");
+    for (errors, p50, expected) in [(90, 2, advice), (20, 2, None), (90, 0, None)] {
+        let method = json!({
+            "service": "Users", "method": "find", "calls": 100, "failed": 0, "errors": errors,
+            "p50": seconds(p50), "p99": seconds(2), "running": 50,
+        });
+        assert_found(&survey(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
     }
 }
 
