@@ -44,7 +44,8 @@ pub struct Limits {
     /// and at least 3 s. If the value is below the SWIM suspicion timeout (about ten seconds), the
     /// connection to a wrongly suspected node closes before that node can be pinged on it.
     pub unused_connection_time: Duration,
-    /// Maximum number of running or queued calls from one peer: 8192.
+    /// Maximum number of running or queued calls from one peer: 8192. The last sixteenth is
+    /// reserved for methods that have fewer calls than that, or a fixed limit of at least this size.
     pub max_calls_per_peer: usize,
     /// Maximum number of nodes in a cluster: 16 384. It can only be lowered. Further nodes are
     /// rejected, with a warning.

@@ -26,8 +26,8 @@ mod slots;
 
 use std::fmt;
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -64,6 +64,7 @@ pub struct Gate {
     shedding: Mutex<Option<(Instant, Instant)>>,
     limits: Option<Arc<MethodLimits>>,
     is_static: AtomicBool,
+    fairness_header: OnceLock<Box<str>>,
 }
 
 impl Gate {
@@ -88,8 +89,8 @@ impl Gate {
 
     /// Like [`new`](Self::new), and also gives each method an adaptive concurrency limit.
     ///
-    /// A method has no limit of its own until queueing inside its handlers makes calls miss their
-    /// deadlines. The limit applies to calls that enter through [`admit`](Self::admit), and is
+    /// A method has no limit of its own until queueing inside its handlers makes its goodput
+    /// collapse. The limit applies to calls that enter through [`admit`](Self::admit), and is
     /// adjusted based on [observed](Permit::observe) calls. The gate keeps state for every method
     /// number that it sees.
     #[doc(hidden)]
@@ -109,6 +110,7 @@ impl Gate {
             shedding: Mutex::default(),
             limits: None,
             is_static: AtomicBool::new(false),
+            fairness_header: OnceLock::new(),
         }
     }
 
@@ -175,7 +177,7 @@ impl Gate {
     #[inline]
     #[doc(hidden)]
     pub fn admit(self: &Arc<Self>, call: impl Fn() -> (Flow, Duration)) -> Admission {
-        if let Some(limits) = self.limits.as_ref().filter(|limits| limits.is_any_limited()) {
+        if let Some(limits) = self.limits.as_ref().filter(|limits| limits.is_any_engaged()) {
             let (flow, left) = call();
             return self.enter_limited(limits, flow, left);
         }
@@ -243,10 +245,10 @@ impl Gate {
 
     /// Takes a slot in this gate and the outer gate if both have one free, and otherwise does
     /// nothing. Avoids cloning the gate, for calls that may complete inline. Fails while any method
-    /// has an adaptive limit.
+    /// has an adaptive limit, or is examined for one.
     #[inline]
     pub fn pass(self: &Arc<Self>) -> Option<Pass<'_>> {
-        if self.limits.as_ref().is_some_and(|limits| limits.is_any_limited()) {
+        if self.limits.as_ref().is_some_and(|limits| limits.is_any_engaged()) {
             return None;
         }
         let taken = self.slots.take_counted()?;

@@ -25,7 +25,7 @@ use super::logic::service_table::ServiceTable;
 use super::{LEAF_DENIAL, Method};
 use crate::io::CallSpawner;
 use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
-use crate::rpc::admission::{Admission, Flow, Priority};
+use crate::rpc::admission::Admission;
 use crate::rpc::channel::Channel;
 use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
 use crate::transport::link::ProtocolViolation;
@@ -171,23 +171,16 @@ impl Channel {
         if remaining.is_zero() {
             return reject(ReplyStatus::Expired);
         }
-        if self.running.count() >= server.limits.max_calls_per_peer {
+        if !method.gate.admits_peer(self.running.count(), server.limits.max_calls_per_peer) {
             return reject(ReplyStatus::Overloaded { retry_after: PEER_LIMIT_RETRY_AFTER });
         }
         if let Some(fault) = refusal(service, position) {
             let (status, body) = status_of(fault);
             return self.reject(id, Some(method), status, body.into());
         }
-        let flow = || Flow {
-            priority: Priority::from_headers(&headers),
-            method: method.id,
-            caller: self
-                .link
-                .peer
-                .id
-                .as_bytes()
-                .first_chunk()
-                .map_or(0, |id| u64::from_le_bytes(*id)),
+        let flow = || {
+            let node = self.link.peer.id.as_bytes().first_chunk().copied().unwrap_or_default();
+            method.gate.flow(method.id, u64::from_le_bytes(node), &headers)
         };
         let entry = match method.gate.admit(|| (flow(), remaining)) {
             Admission::Rejected(retry_after) => {

@@ -66,13 +66,14 @@ impl NodeMonitor {
     /// Logs the adaptive limits that were set or removed since the last sample.
     fn log_limits(&mut self) {
         let mut before = std::mem::take(&mut self.limited);
-        for served in self.slots.all().iter().filter(|served| served.is_congested()) {
+        for served in self.slots.all() {
             for info in served.info().methods() {
+                // This also expires the slowness and the limit of a method that gets no calls.
+                if !served.is_congested(info.position()) {
+                    continue;
+                }
                 let gate = served.gate(info.position());
-                // Reading the backlog also expires the slowness of a method that gets no calls.
-                let (_, is_congested) = gate.backlog(info.wire_id());
-                let limit = gate.adaptive_limit(info.wire_id()).filter(|_| is_congested);
-                let Some(limit) = limit else { continue };
+                let Some(limit) = gate.adaptive_limit(info.wire_id()) else { continue };
                 let (service, method) = (served.info().service_name(), info.method_name());
                 self.limited.insert((service, method));
                 if !before.remove(&(service, method)) {

@@ -132,10 +132,8 @@ pub(super) enum Entering<T: Send + 'static> {
 impl<T: Send + 'static> Actors<T> {
     pub(crate) fn new(info: &'static ServiceInfo, make: Make<T>, leave: Leave<T>) -> Self {
         let gates = ServiceGates::new(info);
-        let loaders = match info.concurrency() {
-            Some(_) => Arc::clone(&gates.shared),
-            None => ServiceGates::new(info).shared,
-        };
+        // Methods use this gate only if the service sets a limit.
+        let loaders = Arc::clone(&gates.shared);
         Self {
             table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
             make,

@@ -15,11 +15,11 @@ const FULL_MAILBOXES: usize = 16;
 /// The gates of one service. Methods are identified by their position.
 pub(crate) struct ServiceGates {
     /// The gate for methods without a dedicated gate. If the service sets a limit, it applies to
-    /// all methods.
+    /// all methods. Otherwise each method has its own gate, so that a hung method takes no slots
+    /// from the others (a bulkhead).
     pub(crate) shared: Arc<Gate>,
-    /// The dedicated gates of the other methods.
+    /// The dedicated gates, by position and as a list.
     own: Box<[Option<Arc<Gate>>]>,
-    /// The dedicated gates, without duplicates.
     pub(super) others: Vec<Arc<Gate>>,
 }
 
@@ -29,24 +29,21 @@ impl ServiceGates {
         let (running, queue) = bounds(info.concurrency(), info.queue_len());
         // Calls of one actor wait for each other however many others run, and internal services
         // have their own flow control.
-        let is_adaptive = info.concurrency().is_none()
-            && !info.is_keyed()
-            && !is_internal_service(info.service_name());
-        let shared = if is_adaptive { Gate::adaptive } else { Gate::new }(running, queue);
-        // Streams may last for days, and must not use up the permits of short calls.
-        let streams = Gate::new(running, queue);
+        let is_adaptive = !info.is_keyed() && !is_internal_service(info.service_name());
+        let shared = Gate::new(running, queue);
         let own = info.by_index(|method| {
             let bounded = method.concurrency().is_some() || method.queue_len().is_some();
-            let (running, queue) = bounds(method.concurrency(), method.queue_len());
+            let (own_running, own_queue) = bounds(method.concurrency(), method.queue_len());
             match info.concurrency() {
-                Some(_) => bounded.then(|| Gate::within(&shared, running, queue)),
-                None if bounded => Some(Gate::new(running, queue)),
-                None => method.has_streams().then(|| Arc::clone(&streams)),
+                Some(_) => bounded.then(|| Gate::within(&shared, own_running, own_queue)),
+                None if bounded => Some(Gate::new(own_running, own_queue)),
+                None if is_adaptive && !method.has_streams() => {
+                    Some(Gate::adaptive(running, queue))
+                }
+                None => Some(Gate::new(running, queue)),
             }
         });
-        let mut others = Vec::from_iter(own.iter().flatten().cloned());
-        others.sort_by_key(Arc::as_ptr);
-        others.dedup_by(|one, next| Arc::ptr_eq(one, next));
+        let others = own.iter().flatten().cloned().collect();
         Self { shared, own: own.into(), others }
     }
 
@@ -60,6 +57,10 @@ impl ServiceGates {
         let waiting = queue.max(DEFAULT_QUEUE as usize).saturating_mul(FULL_MAILBOXES);
         let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
         Self { shared: Gate::new(total, 0), own: Box::default(), others: Vec::new() }
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Gate> {
+        self.others.iter().chain([&self.shared]).map(Arc::as_ref)
     }
 
     #[inline]

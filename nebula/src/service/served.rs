@@ -253,21 +253,20 @@ impl ServedService {
         (self.activity().count(position) + queued, is_congested)
     }
 
-    /// Whether any of the service's gates is congested.
+    /// Whether the method falls behind. Takes no lock unless its gate is congested.
     #[inline]
-    pub(crate) fn is_congested(&self) -> bool {
-        self.core.gates.shared.is_congested()
-            || self.core.gates.others.iter().any(|gate| gate.is_congested())
+    pub(crate) fn is_congested(&self, position: u16) -> bool {
+        (self.gate(position).is_congested() || self.core.gates.shared.is_congested())
+            && self.method_load(position).1
     }
 
     /// Turns off adaptive limits and fair load shedding.
     pub(crate) fn disable_overload_protection(&self) {
-        self.core
-            .gates
-            .others
-            .iter()
-            .chain([&self.core.gates.shared])
-            .for_each(|gate| gate.make_static());
+        self.core.gates.all().for_each(Gate::make_static);
+    }
+
+    pub(crate) fn set_fairness_header(&self, key: &str) {
+        self.core.gates.all().for_each(|gate| gate.set_fairness_header(key));
     }
 
     /// The concurrency limit and queue capacity for methods that set no limits of their own.

@@ -73,6 +73,18 @@ impl<T> FairQueue<T> {
         self.remove(*self.entries.first_key_value()?.0)
     }
 
+    pub(super) fn get(&self, number: u64) -> Option<&T> {
+        self.entries.get(&number).map(|(_, value)| value)
+    }
+
+    pub(super) fn newest(&self) -> Option<&T> {
+        self.entries.last_key_value().map(|(_, (_, value))| value)
+    }
+
+    pub(super) fn pop_newest(&mut self) -> Option<T> {
+        self.remove(*self.entries.last_key_value()?.0)
+    }
+
     /// Returns the number of the oldest entry of a flow.
     pub(super) fn oldest_in(&self, flow: Flow) -> Option<u64> {
         self.flows.get(&flow)?.first().copied()

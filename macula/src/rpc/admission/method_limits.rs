@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::adaptive::{Arrival, Limiter, Outcome, Ticket};
 use super::flow::Flow;
@@ -26,7 +26,7 @@ pub(super) struct MethodLimits {
     max_queued: usize,
     limiters: Mutex<BTreeMap<u64, Limiter<Waiter>>>,
     /// Totals over all methods, which are read without the lock.
-    limited: AtomicUsize,
+    engaged: AtomicUsize,
     congested: AtomicUsize,
     queued: AtomicUsize,
 }
@@ -39,14 +39,14 @@ pub(super) enum Limited {
 
 impl MethodLimits {
     pub(super) fn new(max_queued: usize) -> Arc<Self> {
-        let [limited, congested, queued] = Default::default();
+        let [engaged, congested, queued] = Default::default();
         let (origin, limiters) = (Instant::now(), Mutex::default());
-        Arc::new(Self { origin, max_queued, limiters, limited, congested, queued })
+        Arc::new(Self { origin, max_queued, limiters, engaged, congested, queued })
     }
 
     #[inline]
-    pub(super) fn is_any_limited(&self) -> bool {
-        self.limited.load(Relaxed) > 0
+    pub(super) fn is_any_engaged(&self) -> bool {
+        self.engaged.load(Relaxed) > 0
     }
 
     #[inline]
@@ -104,7 +104,7 @@ impl MethodLimits {
         change: impl FnOnce(&mut Limiter<Waiter>, Duration) -> T,
     ) -> T {
         let state = |limiter: &Limiter<_>| {
-            [limiter.limit().is_some().into(), limiter.is_congested().into(), limiter.queued()]
+            [limiter.is_engaged().into(), limiter.is_congested().into(), limiter.queued()]
         };
         let mut limiters = self.limiters.lock();
         let limiter = limiters.entry(method).or_insert_with(|| Limiter::new(self.max_queued));
@@ -112,7 +112,7 @@ impl MethodLimits {
         let (before, now) = (state(limiter), self.origin.elapsed());
         let result = change(limiter, now);
         let decided = Vec::from_iter(std::iter::from_fn(|| limiter.decided(now)));
-        let totals = [&self.limited, &self.congested, &self.queued];
+        let totals = [&self.engaged, &self.congested, &self.queued];
         for ((total, before), after) in totals.into_iter().zip(before).zip(state(limiter)) {
             if before != after {
                 total.store(total.load(Relaxed) + after - before, Relaxed);
@@ -171,8 +171,15 @@ pub(super) struct LimitedCall {
 
 impl LimitedCall {
     pub(super) async fn decision(mut self) -> Decision {
-        // The sender is dropped only after it has sent, or together with this future.
-        (&mut self.decision).await.unwrap_or(Err(Duration::ZERO))
+        loop {
+            // The limiter has no task, so queued calls keep its time while all handlers are parked.
+            let tick =
+                self.limits.update(self.method, |limiter, now| limiter.next_tick(now, self.number));
+            if let Ok(decision) = timeout_at(self.limits.origin + tick, &mut self.decision).await {
+                // The sender is dropped only after it has sent, or together with this future.
+                return decision.unwrap_or(Err(Duration::ZERO));
+            }
+        }
     }
 }
 

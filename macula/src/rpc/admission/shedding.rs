@@ -1,15 +1,17 @@
 //! Decides whether a call that finds no free slot may queue, and which calls to evict for it.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::fair_queue::Rivals;
-use super::flow::Flow;
+use super::flow::{Flow, Priority};
 use super::permit::ReservedSlot;
 use super::slots::QueueOutcome;
 use super::{Gate, SAMPLED_FROM, hold_time};
+use crate::wire::headers::Headers;
 
 /// After this many calls without a sample, the estimate is stale and rejects no calls.
 pub(super) const STALE_AFTER: u8 = 64;
@@ -26,6 +28,9 @@ const SUSTAINED_AFTER: Duration = Duration::from_secs(1);
 /// Overload is over after this time without a rejection.
 const SUSTAINED_UNTIL: Duration = Duration::from_secs(10);
 
+/// One in this many of the calls that a peer may have in flight is reserved for lightly used methods.
+const PEER_RESERVE: usize = 16;
+
 /// A call that wants to queue.
 #[derive(Clone, Copy)]
 pub(super) struct Applicant {
@@ -36,6 +41,37 @@ pub(super) struct Applicant {
 }
 
 impl Gate {
+    /// Sheds load fairly between the values of this header, instead of between calling nodes. Only
+    /// the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_fairness_header(&self, key: &str) {
+        self.fairness_header.get_or_init(|| key.into());
+    }
+
+    /// Returns the flow of a call. `node` identifies the calling node.
+    #[doc(hidden)]
+    pub fn flow(&self, method: u64, node: u64, headers: &Headers) -> Flow {
+        let value = self.fairness_header.get().and_then(|key| headers.get(key));
+        let hash = |value| BuildHasherDefault::<DefaultHasher>::default().hash_one(value);
+        Flow { priority: Priority::from_headers(headers), method, caller: value.map_or(node, hash) }
+    }
+
+    /// Whether a peer with `calls` in flight, of at most `max`, may add one at this gate. The last
+    /// slots are reserved, so that hung methods do not lock the peer out of all others.
+    #[inline]
+    pub(crate) fn admits_peer(&self, calls: usize, max: usize) -> bool {
+        let reserve = max / PEER_RESERVE;
+        calls < max - reserve || (calls < max && self.may_use_reserve(reserve, max))
+    }
+
+    #[cold]
+    fn may_use_reserve(&self, reserve: usize, max: usize) -> bool {
+        // A fixed limit of that size is meant to be reached.
+        let is_meant_for_all =
+            self.limits.is_none() && self.max_concurrent.saturating_add(self.max_queued) >= max;
+        self.running() + self.queued() < reserve || is_meant_for_all || self.is_static()
+    }
+
     /// Takes a slot if one is free, or joins the queue if the call can meet its deadline. `inner`
     /// is the gate that the call came from, if any.
     #[inline]

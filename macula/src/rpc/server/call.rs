@@ -211,7 +211,9 @@ impl IncomingCall {
 
     /// Sends the reply. Returns its status.
     fn finish(self, ran: Result<Answer, HandlerError>, mut permit: Permit) -> ReplyStatus {
-        permit.complete();
+        if ran.is_ok() {
+            permit.complete();
+        }
         // Before the reply, or the caller's next call could be rejected because of this one.
         drop(permit);
         let (headers, tail) = (self.control.end(), self.control.take_reply_tail());

@@ -16,7 +16,7 @@ use std::task::{Context as Task, Poll, ready};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use macula::rpc::admission::{Admission, Flow, Permit, Priority};
+use macula::rpc::admission::{Admission, Permit};
 use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcError};
 use tokio::time::Instant;
 
@@ -115,9 +115,9 @@ impl LocalAttempt {
                     None => router.set_local_in_doubt(false),
                 }
             }
-            Some(router) if attempt.served.is_congested() => {
+            Some(router) => {
                 let position = plan.method.position_in(&attempt.served);
-                if position.is_some_and(|position| attempt.served.method_load(position).1)
+                if position.is_some_and(|position| attempt.served.is_congested(position))
                     && attempt
                         .own_node
                         .as_ref()
@@ -366,12 +366,12 @@ impl UnadmittedCall {
 
     /// Waits for a permit to run the method.
     async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
+        let gate = self.served.gate(self.position);
         let call = || {
-            let (priority, method) = (Priority::from_headers(&self.headers), self.method.wire_id());
             let left = self.term.deadline().saturating_duration_since(Instant::now());
-            (Flow { priority, method, caller: LOCAL_CALLER }, left)
+            (gate.flow(self.method.wire_id(), LOCAL_CALLER, &self.headers), left)
         };
-        let decision = match self.served.gate(self.position).admit(call) {
+        let decision = match gate.admit(call) {
             Admission::Admitted(permit) => Ok(permit),
             Admission::Queued(turn) => tokio::select! {
                 // If the permit races with expiry or cancellation, the permit loses.

@@ -111,7 +111,9 @@ pub(super) struct AdmittedHandler {
 impl AdmittedHandler {
     pub(super) async fn run(mut self) -> LocalOutcome {
         let ended = poll_fn(|task| self.call.poll(&mut *self.values, task)).await;
-        self.permit.complete();
+        if ended.is_ok() {
+            self.permit.complete();
+        }
         match ended {
             Ok(headers) => LocalOutcome::Replied(self.values, headers),
             Err(failure) => LocalOutcome::Failed(Some(self.values), failure),

@@ -69,6 +69,7 @@ pub struct Service {
     pub(super) paused: bool,
     singleton: bool,
     pub(super) is_open_to_leaves: bool,
+    pub(super) fairness_header: Option<String>,
     /// The actor settings, if the service is keyed.
     pub(crate) keyed: Option<Arc<dyn Any + Send + Sync>>,
     /// The name of an actor setting that was applied to a non-keyed service. Reported as an error
@@ -170,6 +171,7 @@ impl Service {
             paused: false,
             singleton: false,
             is_open_to_leaves: false,
+            fairness_header: None,
             keyed: None,
             needs_keyed: None,
             grace: None,
@@ -251,6 +253,29 @@ impl Service {
     /// ```
     pub fn open_to_leaves(mut self) -> Self {
         self.is_open_to_leaves = true;
+        self
+    }
+
+    /// Sheds load fairly between the values of this request header, instead of between calling
+    /// nodes. A quiet tenant then keeps working beside a noisy one behind the same node.
+    ///
+    /// Priorities still come first, and calls without the header count for their calling node. The
+    /// header matters only while a fixed or adaptive limit sheds load. Its value is not verified,
+    /// so a caller that invents values gets a share for each.
+    ///
+    /// The service fails to start with [`InvalidFairnessHeader`] unless `key` is a valid lower-case
+    /// header key, or if the service is keyed.
+    ///
+    /// ```
+    /// # use nebula::Service;
+    /// # fn example(reports: Service) -> Service {
+    /// reports.fair_by_header("tenant")
+    /// # }
+    /// ```
+    ///
+    /// [`InvalidFairnessHeader`]: crate::ServiceError::InvalidFairnessHeader
+    pub fn fair_by_header(mut self, key: impl Into<String>) -> Self {
+        self.fairness_header = Some(key.into());
         self
     }
 

@@ -35,6 +35,14 @@ pub enum ServiceError {
     /// The named actor setting was applied to a service that is not keyed.
     #[error("`.{0}(..)` requires a service created with `Service::keyed`; remove the setting")]
     NotKeyed(&'static str),
+    /// The header of `Service::fair_by_header` cannot be used.
+    #[error("cannot shed load by the header {key:?}: {reason}")]
+    InvalidFairnessHeader {
+        /// The key of the header.
+        key: String,
+        /// Why it cannot be used.
+        reason: String,
+    },
     /// The node has stopped or is stopping.
     #[error("the node has stopped")]
     NodeStopped,

@@ -76,6 +76,13 @@ impl Service {
         if let Some(setting) = self.needs_keyed {
             return Err(ServiceError::NotKeyed(setting));
         }
+        if let Some(key) = &self.fairness_header {
+            let invalid = |reason| ServiceError::InvalidFairnessHeader { key: key.clone(), reason };
+            if info.is_keyed() {
+                return Err(invalid("actors shed load per key; remove `fair_by_header`".into()));
+            }
+            macula::rpc::Headers::new().insert(key, "").map_err(|it| invalid(it.to_string()))?;
+        }
         let Self { make, version, class, metadata, plugins: requested, .. } = self;
         let name: Arc<str> = info.service_name().into();
         let plugins = resolve(&requested, &[])?;
@@ -164,6 +171,9 @@ impl Service {
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
         core.set_dropped_fields(&node.dropped_fields);
+        if let Some(key) = &self.fairness_header {
+            core.set_fairness_header(key);
+        }
         if !node.has_overload_protection {
             core.disable_overload_protection();
         }

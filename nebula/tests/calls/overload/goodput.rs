@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use nebula::Executed;
-use nebula::plugins::{ConcurrencyLimit, RateLimit};
+use nebula::plugins::{ConcurrencyLimit, RateLimit, Timeout};
 use nebula::testing::{Cluster, ms, run};
 use tokio::time::sleep;
 
@@ -126,6 +126,18 @@ fn nightly_no_call_fails_below_four_fifths_of_the_capacity() {
             assert_eq!(calls.await.success_rate(0.0), 1.0, "{shape:?} on {nodes} nodes");
         });
     }
+}
+
+#[test]
+fn overload_is_recognised_behind_the_timeout_plugin() {
+    run(1, async |mut cluster| {
+        let service =
+            || nebula::Service::new(Database::new(Shape::USUAL)).plugin(Timeout::new(ms(2000)));
+        let node = cluster.node("db").serve_fresh(service).start().await;
+        let store = StoreClient::new(&node);
+        let goodput = offer(1, 100.0, 25.0, || query(&store)).await.goodput(15.0..25.0);
+        assert!(goodput >= 45.0, "{goodput}");
+    });
 }
 
 #[test]

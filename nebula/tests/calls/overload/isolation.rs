@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
-use nebula::{Priority, Stragglers};
+use nebula::{Priority, Service, Stragglers};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::fixture::*;
@@ -66,6 +67,69 @@ fn fixed_limit_sheds_the_heavy_caller_and_the_heavy_method() {
                 offer(2, 3.0, 60.0, || call(if is_ping { &node } else { &web }, is_ping)),
             );
             assert!(light.success_rate(5.0) >= 0.99, "{is_ping}: {}", light.success_rate(5.0));
+        });
+    }
+}
+
+#[test]
+fn quiet_tenant_succeeds_beside_a_noisy_tenant_of_the_same_node() {
+    // The adaptive limit with local calls, and a fixed limit with remote calls.
+    for (is_fixed, seconds) in [(false, 40.0), (true, 25.0)] {
+        run(1, async |mut cluster| {
+            let node = cluster.node("db").start().await;
+            for service in [Service::new(Database::new(SMALL)), Service::new(Exporter)] {
+                node.serve(service.fair_by_header("tenant")).await.unwrap();
+            }
+            let web = cluster.node("web").start().await;
+            cluster.settle().await;
+            let call = |tenant: &'static str| {
+                let (store, limited) = (StoreClient::new(&node), LimitedClient::new(&web));
+                async move {
+                    if is_fixed {
+                        limited.export().header("tenant", tenant).await.is_ok()
+                    } else {
+                        store.query().header("tenant", tenant).await.is_ok()
+                    }
+                }
+            };
+            let (noisy, quiet) = tokio::join!(
+                offer(1, 60.0, seconds, || call("noisy")),
+                offer(2, 3.0, seconds, || call("quiet")),
+            );
+            let rates = [noisy, quiet].map(|calls| calls.success_rate(seconds - 15.0));
+            assert!(rates[0] < 0.5 && rates[1] >= 0.99, "fixed: {is_fixed}: {rates:?}");
+        });
+    }
+}
+
+#[test]
+fn invalid_fairness_header_fails_the_start() {
+    run(1, async |mut cluster| {
+        let node = cluster.node("db").start().await;
+        let error = node.serve(Service::new(Exporter).fair_by_header("Tenant")).await.unwrap_err();
+        assert!(error.to_string().contains("cannot shed load by the header \"Tenant\""), "{error}");
+    });
+}
+
+#[test]
+fn hung_method_leaves_slots_of_its_service_and_of_its_connection() {
+    for (is_local, hung) in [(true, 2100), (false, 100)] {
+        run(1, async |mut cluster| {
+            let database = Database::new(SMALL);
+            database.set_fault(Some(Fault::Hung));
+            let node = cluster.node("db").with(|node| {
+                let mut limits = nebula::Limits::default();
+                limits.max_calls_per_peer = 64;
+                node.limits(limits)
+            });
+            let node = node.serve(database).start().await;
+            let web = cluster.node("web").start().await;
+            cluster.settle().await;
+            let store = StoreClient::new(if is_local { &node } else { &web });
+            let _hung = JoinSet::from_iter((0..hung).map(|_| query(&store)));
+            sleep(ms(1000)).await;
+            assert!(matches!(store.query().await, Err(CallError::Overloaded { .. })));
+            store.ping().await.unwrap();
         });
     }
 }

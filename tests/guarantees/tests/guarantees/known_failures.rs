@@ -32,18 +32,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         sometimes: &["idempotent/gateway/restart"],
     },
     KnownFailure {
-        fault: "a hung method takes all slots of its service",
-        rule: Rule::Isolation,
-        cells: &["!stream,upload/*/hung_method"],
-        sometimes: &[],
-    },
-    KnownFailure {
-        fault: "the adaptive limit also holds back calls that do not need the saturated resource",
-        rule: Rule::Isolation,
-        cells: &["private/local/hot_row"],
-        sometimes: &["!stream,upload,keyed/*/hot_row", "*/nested/hot_row"],
-    },
-    KnownFailure {
         fault: "a node that shuts down rejects the local calls of the handlers that it drains",
         rule: Rule::GracefulShutdown,
         cells: &["private/nested/caller_shutdown"],

@@ -8,6 +8,7 @@ mod history;
 mod known_failures;
 mod load;
 mod operations;
+mod overload;
 mod paths;
 mod report;
 mod scenario;

@@ -79,7 +79,7 @@ fn run(runs: impl IntoIterator<Item = Vec<Cell>>) {
 }
 
 /// `SIM_SEEDS` seeds from `SEED` on, each `REPEAT` times.
-fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
+pub(crate) fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let (first, count) = env_number("SEED").map_or((1, default_count), |seed| (seed, 1));
     let count = env_number("SIM_SEEDS").unwrap_or(count);
     let repeat = env_number("REPEAT").unwrap_or(1);

@@ -26,6 +26,7 @@ const GENERATED: &str = "deferred timeout_ms max_concurrent queue max_extensions
 /// Items whose numbers are ids, versions, seeds or measurements.
 const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service \
     EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit Gate::backlog \
+    Gate::flow \
     Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
     MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run";

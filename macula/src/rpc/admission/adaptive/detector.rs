@@ -1,132 +1,80 @@
-//! Detects overload of a method that has no limit.
+//! Detects congestion collapse of a method that has no limit, by observation alone.
 //!
-//! Missed deadlines alone are no evidence, because long polls miss theirs all the time. One of
-//! these three signals is also required:
-//!
-//! - **A standing queue**, as in `CoDel`: for a while, even the fastest successes took most of
-//!   their timeout, and much longer than the method's best latency.
-//! - **A pile-up**: a method that normally meets its deadlines wastes most of its time on calls
-//!   that miss them, and has many more calls in flight than usual. This catches a stalled
-//!   dependency, after which no call succeeds at all.
-//! - **Starvation**: no call succeeds, and even their deadline timers keep firing late. CPU-bound
-//!   handlers share the cores instead of queueing, so they all miss their deadlines at once.
+//! Lost calls are no evidence, because long polls and dead endpoints lose calls too. A queue that
+//! all calls share leaves a distinct trace: latency climbs until callers give up, goodput then
+//! falls below its level during the climb, and hardly any call is prompt. If calls pile up and are
+//! lost without that climb, the method may also have stalled, which a [pause](super::pause) tests.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
-use super::{Outcome, Tally, Ticket};
+use super::capacity::Capacity;
+use super::tally::Tally;
+use super::{MAX_VARIATION, Outcome, Ticket};
 
-/// Fewer misses than this are noise.
-const MIN_MISSES: u32 = 3;
-/// The lowest limit of a trial. A method with fewer calls in flight is never limited.
-pub(super) const MIN_TRIAL_LIMIT: usize = 4;
-/// The number of successful calls that are averaged into one sample of the best latency.
+/// A method with fewer calls in flight is never limited.
+const MIN_CONCURRENCY: usize = 5;
+/// A method is not limited if more than this share of its calls bypass the hidden queue, because a
+/// limit cannot tell them from the others.
+const MAX_BYPASS: f64 = 0.1;
+/// A window lasts a sixth of its calls' run time, and has at least this many calls and this span.
+const WINDOW_CALLS: u32 = 4;
+const MIN_WINDOW: Duration = Duration::from_millis(5);
+/// Enough windows for the slow climb at 5 % above the capacity.
+const MAX_WINDOWS: usize = 192;
+/// The smallest sample from which the share of prompt calls is estimated.
+const BASELINE_CALLS: u32 = 24;
+/// The number of calls in a sample of the best latency, and of slow calls that make a method slow.
 const BATCH: u32 = 8;
-/// A period lasts one timeout, and at least this many calls.
-const MIN_PERIOD_CALLS: u32 = 16;
-/// The number of slow successes in a row that show a standing queue. A method that routinely misses
-/// deadlines needs three times as many, because its latencies are spread over the whole timeout.
-const STANDING_QUEUE: u32 = 8;
-/// Starvation is detected once calls were starved at this many distinct instants, with at least
-/// `MIN_STARVED_CONCURRENCY` calls in flight.
-const STARVED_INSTANTS: u32 = 3;
-const MIN_STARVED_CONCURRENCY: usize = 16;
 /// For how long after its last slow call a method counts as slow.
 const SLOWNESS_TTL: Duration = Duration::from_secs(10);
-/// Cooldown after the first refuted trial, in multiples of the timeout.
-const COOLDOWN_TIMEOUTS: u32 = 24;
-/// After this many refuted trials in a row, the cooldown stops doubling.
-const MAX_BACKOFF_STEPS: u32 = 4;
 
-/// The parameters of a trial limit.
+/// What is known about a method that loses its calls.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Trial {
-    pub(super) limit: usize,
-    /// A concurrency that the method has probably handled without a queue.
-    pub(super) safe_limit: usize,
-    /// Successes per second at saturation, or zero if that is unknown.
-    pub(super) throughput: f64,
-    /// The latency that the trial must beat.
-    pub(super) latency: Duration,
-    pub(super) timeout: Duration,
-    /// The number of earlier trials in a row that failed.
-    pub(super) failures: u32,
-    /// Whether the CPU is saturated, so that calls stay slow until its backlog has drained.
-    pub(super) is_starved: bool,
+pub(super) struct Collapse {
+    /// The latest calls, including those that completed inline.
+    pub(super) baseline: Tally,
+    /// The calls since the queue became full, if it was seen to.
+    pub(super) plateau: Tally,
+    /// The goodput while the queue grew. `None` if no queue was seen.
+    pub(super) capacity: Option<Capacity>,
+    pub(super) best_latency: Duration,
+}
+
+impl Collapse {
+    /// Whether a limit could save enough calls to measure, and far more than bypass the queue.
+    pub(super) fn is_worth_limiting(&self, capacity: Capacity) -> bool {
+        capacity.rate * self.baseline.patience().as_secs_f64() > 7.0
+            && capacity.rate > 3.0 * self.baseline.rate(self.baseline.prompt)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Detector {
-    /// The lowest mean latency of a batch of successes.
+    /// The lowest mean latency of a batch of completed calls.
     best_latency: Option<Duration>,
     batch: Tally,
-    period: Period,
-    /// The usual peak concurrency. `None` if it is unknown, or if misses are routine.
+    /// The number of calls in flight when the method was last healthy.
     usual_concurrency: Option<usize>,
-    misses_are_routine: bool,
-    /// The latest successes that took most of their timeout.
-    late: Streak,
-    /// The number of calls in a row that took much longer than the best latency.
-    slow_calls: u32,
-    /// When the last of them ended.
-    slow_at: Duration,
-    /// How often calls were starved since the last success, and when that last happened.
-    starved: (u32, Duration),
-    failures: u32,
+    window: Tally,
+    window_started: Duration,
+    /// The windows since the method was last healthy, newest first.
+    history: VecDeque<Tally>,
+    /// How many of them have counted every call. `None` unless the detector is watching.
+    watched: Option<usize>,
+    /// The time after which callers have lately given up.
+    patience: Duration,
     cooldown_until: Duration,
-}
-
-#[derive(Debug, Default)]
-struct Period {
-    /// `None` until a call starts.
-    started: Option<Duration>,
-    peak: usize,
-    calls: Tally,
-}
-
-/// Consecutive successes that were all slow.
-#[derive(Debug, Default)]
-struct Streak {
-    first: Duration,
-    last: Duration,
-    calls: Tally,
-    /// The number of distinct completion times. Simultaneous successes count once, because one
-    /// event can complete many long polls.
-    instants: u32,
-}
-
-impl Streak {
-    fn add(&mut self, now: Duration, ticket: Ticket, is_slow: bool) {
-        if !is_slow || now.saturating_sub(self.last) > ticket.timeout {
-            *self = Self::default();
-        }
-        if !is_slow {
-            return;
-        }
-        if self.instants == 0 {
-            self.first = now;
-        }
-        if self.instants == 0 || now.saturating_sub(self.last) >= ticket.timeout / 100 {
-            self.instants = self.instants.saturating_add(1);
-            self.last = now;
-        }
-        self.calls.add(Outcome::Completed, now.saturating_sub(ticket.started));
-    }
-
-    /// Successes per second. The streak must have several instants.
-    fn throughput(&self) -> f64 {
-        f64::from(self.calls.completed) / self.last.saturating_sub(self.first).as_secs_f64()
-    }
-
-    /// The concurrency that sustains the streak's throughput at this latency (Little's law).
-    fn concurrency_at(&self, latency: Duration) -> usize {
-        (self.throughput() * latency.as_secs_f64()) as usize
-    }
+    /// The number of slow calls in a row, and when the last one ended.
+    slow_calls: u32,
+    slow_at: Duration,
 }
 
 impl Detector {
     /// Whether the latest calls were all much slower than the method's best latency.
     pub(super) fn is_slow(&self) -> bool {
-        self.slow_calls >= STANDING_QUEUE
+        self.slow_calls >= BATCH
     }
 
     /// Callers avoid a slow method, so no faster call may come to clear the signal.
@@ -136,132 +84,169 @@ impl Detector {
         }
     }
 
-    pub(super) fn started(&mut self, now: Duration, in_flight: usize) {
-        self.period.started.get_or_insert(now);
-        self.period.peak = self.period.peak.max(in_flight);
+    /// Whether the detector needs to see every call, including those that complete inline.
+    pub(super) fn is_watching(&self) -> bool {
+        self.watched.is_some()
     }
 
-    /// Records the end of one of `in_flight` calls. Returns a trial if the method seems overloaded.
+    /// Resumes after a limit, and reports nothing during the cooldown.
+    pub(super) fn resume(&mut self, now: Duration, cooldown: Duration) {
+        self.window = Tally::default();
+        self.window_started = now;
+        self.watched = None;
+        self.slow_calls = 0;
+        self.cooldown_until = now + cooldown;
+    }
+
+    /// Forgets the climb of a queue that has since been drained.
+    pub(super) fn forget_climb(&mut self) {
+        self.history.clear();
+    }
+
+    pub(super) fn started(&mut self) {
+        self.window.started = self.window.started.saturating_add(1);
+    }
+
+    /// Records the end of one of `in_flight` calls.
     pub(super) fn ended(
         &mut self,
         now: Duration,
         ticket: Ticket,
         outcome: Outcome,
         in_flight: usize,
-    ) -> Option<Trial> {
+    ) -> Option<Collapse> {
         let took = now.saturating_sub(ticket.started);
-        let elapsed = now.saturating_sub(self.period.started.unwrap_or(now));
-        if elapsed >= ticket.timeout && self.period.calls.count() >= MIN_PERIOD_CALLS {
-            self.end_period(now, in_flight);
-        }
-        self.period.calls.add(outcome, took);
         if outcome != Outcome::Cancelled {
             let is_slow = self.exceeds_best(took, 4) && took > ticket.timeout / 10;
             self.slow_calls = if is_slow { self.slow_calls.saturating_add(1) } else { 0 };
             self.slow_at = now;
         }
-        match outcome {
-            Outcome::Completed => self.completed(now, ticket, took),
-            Outcome::Missed => return self.missed(now, ticket, in_flight),
-            Outcome::Starved => {
-                // A paused process ends all its calls at one instant.
-                let (instants, last) = self.starved;
-                let is_new = now.saturating_sub(last) >= ticket.timeout / 20;
-                self.starved = (instants.saturating_add(is_new.into()), now);
-                return self.missed(now, ticket, in_flight);
+        if outcome == Outcome::Completed {
+            self.batch.add(outcome, took, Duration::ZERO);
+            if self.batch.completed == BATCH {
+                let mean = std::mem::take(&mut self.batch).latency();
+                self.best_latency = Some(self.best_latency.map_or(mean, |best| best.min(mean)));
             }
-            Outcome::Cancelled => {}
+        } else if self.best_latency.is_some_and(|best| took < best * 3 / 2) {
+            // No limit could have saved this call.
+            return None;
+        } else if self.best_latency.is_some() {
+            // The calls that still complete are not typical.
+            self.batch = Tally::default();
         }
-        None
+
+        if self.window.count() == 0 {
+            // Idle time says nothing about goodput.
+            self.window_started = self.window_started.max(ticket.started.saturating_sub(took));
+        }
+        self.window.add(outcome, took, self.patience);
+        self.window.span = now.saturating_sub(self.window_started);
+        let run_time = self.window.latency().max(self.window.patience());
+        if self.window.count() < WINDOW_CALLS || self.window.span < MIN_WINDOW.max(run_time / 6) {
+            return None;
+        }
+        self.close_window(now, in_flight);
+        self.diagnose(now, in_flight)
     }
 
     fn exceeds_best(&self, took: Duration, factor: u32) -> bool {
         self.best_latency.is_some_and(|best| took > best * factor)
     }
 
-    fn completed(&mut self, now: Duration, ticket: Ticket, took: Duration) {
-        self.late.add(now, ticket, self.exceeds_best(took, 2) && took > ticket.timeout * 3 / 5);
-        self.starved.0 = 0;
-        self.batch.add(Outcome::Completed, took);
-        if self.batch.completed == BATCH {
-            let mean = std::mem::take(&mut self.batch).mean_latency();
-            self.best_latency = Some(self.best_latency.map_or(mean, |best| best.min(mean)));
+    fn close_window(&mut self, now: Duration, in_flight: usize) {
+        let window = std::mem::take(&mut self.window);
+        self.window_started = now;
+        // By Little's law. Any further calls in flight are stuck.
+        let progressing = window.goodput() * window.latency().as_secs_f64();
+        if window.lost > 0 {
+            self.patience = window.patience();
+            self.usual_concurrency.get_or_insert(in_flight);
+        } else if !self.exceeds_best(window.latency(), 3)
+            && in_flight < MIN_CONCURRENCY + (2.0 * progressing) as usize
+        {
+            self.usual_concurrency = Some(in_flight);
+            if !self.exceeds_best(window.latency() * 2, 3) {
+                self.history.clear();
+                self.watched = None;
+            }
         }
+        self.history.truncate(MAX_WINDOWS - 1);
+        self.history.push_front(window);
+        let is_suspect = window.share(window.lost) > 0.1 && now >= self.cooldown_until;
+        self.watched = self.watched.map(|windows| windows + 1).or(is_suspect.then_some(0));
     }
 
-    fn missed(&mut self, now: Duration, ticket: Ticket, in_flight: usize) -> Option<Trial> {
-        if self.best_latency.is_none() && self.batch.completed == 0 && !self.misses_are_routine {
-            // No call has ever succeeded, so use the current concurrency as the baseline. Retries
-            // will push the concurrency above it.
-            self.usual_concurrency.get_or_insert(in_flight);
-        }
-        let calls = self.period.calls;
-        let is_starved = self.starved.0 >= STARVED_INSTANTS && in_flight >= MIN_STARVED_CONCURRENCY;
-        let is_cooling_down = now < self.cooldown_until && !is_starved;
-        if calls.missed < MIN_MISSES || in_flight <= MIN_TRIAL_LIMIT || is_cooling_down {
-            return None;
-        }
-        let needed = if self.misses_are_routine { 3 * STANDING_QUEUE } else { STANDING_QUEUE };
-        let has_standing_queue =
-            self.late.instants >= needed && now.saturating_sub(self.late.last) < ticket.timeout;
-        let (limit, safe_limit, latency) = if is_starved {
-            (0, 0, ticket.timeout)
-        } else if has_standing_queue {
-            let latency = self.late.calls.mean_latency();
-            let feasible = self.late.concurrency_at(ticket.timeout);
-            let mild = self.late.concurrency_at(latency).min(in_flight) * 7 / 10;
-            let safe = self.late.concurrency_at(self.best_latency?).min(mild);
-            // If most calls can still succeed, the method may merely have become slower, and a mild
-            // reduction of the limit costs less.
-            (if in_flight < feasible * 3 / 2 { mild } else { safe }, safe, latency)
-        } else {
-            let usual = self.usual_concurrency?;
-            let noise = 3 * usual.isqrt() + MIN_TRIAL_LIMIT;
-            if !calls.is_collapsed() || in_flight < usual * 3 / 2 + noise {
-                return None;
-            }
-            let limit = if self.best_latency.is_some() { usual } else { 0 };
-            (limit, limit, ticket.timeout)
-        };
-        Some(Trial {
-            limit: limit.max(MIN_TRIAL_LIMIT),
-            safe_limit: safe_limit.max(MIN_TRIAL_LIMIT),
-            throughput: if has_standing_queue { self.late.throughput() } else { 0.0 },
-            latency,
-            timeout: ticket.timeout,
-            failures: self.failures,
-            is_starved,
+    /// The totals of the newest window, of the two newest windows, and so on.
+    fn totals(&self) -> impl Iterator<Item = Tally> {
+        self.history.iter().scan(Tally::default(), |total, window| {
+            *total += *window;
+            Some(*total)
         })
     }
 
-    fn end_period(&mut self, now: Duration, in_flight: usize) {
-        let next = Period { started: Some(now), peak: in_flight, calls: Tally::default() };
-        let Period { peak, calls, .. } = std::mem::replace(&mut self.period, next);
-        if calls.missed == 0 {
-            // The baseline may only rise slowly, so that a growing queue does not become the norm.
-            let drifted = self.usual_concurrency.map_or(peak, |usual| usual + usual / 10 + 1);
-            self.usual_concurrency = Some(peak.min(drifted));
-            self.misses_are_routine = false;
-        } else if calls.missed >= MIN_MISSES && calls.completed >= MIN_MISSES {
-            // One such period may be the onset of overload, but two are routine.
-            if std::mem::replace(&mut self.misses_are_routine, true) {
-                self.usual_concurrency = None;
-            }
+    fn diagnose(&mut self, now: Duration, in_flight: usize) -> Option<Collapse> {
+        let baseline = self.totals().take(self.watched?).find(|it| it.count() >= BASELINE_CALLS)?;
+        if baseline.share(baseline.prompt) > MAX_BYPASS {
+            self.cooldown_until = now + self.patience;
         }
+        if now < self.cooldown_until || baseline.lost == 0 || in_flight < MIN_CONCURRENCY {
+            self.watched = None;
+            return None;
+        }
+        let best_latency = self.best_latency.unwrap_or_default();
+        let collapse =
+            Collapse { baseline, plateau: Tally::default(), capacity: None, best_latency };
+        if self.history.iter().take_while(|it| it.share(it.starved) > 0.5).count() >= 3 {
+            // CPU-bound handlers share the cores instead of queueing, so they all fail together.
+            let guess = Capacity::new(8.0 / baseline.patience().as_secs_f64(), 8);
+            return Some(Collapse { capacity: Some(guess), ..collapse });
+        }
+        if let Some((capacity, plateau)) = self.climb(&baseline) {
+            // A method that has never been healthy has no other measure for a pile-up.
+            let half_full = (capacity.rate * baseline.patience().as_secs_f64() / 2.0) as usize;
+            self.usual_concurrency = self.usual_concurrency.min(Some(half_full));
+            let is_overloaded = baseline.rate(baseline.started) > capacity.rate
+                && baseline.share(baseline.lost) > 0.2;
+            let collapse = Collapse { capacity: Some(capacity), plateau, ..collapse };
+            return (is_overloaded && capacity.exceeds(&plateau, 3.5)).then_some(collapse);
+        }
+        let usual = self.usual_concurrency?;
+        let has_piled_up = in_flight >= usual * 3 / 2 + 3 * usual.isqrt() + MIN_CONCURRENCY;
+        (has_piled_up && baseline.share(baseline.lost) > 0.75).then_some(collapse)
     }
 
-    /// Resumes detection after a limit is removed. `was_useful` is false if its trial failed.
-    pub(super) fn restart(&mut self, now: Duration, was_useful: bool) {
-        self.failures = if was_useful { 0 } else { (self.failures + 1).min(MAX_BACKOFF_STEPS) };
-        self.period = Period { started: Some(now), ..Period::default() };
-        (self.late, self.slow_calls, self.starved) = Default::default();
-    }
-
-    /// Resumes detection after a trial has shown that the latency does not depend on the load.
-    pub(super) fn refute(&mut self, now: Duration, timeout: Duration) {
-        let cooldown = timeout * (COOLDOWN_TIMEOUTS << self.failures);
-        self.restart(now, false);
-        (self.usual_concurrency, self.misses_are_routine) = (None, true);
-        self.cooldown_until = now + cooldown;
+    /// If latency has climbed to the patience, returns the goodput on the way, and the calls since.
+    fn climb(&self, baseline: &Tally) -> Option<(Capacity, Tally)> {
+        let patience = baseline.patience();
+        let top = self.totals().find(|it| it.late() >= BATCH)?;
+        let latency = top.latency().mul_f64(f64::from(top.completed) / f64::from(top.late()));
+        // Behind a full queue, a call completes within about one service time of being given up.
+        // If the queue grew fast, the last calls to complete were still part of the climb.
+        let slack = if baseline.late() < 2 { patience } else { self.best_latency? * 3 };
+        let slack = slack.clamp(patience / 8, patience / 3);
+        if !(patience - slack..patience * 4 / 3).contains(&latency) || top.span > patience * 3 {
+            return None;
+        }
+        let is_calm = |it: &Tally| it.lost == 0 && it.latency() < patience / 8;
+        let windows = || self.history.iter().take_while(|it| !is_calm(it)).copied();
+        // Calls with a much shorter timeout are lost long before the queue is full.
+        let loss = |it: &Tally| if it.patience() > patience / 2 { it.share(it.lost) } else { 0.0 };
+        let stage = |latencies: Range<Duration>| {
+            let is_within = |it: &Tally| loss(it) < 0.5 && latencies.contains(&it.latency());
+            let windows = Vec::from_iter(windows().filter(is_within));
+            let total: Tally = windows.iter().copied().sum();
+            // While a queue is not full, it loses no calls and delays them all alike.
+            let is_queue = loss(&total) < 0.15 && total.variation() < MAX_VARIATION;
+            (is_queue && total.span >= patience / 8).then_some(windows)
+        };
+        let climb = [stage(patience / 4..patience / 2)?, stage(patience / 2..patience * 7 / 8)?];
+        // A full queue that has kept delivering does not suddenly stop, unless something stalls.
+        let delivering: Tally = windows().filter(|it| loss(it) > 0.0 && it.late() > 0).sum();
+        if baseline.late() == 0 && delivering.span > patience {
+            return None;
+        }
+        let lossy = windows().enumerate().filter(|(_, it)| loss(it) > 0.15);
+        let plateau = windows().take(lossy.last()?.0.min(MAX_WINDOWS / 4)).sum();
+        Some((Capacity::from_windows(&climb.concat()), plateau))
     }
 }

@@ -1,12 +1,13 @@
 //! Adaptive concurrency limit of one method, as a sans-I/O state machine.
 //!
-//! The method has no limit until the [`detector`] sees calls miss their deadlines behind a queue
-//! that is hidden inside the handlers, such as the wait list of a connection pool. The
-//! [`controller`] then sets a limit, which moves that queue here.
+//! A call is *lost* if it misses its deadline or its caller gives up, and *patience* is the time
+//! after which that happens. The method has no limit until the [`detector`] or a [`pause`] shows
+//! that calls are lost behind a queue inside the handlers, such as the wait list of a connection
+//! pool. The [`controller`] then sets a limit, which moves that queue here.
 //!
-//! Guarantee: a new limit is a trial. It delays calls but rejects none, unless the queue overflows.
-//! Load is shed only after the trial has shown that less concurrency makes calls faster, and the
-//! controller has found the capacity. The limit is removed when no call was shed for six timeouts.
+//! Guarantee: a limit stays only while goodput is higher than it was without the limit, and rejects
+//! no call before that is measured, unless the queue overflows. A trial paces calls, however many
+//! are parked. While any call completes, it delays none by more than a third of its timeout.
 //!
 //! The queue serves the newest call first (adaptive LIFO), within the highest priority and the
 //! lightest flow, because the newest call has the most time left.
@@ -15,29 +16,36 @@
 
 // Netflix's concurrency-limits, Envoy and brpc always limit, and infer a queue from rising latency.
 // That would throttle long polls and methods whose latency varies, and so fail programs that work.
-// nebula knows each call's deadline, so it waits until calls miss theirs, and then tests whether
-// less concurrency makes them faster. The cost is a slower reaction. Each method has its own limit,
-// because one latency signal cannot describe a mix of cheap and expensive methods.
+// nebula waits until goodput has fallen, when a wrong limit has little left to harm. The cost is a
+// slower reaction. Each method has its own limit, because one latency signal cannot describe a mix
+// of cheap and expensive methods.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod capacity;
 mod controller;
 mod detector;
+mod pause;
 #[cfg(test)]
 mod sim;
+mod tally;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use self::controller::{Controller, Verdict};
-use self::detector::Detector;
+use self::controller::Controller;
+use self::detector::{Collapse, Detector};
+use self::pause::Pause;
+use self::tally::Tally;
 use super::fair_queue::{FairQueue, Rivals};
 use super::flow::Flow;
 
-/// While load is shed, a call of the heaviest flow waits for at most this many times the unloaded
-/// latency.
-const MAX_WAIT_FACTOR: u32 = 16;
+/// The highest coefficient of variation of the latencies of calls that share a long queue.
+const MAX_VARIATION: f64 = 0.45;
+
+/// The longest cooldown after a pause or a limit that was in vain, as a multiple of the patience.
+const MAX_COOLDOWN: u32 = 64;
 
 /// A call is starved if it overruns its deadline by more than this, and by more than a tenth of its
 /// timeout.
@@ -53,17 +61,14 @@ pub(super) struct Ticket {
     /// The time that the call had left when it arrived.
     timeout: Duration,
     deadline: Duration,
-    /// The number of calls in flight when the call started, including itself.
-    concurrency: usize,
-    /// The controller's round that measures this call, if any.
-    round: Option<u64>,
+    /// Calls are numbered in the order in which they start.
+    number: u64,
 }
 
 impl Ticket {
     /// Classifies a call that ends now. Returns `outcome`, unless the call has reached its
-    /// deadline, which may have been `extended`. Ending just before the deadline also counts as a
-    /// miss, because the caller's cancellation or the timeout of a nested call can fire slightly
-    /// early.
+    /// deadline, which may have been `extended`. A cancellation just before the deadline also counts
+    /// as a miss, because the caller's timer can fire slightly early.
     pub(super) fn outcome(
         &self,
         now: Duration,
@@ -71,10 +76,13 @@ impl Ticket {
         outcome: Outcome,
     ) -> Outcome {
         let deadline = extended.unwrap_or(self.deadline);
-        match now.saturating_sub(deadline) > MIN_STARVATION.max(self.timeout / 10) {
-            true => Outcome::Starved,
-            false if now.saturating_add(self.timeout / 50) >= deadline => Outcome::Missed,
-            false => outcome,
+        let margin = if outcome == Outcome::Cancelled { self.timeout / 50 } else { Duration::ZERO };
+        if now.saturating_sub(deadline) > MIN_STARVATION.max(self.timeout / 10) {
+            Outcome::Starved
+        } else if now.saturating_add(margin) >= deadline {
+            Outcome::Missed
+        } else {
+            outcome
         }
     }
 }
@@ -88,7 +96,7 @@ pub(super) enum Outcome {
     Missed,
     /// The call ended long after its deadline, because the CPU is saturated.
     Starved,
-    /// The caller gave up earlier, which says nothing about the latency.
+    /// The caller gave up or disconnected, or the call ended without a result.
     Cancelled,
 }
 
@@ -108,15 +116,24 @@ struct Waiting<T> {
     waiter: T,
 }
 
+enum State {
+    Unlimited,
+    Testing(Pause),
+    Limited(Box<Controller>),
+}
+
 /// The limit and the queue of a method. `T` wakes a queued call.
 pub(super) struct Limiter<T> {
     in_flight: usize,
+    started: u64,
     detector: Detector,
-    /// `None` while the method has no limit.
-    controller: Option<Controller>,
-    /// Round counter shared by successive controllers, so that a ticket from an earlier controller
-    /// never matches the current round.
-    rounds: u64,
+    state: State,
+    /// The number of pauses since the method was last free of suspicion, and the earliest time for
+    /// the next one.
+    pauses: u32,
+    next_pause: Duration,
+    /// The number of limits in a row that showed no gain.
+    failures: u32,
     queue: FairQueue<Waiting<T>>,
     /// The queue's capacity while no load is shed.
     max_queued: usize,
@@ -127,23 +144,35 @@ impl<T> Limiter<T> {
     pub(super) fn new(max_queued: usize) -> Self {
         Self {
             in_flight: 0,
+            started: 0,
             detector: Detector::default(),
-            controller: None,
-            rounds: 0,
+            state: State::Unlimited,
+            pauses: 0,
+            failures: 0,
+            next_pause: Duration::ZERO,
             queue: FairQueue::new(),
             max_queued,
             evicted: Vec::new(),
         }
     }
 
+    fn controller(&self) -> Option<&Controller> {
+        if let State::Limited(controller) = &self.state { Some(controller) } else { None }
+    }
+
     /// The current limit, if there is one.
     pub(super) fn limit(&self) -> Option<usize> {
-        self.controller.as_ref().map(Controller::limit)
+        self.controller().map(Controller::limit)
+    }
+
+    /// Whether every call must go through [`arrive`](Self::arrive).
+    pub(super) fn is_engaged(&self) -> bool {
+        !matches!(self.state, State::Unlimited) || self.detector.is_watching()
     }
 
     /// Whether calls are limited, or much slower than usual.
     pub(super) fn is_congested(&self) -> bool {
-        self.controller.is_some() || self.detector.is_slow()
+        self.controller().is_some() || self.detector.is_slow()
     }
 
     pub(super) fn expire_slowness(&mut self, now: Duration) {
@@ -154,24 +183,30 @@ impl<T> Limiter<T> {
         self.queue.len()
     }
 
+    /// When to call [`decided`](Self::decided) for a queued call, if nothing else happens.
+    pub(super) fn next_tick(&self, now: Duration, number: u64) -> Duration {
+        match (&self.state, self.queue.get(number)) {
+            (State::Testing(pause), Some(call)) => pause.release_time(call.arrived),
+            (State::Limited(controller), Some(_)) => now + controller.patience() / 8,
+            // The decision is on its way.
+            _ => now + MAX_TIMEOUT,
+        }
+    }
+
     /// Records a call that starts regardless of the limit.
     pub(super) fn start(&mut self, now: Duration, timeout: Duration) -> Ticket {
         self.in_flight += 1;
-        let round = match &mut self.controller {
-            Some(controller) => controller.sample(now),
-            None => {
-                self.detector.started(now, self.in_flight);
-                None
-            }
-        };
+        self.started += 1;
+        self.detector.started();
         let timeout = timeout.min(MAX_TIMEOUT);
-        Ticket {
-            started: now,
-            timeout,
-            deadline: now + timeout,
-            concurrency: self.in_flight,
-            round,
+        let ticket =
+            Ticket { started: now, timeout, deadline: now + timeout, number: self.started };
+        match &mut self.state {
+            State::Unlimited => {}
+            State::Testing(pause) => pause.started(ticket),
+            State::Limited(controller) => controller.started(ticket),
         }
+        ticket
     }
 
     /// Starts, queues or rejects a call that has `timeout` left. Call [`decided`](Self::decided)
@@ -183,26 +218,45 @@ impl<T> Limiter<T> {
         timeout: Duration,
         waiter: impl FnOnce() -> T,
     ) -> Arrival {
-        if self.controller.as_ref().is_some_and(|controller| controller.is_obsolete(now)) {
-            self.controller = None;
-            self.detector.restart(now, true);
-        }
-        let Some(controller) = self.controller.as_mut().filter(|it| self.in_flight >= it.limit())
-        else {
-            return Arrival::Start(self.start(now, timeout));
-        };
-        let capacity = controller.queue_capacity().min(self.max_queued);
-        if self.queue.len() >= capacity {
-            controller.note_shed(now);
-            let rival = self.queue.victims(flow, 1, Rivals::Any).and_then(|mut all| all.pop());
-            let victim = rival.or_else(|| self.queue.oldest_in(flow));
-            match victim.and_then(|victim| self.queue.remove(victim)) {
-                Some(victim) => self.evicted.push(victim.waiter),
-                None => return Arrival::Rejected { retry_after: self.retry_after() },
+        self.tick(now);
+        let must_wait = match &mut self.state {
+            State::Unlimited => false,
+            State::Testing(pause) => {
+                let delay = pause.release_time(now) - now;
+                !delay.is_zero()
+                    && delay <= max_delay(timeout, pause.collapse.baseline.patience())
+                    && self.queue.len() < self.max_queued
             }
+            State::Limited(controller) => {
+                let must_wait = (!controller.may_start(now) || self.queue.len() > 0)
+                    && controller.max_delay(timeout) != Some(Duration::ZERO);
+                controller.arrived(now, must_wait);
+                must_wait
+            }
+        };
+        if !must_wait {
+            return Arrival::Start(self.start(now, timeout));
+        }
+        if !self.make_space(flow) {
+            return Arrival::Rejected { retry_after: self.retry_after() };
         }
         let waiting = Waiting { arrived: now, timeout, waiter: waiter() };
         Arrival::Queued(self.queue.push(Some(flow), waiting))
+    }
+
+    /// Evicts a call if the queue is full. Returns whether a call of `flow` may queue.
+    fn make_space(&mut self, flow: Flow) -> bool {
+        let State::Limited(controller) = &mut self.state else { return true };
+        let (capacity, _) = controller.queue_bounds();
+        if self.queue.len() < capacity.min(self.max_queued) {
+            return true;
+        }
+        controller.note_shed();
+        let rival = self.queue.victims(flow, 1, Rivals::Any).and_then(|mut all| all.pop());
+        let victim = rival.or_else(|| self.queue.oldest_in(flow));
+        let Some(victim) = victim.and_then(|victim| self.leave(victim)) else { return false };
+        self.evicted.push(victim);
+        true
     }
 
     /// Removes a queued call that no longer waits.
@@ -212,36 +266,89 @@ impl<T> Limiter<T> {
 
     /// Records the end of a running call. Call [`decided`](Self::decided) afterwards.
     pub(super) fn end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
-        match &mut self.controller {
-            None => {
-                if let Some(trial) = self.detector.ended(now, ticket, outcome, self.in_flight) {
-                    self.controller = Some(Controller::new(now, trial, self.rounds + 1));
-                }
-            }
-            Some(controller) => {
-                let verdict = controller.ended(now, ticket, outcome);
-                self.rounds = controller.round();
-                if let Some(verdict) = verdict {
-                    self.controller = None;
-                    match verdict {
-                        Verdict::NotOverloaded => self.detector.refute(now, ticket.timeout),
-                        Verdict::Inconclusive => self.detector.restart(now, false),
-                    }
-                }
-            }
-        }
         self.in_flight -= 1;
+        match &mut self.state {
+            State::Unlimited => {}
+            State::Testing(pause) => pause.ended(now, ticket, outcome),
+            State::Limited(controller) => return controller.ended(now, ticket, outcome),
+        }
+        let Some(collapse) = self.detector.ended(now, ticket, outcome, self.in_flight) else {
+            return;
+        };
+        let (collapse, capacity) = match &self.state {
+            State::Testing(pause) if pause.capacity().is_some() => {
+                (pause.collapse, pause.capacity())
+            }
+            _ => (collapse, collapse.capacity),
+        };
+        if let Some(capacity) = capacity {
+            if !collapse.is_worth_limiting(capacity) {
+                return;
+            }
+            self.state = State::Limited(Box::new(Controller::new(now, collapse, capacity)));
+        } else if matches!(self.state, State::Unlimited) && now >= self.next_pause {
+            self.pause(now, collapse);
+        }
+    }
+
+    fn pause(&mut self, now: Duration, collapse: Collapse) {
+        let patience = collapse.baseline.patience();
+        let is_new_stall = now > self.next_pause + patience * 4;
+        self.pauses = if is_new_stall { 0 } else { self.pauses.saturating_add(1) };
+        // Long polls may stay idle for ever, so pauses become rarer.
+        let backoff = patience * self.pauses.saturating_sub(7).saturating_pow(2).min(MAX_COOLDOWN);
+        self.next_pause = now + backoff.max(cooldown(&collapse.baseline) / 2);
+        self.state = State::Testing(Pause::new(now, collapse));
+    }
+
+    /// Ends a test or a limit whose time has come.
+    fn tick(&mut self, now: Duration) {
+        match &mut self.state {
+            State::Testing(pause) if pause.has_expired(now) => {
+                if pause.has_bystanders {
+                    let cooldown = pause.collapse.baseline.patience() * MAX_COOLDOWN / 4;
+                    self.next_pause = self.next_pause.max(now + cooldown);
+                }
+                self.state = State::Unlimited;
+            }
+            State::Limited(controller) => {
+                if controller.tick(now) {
+                    return;
+                }
+                self.failures =
+                    if controller.is_confirmed() { 0 } else { (self.failures + 1).min(3) };
+                let cooldown = cooldown(controller.baseline()) * self.failures.pow(3) / 27;
+                // Under a slight overload, a trial can fail by chance and is worth repeating.
+                let baseline = controller.baseline();
+                if self.failures == 0 || baseline.share(baseline.completed) < 0.3 {
+                    self.detector.forget_climb();
+                }
+                self.detector.resume(now, cooldown);
+                self.state = State::Unlimited;
+            }
+            _ => {}
+        }
     }
 
     /// Returns the next queued call that may start, or that is rejected with a `retry_after`.
     pub(super) fn decided(&mut self, now: Duration) -> Option<(T, Result<Ticket, Duration>)> {
+        self.tick(now);
         if let Some(waiter) = self.evicted.pop().or_else(|| self.pop_stale(now)) {
             return Some((waiter, Err(self.retry_after())));
         }
-        let next = match self.limit() {
-            Some(limit) if self.in_flight >= limit => return None,
-            Some(_) => self.queue.pop_fair()?,
-            None => self.queue.pop_oldest()?,
+        let next = match &self.state {
+            State::Testing(pause) if now < pause.release_time(self.queue.newest()?.arrived) => {
+                return None;
+            }
+            State::Limited(controller) if controller.may_start(now) => self.queue.pop_fair()?,
+            State::Limited(controller) => {
+                let oldest = self.queue.oldest()?;
+                if now < oldest.arrived + controller.max_delay(oldest.timeout)? {
+                    return None;
+                }
+                self.queue.pop_oldest()?
+            }
+            _ => self.queue.pop_newest()?,
         };
         let mut ticket = self.start(now, next.timeout);
         ticket.deadline = next.arrived + ticket.timeout;
@@ -250,59 +357,34 @@ impl<T> Limiter<T> {
 
     /// Removes the oldest call if load is shed and that call has waited too long.
     fn pop_stale(&mut self, now: Duration) -> Option<T> {
-        let (controller, oldest) = (self.controller.as_mut()?, self.queue.oldest()?);
+        let State::Limited(controller) = &mut self.state else { return None };
+        let oldest = self.queue.oldest().filter(|_| controller.is_confirmed())?;
+        let latency = controller.latency();
+        let (_, max_wait) = controller.queue_bounds();
         let waited = now.saturating_sub(oldest.arrived);
-        // A light flow has not caused the backlog, so it may use half of its timeout.
-        let may_wait = waited <= oldest.timeout / 2
-            && (waited <= controller.unloaded_latency()? * MAX_WAIT_FACTOR
-                || self.queue.oldest_has_rival());
-        if may_wait || !controller.sheds_load() {
+        // A light flow has not caused the backlog, so it may use half of its spare time.
+        if waited <= oldest.timeout.min(controller.patience()).saturating_sub(latency) / 2
+            && (waited <= max_wait || self.queue.oldest_has_rival())
+        {
             return None;
         }
-        controller.note_shed(now);
+        controller.note_shed();
         self.queue.pop_oldest().map(|waiting| waiting.waiter)
     }
 
     /// Estimates the time until the running calls have finished.
     fn retry_after(&self) -> Duration {
-        let latency = self.controller.as_ref().and_then(Controller::unloaded_latency);
-        latency.unwrap_or(Duration::from_secs(1))
+        self.controller().map_or(Duration::ZERO, Controller::latency)
     }
 }
 
-/// Call counts and total run times, by outcome.
-#[derive(Clone, Copy, Debug, Default)]
-struct Tally {
-    completed: u32,
-    missed: u32,
-    /// The misses that were starved.
-    starved: u32,
-    useful: Duration,
-    wasted: Duration,
+/// How long an experiment may delay a call. A call with a short timeout is not delayed, because it
+/// either bypasses the hidden queue or expires there without using the bottleneck.
+fn max_delay(timeout: Duration, patience: Duration) -> Duration {
+    if timeout < patience / 2 { Duration::ZERO } else { timeout.min(patience) / 3 }
 }
 
-impl Tally {
-    fn add(&mut self, outcome: Outcome, took: Duration) {
-        let (count, time) = match outcome {
-            Outcome::Completed => (&mut self.completed, &mut self.useful),
-            Outcome::Missed | Outcome::Starved => (&mut self.missed, &mut self.wasted),
-            Outcome::Cancelled => return,
-        };
-        *count = count.saturating_add(1);
-        *time = time.saturating_add(took);
-        self.starved = self.starved.saturating_add(u32::from(outcome == Outcome::Starved));
-    }
-
-    fn count(&self) -> u32 {
-        self.completed.saturating_add(self.missed)
-    }
-
-    fn mean_latency(&self) -> Duration {
-        self.useful.saturating_add(self.wasted) / self.count().max(1)
-    }
-
-    /// Whether most of the time went into calls that missed their deadlines.
-    fn is_collapsed(&self) -> bool {
-        self.wasted > self.useful
-    }
+/// The time between experiments. The more calls complete, the more an experiment can cost.
+fn cooldown(baseline: &Tally) -> Duration {
+    (baseline.patience() * MAX_COOLDOWN).mul_f64(baseline.share(baseline.completed))
 }

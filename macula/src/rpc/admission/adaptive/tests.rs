@@ -1,4 +1,4 @@
-//! CPU starvation, which the simulation's pool does not model.
+//! What the simulation's pool does not model: CPU starvation, and calls that never end.
 
 use super::*;
 
@@ -18,9 +18,14 @@ fn after_ends(times: impl IntoIterator<Item = u64>) -> Limiter<()> {
     limiter
 }
 
+/// Timers fire ever later, until 3 s.
+fn starved() -> Limiter<()> {
+    after_ends((1200..3000).step_by(20))
+}
+
 #[test]
 fn only_timers_that_fire_late_repeatedly_start_a_trial() {
-    assert_eq!(after_ends([1200, 1400, 1600]).limit(), Some(4));
+    assert!(starved().limit().is_some());
     assert_eq!(after_ends(1000..1050).limit(), None, "long polls time out punctually");
     assert_eq!(after_ends([9000; 50]).limit(), None, "the process was paused");
 }
@@ -36,16 +41,17 @@ fn extended_deadline_is_no_starvation() {
 }
 
 #[test]
-fn trial_outlasts_a_backlog_of_cpu_work_even_if_a_call_never_ends() {
-    let mut limiter = after_ends([1200, 1400, 1600]);
-    let _stuck = limiter.start(at(2000), TIMEOUT);
-    // While the backlog drains, one call in eight succeeds.
-    for call in 0..80 {
-        let began = at(2000 + call * 250);
-        let (ticket, now) =
-            (limiter.start(began, TIMEOUT), began + at(if call % 8 == 7 { 900 } else { 1000 }));
-        limiter.end(now, ticket, ticket.outcome(now, None, Outcome::Completed));
-        assert!(!limiter.controller.as_ref().unwrap().is_obsolete(now), "call {call}");
+fn trial_keeps_starting_calls_although_none_ends_and_then_expires() {
+    let mut limiter = starved();
+    for second in 3..40 {
+        let before = limiter.in_flight;
+        for now in (0..20).map(|call| at(second * 1000 + call * 50)) {
+            limiter.arrive(now, Flow::default(), TIMEOUT, || ());
+            while let Some(((), decision)) = limiter.decided(now) {
+                assert!(decision.is_ok(), "a trial must reject no call");
+            }
+        }
+        assert!(limiter.in_flight > before, "no call started in second {second}");
     }
-    assert_eq!(limiter.limit(), Some(4));
+    assert_eq!((limiter.limit(), limiter.queued()), (None, 0));
 }

@@ -1,0 +1,113 @@
+//! Counts of ended calls.
+
+use std::iter::Sum;
+use std::ops::AddAssign;
+use std::time::Duration;
+
+use super::Outcome;
+
+/// The calls that ended within `span`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tally {
+    pub(super) span: Duration,
+    /// The calls that started within `span`, whether or not they have ended.
+    pub(super) started: u32,
+    pub(super) completed: u32,
+    /// The completed calls that took less than half of the callers' patience. While other calls are
+    /// lost behind a queue, these have bypassed it.
+    pub(super) prompt: u32,
+    pub(super) lost: u32,
+    /// The lost calls that were starved.
+    pub(super) starved: u32,
+    /// The run times of the completed and of the lost calls.
+    useful: RunTimes,
+    wasted: RunTimes,
+}
+
+/// Sums of run times and of their squares, in seconds.
+#[derive(Clone, Copy, Debug, Default)]
+struct RunTimes {
+    sum: f64,
+    squares: f64,
+}
+
+impl Tally {
+    pub(super) fn add(&mut self, outcome: Outcome, took: Duration, patience: Duration) {
+        let time = RunTimes { sum: took.as_secs_f64(), squares: took.as_secs_f64().powi(2) };
+        *self += if outcome == Outcome::Completed {
+            let prompt = (took < patience / 2).into();
+            Self { completed: 1, prompt, useful: time, ..Self::default() }
+        } else {
+            let starved = (outcome == Outcome::Starved).into();
+            Self { lost: 1, starved, wasted: time, ..Self::default() }
+        };
+    }
+
+    pub(super) fn count(&self) -> u32 {
+        self.completed.saturating_add(self.lost)
+    }
+
+    /// Returns `calls` as a fraction of all calls.
+    pub(super) fn share(&self, calls: u32) -> f64 {
+        f64::from(calls) / f64::from(self.count().max(1))
+    }
+
+    /// Returns `calls` per second.
+    pub(super) fn rate(&self, calls: u32) -> f64 {
+        f64::from(calls) / self.span.as_secs_f64().max(1e-6)
+    }
+
+    pub(super) fn goodput(&self) -> f64 {
+        self.rate(self.completed)
+    }
+
+    /// The completed calls that were not prompt.
+    pub(super) fn late(&self) -> u32 {
+        self.completed - self.prompt
+    }
+
+    /// The mean latency of the completed calls, or zero.
+    pub(super) fn latency(&self) -> Duration {
+        seconds(self.useful.sum / f64::from(self.completed))
+    }
+
+    /// The coefficient of variation of the latency, or zero.
+    pub(super) fn variation(&self) -> f64 {
+        let ratio = self.useful.squares * f64::from(self.completed) / self.useful.sum.powi(2);
+        (ratio - 1.0).max(0.0).sqrt()
+    }
+
+    /// The mean time after which the lost calls were given up, or zero. It is weighted by time,
+    /// because the most patient callers determine the length of a queue.
+    pub(super) fn patience(&self) -> Duration {
+        seconds(self.wasted.squares / self.wasted.sum)
+    }
+}
+
+impl Sum for Tally {
+    fn sum<I: Iterator<Item = Self>>(tallies: I) -> Self {
+        let mut total = Self::default();
+        tallies.for_each(|tally| total += tally);
+        total
+    }
+}
+
+impl AddAssign for Tally {
+    fn add_assign(&mut self, other: Self) {
+        self.span = self.span.saturating_add(other.span);
+        self.started = self.started.saturating_add(other.started);
+        self.completed = self.completed.saturating_add(other.completed);
+        self.prompt = self.prompt.saturating_add(other.prompt);
+        self.lost = self.lost.saturating_add(other.lost);
+        self.starved = self.starved.saturating_add(other.starved);
+        for (own, other) in [(&mut self.useful, other.useful), (&mut self.wasted, other.wasted)] {
+            own.sum += other.sum;
+            own.squares += other.squares;
+        }
+    }
+}
+
+/// The mean of no calls is not a number, and becomes zero.
+fn seconds(mean: f64) -> Duration {
+    Duration::try_from_secs_f64(mean).unwrap_or_default()
+}

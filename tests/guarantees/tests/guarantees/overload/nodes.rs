@@ -1,0 +1,76 @@
+//! Runs a workload on a cluster.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use nebula::prelude::*;
+
+use super::run::Run;
+use super::workload::Workload;
+
+/// Both methods take the index of a call and its nesting depth, and return whether it succeeded.
+#[service(global)]
+trait Mixed {
+    #[api]
+    async fn even(&self, call: usize, depth: usize) -> bool;
+    #[api]
+    async fn odd(&self, call: usize, depth: usize) -> bool;
+}
+
+#[derive(Clone)]
+struct Sender {
+    run: Arc<Run>,
+    client: MixedClient,
+}
+
+impl Sender {
+    async fn send(self, call: usize, depth: usize, timeout: Duration) -> bool {
+        let result = if (self.run.class(call).method + depth).is_multiple_of(2) {
+            self.client.even(call, depth).timeout(timeout).await
+        } else {
+            self.client.odd(call, depth).timeout(timeout).await
+        };
+        result == Ok(true)
+    }
+}
+
+#[derive(Default)]
+struct Replica(OnceLock<Sender>);
+
+impl Mixed for Replica {
+    async fn even(&self, call: usize, depth: usize) -> bool {
+        let sender = self.0.get().unwrap();
+        if depth < sender.run.class(call).depth {
+            // The inherited deadline is earlier.
+            return sender.clone().send(call, depth + 1, Duration::from_secs(3600)).await;
+        }
+        sender.run.handle(call).await;
+        true
+    }
+
+    async fn odd(&self, call: usize, depth: usize) -> bool {
+        self.even(call, depth).await
+    }
+}
+
+/// Returns which calls succeeded.
+pub(super) fn run(workload: &Workload, is_protected: bool) -> Vec<bool> {
+    nebula::testing::run(workload.seed, async |mut cluster| {
+        let configure = move |node: nebula::NodeBuilder| node.overload_protection(is_protected);
+        let mut replicas = Vec::new();
+        for number in 0..workload.replicas {
+            let replica = Arc::new(Replica::default());
+            let node = cluster.node(format!("app-{number}")).with(configure);
+            replicas.push((node.serve(replica.clone()).start().await, replica));
+        }
+        let web = cluster.node("web").with(configure).start().await;
+        cluster.settle().await;
+        let run = Arc::new(Run::new(workload));
+        let sender = |node: &Node| Sender { run: run.clone(), client: MixedClient::new(node) };
+        for (node, replica) in &replicas {
+            replica.0.get_or_init(|| sender(node));
+        }
+        let sender = sender(&web);
+        run.offer(|call, timeout| sender.clone().send(call, 0, timeout)).await
+    })
+}
