@@ -28,6 +28,11 @@ pub(crate) async fn call(
     output: Output,
 ) -> CommandResult {
     let options = &command.multicast;
+    if options.require_all && command.method.service.ends_with("@*") {
+        let advice =
+            "`--require-all` cannot check other clusters; use `--quorum` with their number";
+        return Err(CommandError::Usage(advice.into()));
+    }
     if options.is_multicast() {
         let missing = missing_nodes(node, &request, command).await;
         report_missing(missing, options).map_err(|text| {

@@ -176,6 +176,9 @@ fn selectors() -> Vec<Vec<u8>> {
 
 fn topology(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
+    if let Ok(topology) = Topology::from_lines(text) {
+        assert_eq!(Topology::from_lines(&topology.to_lines()).ok(), Some(topology));
+    }
     match Topology::from_toml(text) {
         Ok(topology) => assert!(topology.names().all(|name| topology.contains(name))),
         Err(error) => assert!(!error.to_string().is_empty()),
@@ -188,6 +191,7 @@ fn topologies() -> Vec<Vec<u8>> {
         "[nodes]\ndb-1 = ['db']\n# a comment\n",
         "nodes = { a = [\"x\"] }\n",
         "[nodes]\na = 3\n",
+        "a\nb@h db eu\n",
     ];
     texts.map(|text| text.as_bytes().to_vec()).into()
 }

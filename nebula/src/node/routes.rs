@@ -145,7 +145,7 @@ impl Node {
     ///
     /// The topology is validated as in [`start`](crate::NodeBuilder::start) and takes effect
     /// immediately, and its hash is announced to all other nodes. This node rejects a
-    /// [`majority`](crate::call::majority) call over nodes whose topology differs
+    /// [`majority`](crate::call::majority) call over nodes whose topology has other voters
     /// ([`TopologyMismatch`](crate::QuorumError::TopologyMismatch)), so reload the same topology on
     /// all nodes, in any order. To change the tags of a node, restart it.
     ///
