@@ -63,14 +63,18 @@ pub(super) fn run(workload: &Workload, is_protected: bool) -> Vec<bool> {
             let node = cluster.node(format!("app-{number}")).with(configure);
             replicas.push((node.serve(replica.clone()).start().await, replica));
         }
-        let web = cluster.node("web").with(configure).start().await;
+        let web = if workload.is_remote {
+            Some(cluster.node("web").with(configure).start().await)
+        } else {
+            None
+        };
         cluster.settle().await;
         let run = Arc::new(Run::new(workload));
         let sender = |node: &Node| Sender { run: run.clone(), client: MixedClient::new(node) };
         for (node, replica) in &replicas {
             replica.0.get_or_init(|| sender(node));
         }
-        let sender = sender(&web);
+        let sender = sender(web.as_ref().unwrap_or(&replicas[0].0));
         run.offer(|call, timeout| sender.clone().send(call, 0, timeout)).await
     })
 }

@@ -24,7 +24,14 @@ fn class(part: Part, rate: f64, from: f64, to: f64) -> Class {
 }
 
 fn workload(classes: impl Into<Vec<Class>>) -> Workload {
-    Workload { seed: 1, replicas: 1, pool: POOL, stall: 0.0..0.0, classes: classes.into() }
+    Workload {
+        seed: 1,
+        replicas: 1,
+        is_remote: true,
+        pool: POOL,
+        stall: 0.0..0.0,
+        classes: classes.into(),
+    }
 }
 
 /// The numbers of successes and of failures among the calls of the first class after `from`.

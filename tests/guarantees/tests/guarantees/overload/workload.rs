@@ -70,6 +70,8 @@ pub(super) struct Workload {
     pub(super) seed: u64,
     /// The number of providers, which share all resources.
     pub(super) replicas: usize,
+    /// Whether the caller has its own node. Local calls cost a fraction of the CPU time.
+    pub(super) is_remote: bool,
     pub(super) pool: usize,
     /// Handlers that start during this time wait for its end.
     pub(super) stall: Range<f64>,
@@ -111,7 +113,9 @@ impl Workload {
             }
         }
         classes.retain(|class| !class.active.is_empty());
-        Self { seed, replicas: pick(rng, &[1, 1, 1, 2]), pool, stall, classes }
+        let replicas = pick(rng, &[1, 1, 1, 2]);
+        let is_remote = replicas > 1 || rng.random_ratio(1, 8);
+        Self { seed, replicas, is_remote, pool, stall, classes }
     }
 
     /// All calls, in the order of their arrival.
