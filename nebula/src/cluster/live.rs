@@ -50,7 +50,8 @@ pub(crate) struct LiveCluster {
     /// Changes with each snapshot.
     #[cfg(feature = "testing")]
     pub(crate) refreshed: tokio::sync::watch::Sender<()>,
-    /// Incremented whenever a roster may have changed.
+    /// Incremented whenever a roster may have changed, and at least every second, so that failed
+    /// fetches of topologies are retried.
     revision: watch::Sender<u64>,
     pub(crate) topologies: PeerTopologies,
     /// When this node first had a peer.

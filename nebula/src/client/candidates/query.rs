@@ -17,7 +17,7 @@ use crate::client::calling_node::CallingNode;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter, served_keys};
 use crate::client::reply::NodeRef;
-use crate::cluster::VersionRequirement;
+use crate::cluster::{VersionRequirement, short_name};
 use crate::contract::method::SignatureKey;
 use crate::contract::{DIAGNOSTICS_SERVICE, ServiceInfo};
 use crate::service::served::ServedService;
@@ -46,9 +46,11 @@ impl TargetFilter {
             Self::AnyNode | Self::PickPending => None,
             Self::Selector(selector) => selector.rejecting_clause(&record.name, &record.tags),
             Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
-            Self::Among(set) => {
-                (!set.contains(&record.name)).then(|| "is not in the replica set".to_owned())
+            Self::Among(set) if set.contains(&record.name) => None,
+            Self::Among(set) if set.contains(short_name(&record.name)) => {
+                Some("is listed by its short name, but `among` needs the full name".to_owned())
             }
+            Self::Among(_) => Some("is not in the replica set".to_owned()),
             Self::Picked(ids) => (!ids.contains(&record.node)).then(|| "was not picked".to_owned()),
         }
     }

@@ -68,6 +68,24 @@ fn majority_is_rejected_while_the_topology_cannot_be_fetched() {
 }
 
 #[test]
+fn failed_fetch_is_retried_although_no_record_changes() {
+    run(1, async |mut cluster| {
+        let nodes = declared(&mut cluster, names([0])).await;
+        // Until the reload, the reply does not match the announced hash.
+        let next = topology().node("app-005", ["db"]).unwrap();
+        nodes[0].mesh().set_topology(Some(next.hash().to_bytes())).unwrap();
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        let admin = AdminClient::new(&web);
+        let (result, ()) = tokio::join!(admin.value().quorum(majority()), async {
+            sleep(ms(1500)).await;
+            nodes[0].reload_topology(next).unwrap();
+        });
+        assert_eq!(rejection(result), (1, 4));
+    });
+}
+
+#[test]
 fn topology_keeps_its_wire_format() {
     run(1, async |mut cluster| {
         let fleet = Fleet::start(&mut cluster, &[1]).await;
