@@ -74,6 +74,10 @@ pub(crate) struct BridgeCommand {
     #[arg(long, alias = "limit", value_name = "BYTES")]
     #[arg(default_value_t = Quota::default().bytes_per_second)]
     max_bytes_per_second: u64,
+    /// Turn off overload protection in this cluster: one method may use a whole quota, and a slow
+    /// subscriber slows down an import instead of missing events
+    #[arg(long)]
+    no_overload_protection: bool,
     #[command(flatten)]
     node: NodeOptions,
 }
@@ -102,6 +106,7 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     };
     let inner = member("bridge", &target, &command.node);
     let inner = listen.into_iter().fold(inner, NodeBuilder::listen);
+    let inner = inner.overload_protection(!command.no_overload_protection);
     let mut quota = Quota::default();
     (quota.calls, quota.bytes_per_second) = (command.max_calls, command.max_bytes_per_second);
     let bridge = Bridge::builder(&command.cluster, inner, outer).quota(quota);

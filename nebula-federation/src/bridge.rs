@@ -162,7 +162,8 @@ impl BridgeBuilder {
                 return Err(error);
             }
             warn_of_unproved_audiences(&outer, [&services, &events]);
-            let (usages, [closing, stopping]) = (Usages::new(quota), Default::default());
+            let usages = Usages::new(quota, nebula::bridging::has_overload_protection(&inner));
+            let [closing, stopping] = Default::default();
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
             let stop_tasks = state.stopping.clone().drop_guard();
             let exports = Exports::new(&state.cluster, [&services, &events]);

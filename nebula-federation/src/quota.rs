@@ -21,6 +21,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 ///
 /// A call over the quota is rejected as overloaded, and has not run. Streams and events are
 /// throttled. Methods and event types share the quota fairly, so a heavy one is limited first.
+/// If the inner node has no [overload protection](nebula::NodeBuilder::overload_protection), the
+/// quota is first come, first served.
 ///
 /// ```
 /// let mut quota = nebula_federation::Quota::default();
@@ -67,6 +69,7 @@ impl Flow {
 /// The quota usage of one remote cluster.
 #[derive(Debug)]
 pub(crate) struct Usage {
+    is_fair: bool,
     slots: Mutex<Slots>,
     bandwidth: Mutex<Bandwidth>,
 }
@@ -93,10 +96,11 @@ impl Drop for Permit {
 }
 
 impl Usage {
-    fn new(quota: Quota, now: Instant) -> Self {
+    fn new(quota: Quota, is_fair: bool, now: Instant) -> Self {
         Self {
+            is_fair,
             slots: Mutex::new(Slots { free: quota.calls, used: BTreeMap::new() }),
-            bandwidth: Mutex::new(Bandwidth::new(quota.bytes_per_second, now)),
+            bandwidth: Mutex::new(Bandwidth::new(quota.bytes_per_second, is_fair, now)),
         }
     }
 
@@ -121,7 +125,7 @@ impl Usage {
     pub(crate) fn begin(self: &Arc<Self>, flow: Flow) -> Option<Permit> {
         let Slots { free, used } = &mut *self.slots.lock();
         let used = used.entry(flow).or_default();
-        if *used >= free.saturating_mul(SLOTS_PER_FREE_SLOT) {
+        if *free == 0 || (self.is_fair && *used >= free.saturating_mul(SLOTS_PER_FREE_SLOT)) {
             return None;
         }
         *used += 1;
@@ -152,12 +156,13 @@ impl Usage {
 #[derive(Debug)]
 pub(crate) struct Usages {
     quota: Quota,
+    is_fair: bool,
     clusters: Mutex<BTreeMap<String, Arc<Usage>>>,
 }
 
 impl Usages {
-    pub(crate) fn new(quota: Quota) -> Self {
-        Self { quota, clusters: Mutex::default() }
+    pub(crate) fn new(quota: Quota, is_fair: bool) -> Self {
+        Self { quota, is_fair, clusters: Mutex::default() }
     }
 
     pub(crate) fn for_cluster(&self, cluster: &str, now: Instant) -> Arc<Usage> {
@@ -165,7 +170,7 @@ impl Usages {
         if let Some(usage) = clusters.get(cluster) {
             return Arc::clone(usage);
         }
-        let usage = Arc::new(Usage::new(self.quota, now));
+        let usage = Arc::new(Usage::new(self.quota, self.is_fair, now));
         clusters.insert(cluster.to_owned(), Arc::clone(&usage));
         usage
     }
@@ -189,7 +194,7 @@ mod tests {
     #[test]
     fn call_is_rejected_until_bandwidth_quota_refills() {
         let (usages, now) =
-            (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }), Instant::now());
+            (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }, true), Instant::now());
         assert!(usages.for_cluster("us", now).admit(FLOW, 3000, now).is_ok());
         usages.evict_idle(now + SECOND);
         assert_eq!(usages.for_cluster("us", now).admit(FLOW, 1, now + SECOND).unwrap_err(), SECOND);

@@ -33,3 +33,10 @@ pub fn forwarder(
 ) -> Forwarder {
     Forwarder::new(node.calls(), service, methods, is_last_hop)
 }
+
+/// Whether the node has [overload protection](crate::NodeBuilder::overload_protection). Not a
+/// stable API.
+#[doc(hidden)]
+pub fn has_overload_protection(node: &crate::Node) -> bool {
+    node.server().has_overload_protection
+}

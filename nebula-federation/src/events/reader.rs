@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use macula::sync::Mutex;
 use nebula::NodeId;
-use nebula::bridging::{Delivery, EventCursor, in_cluster};
+use nebula::bridging::{Delivery, EventCursor, has_overload_protection, in_cluster};
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents, PublishError};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +32,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 const EXPORTER_GRACE: Duration = Duration::from_secs(5);
 /// How long a subscribing node or a group with a full queue may delay the other receivers.
 const BACKPRESSURE: Duration = Duration::from_secs(2);
+/// Without overload protection, how long all full queues drop events after that wait has timed out.
+const BACKPRESSURE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Reads an import until `stop` is cancelled, and then stores a final checkpoint.
 pub(super) async fn run(
@@ -70,6 +72,8 @@ pub(super) struct Reader {
     /// Whether the retained events were republished since the takeover.
     has_retained: AtomicBool,
     failures: AtomicU32,
+    /// Until then, full queues drop events.
+    drops_until: Mutex<Instant>,
     flow: Flow,
 }
 
@@ -86,6 +90,7 @@ impl Reader {
             has_taken_over: AtomicBool::new(false),
             has_retained: AtomicBool::new(false),
             failures: AtomicU32::new(0),
+            drops_until: Mutex::new(Instant::now()),
             flow: Flow::from_event(&in_cluster(&import.event, &import.cluster)),
             bridge,
             import,
@@ -336,7 +341,12 @@ impl Reader {
     async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
         let mut event = event.clone();
         event.run = scoped_run(&self.import.cluster, event.run);
-        match self.events.republish(&event, delivery, BACKPRESSURE).await {
+        let drops = Instant::now() < *self.drops_until.lock();
+        let wait = if drops { Duration::ZERO } else { BACKPRESSURE };
+        match self.events.republish(&event, delivery, wait).await {
+            Ok(1..) if !has_overload_protection(&self.bridge.inner) => {
+                *self.drops_until.lock() = Instant::now() + BACKPRESSURE_PAUSE;
+            }
             // Subscribers learn of dropped events from their next batch.
             Ok(_) => {}
             // Reading it again would not help.

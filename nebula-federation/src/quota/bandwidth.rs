@@ -2,7 +2,7 @@
 //!
 //! Each flow has a debt: the time that its bytes take at the full rate. The flows with a debt split
 //! the rate and the burst allowance equally. So one flow can use the whole rate, and a flow that
-//! stays within its share never waits.
+//! stays within its share never waits. No flow waits while the total is within the burst allowance.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -18,14 +18,21 @@ const BURST: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Bandwidth {
     bytes_per_second: f64,
+    /// If not, every flow waits for the total debt.
+    is_fair: bool,
     /// In ascending order of debt.
     debts: Vec<(Flow, Duration)>,
     updated: Instant,
 }
 
 impl Bandwidth {
-    pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1) as f64, debts: Vec::new(), updated: now }
+    pub(super) fn new(bytes_per_second: u64, is_fair: bool, now: Instant) -> Self {
+        Self {
+            bytes_per_second: bytes_per_second.max(1) as f64,
+            is_fair,
+            debts: Vec::new(),
+            updated: now,
+        }
     }
 
     pub(super) fn burst_bytes(&self) -> usize {
@@ -46,8 +53,13 @@ impl Bandwidth {
         }
         let at = self.debts.partition_point(|(_, other)| *other < debt);
         self.debts.insert(at, (flow, debt));
+        let total: Duration = self.debts.iter().map(|(_, debt)| *debt).sum();
+        let total_wait = total.saturating_sub(BURST);
+        if !self.is_fair {
+            return total_wait;
+        }
         let excess = debt.saturating_sub(BURST / self.debts.len() as u32);
-        self.debts.iter().map(|(_, debt)| excess.min(*debt)).sum()
+        total_wait.min(self.debts.iter().map(|(_, debt)| excess.min(*debt)).sum())
     }
 
     /// Divides the elapsed time among the flows. What a small debt leaves goes to the larger ones.

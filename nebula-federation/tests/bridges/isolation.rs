@@ -1,17 +1,19 @@
 //! A heavy or stalled user of a bridge beside a healthy one in the same cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use nebula::prelude::*;
 use nebula::{event, stream};
-use nebula_federation::Quota;
+use nebula_federation::{Bridge, Quota};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{SECOND, World, offered};
+use crate::fixture::{OUTER, SECOND, World, offered};
 
 const RATE: usize = 100_000;
 
@@ -63,14 +65,29 @@ struct Scan(Bytes);
 #[derive(Debug, Deserialize, Serialize)]
 struct Alarm(u32);
 
+#[event(key = camera)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Frame {
+    camera: u32,
+    pixels: Bytes,
+}
+
 /// Returns a node that serves and publishes, and a node of the importing cluster.
 async fn start(world: &mut World, quota: Quota) -> (Node, Node) {
+    start_with(world, quota, true).await
+}
+
+async fn start_with(world: &mut World, quota: Quota, is_protected: bool) -> (Node, Node) {
     let office = world.node("hq", "office").serve(Disk).start().await.unwrap();
     let till = world.start("shop", "till").await;
-    let hq = world.bridge("hq", "hq").export(["Files"]).export_events(["Scan", "Alarm"]);
+    let mut bridge = |cluster| {
+        let inner = world.node(cluster, cluster).overload_protection(is_protected);
+        Bridge::builder(cluster, inner, world.node(OUTER, cluster))
+    };
+    let hq = bridge("hq").export(["Files"]).export_events(["Scan", "Alarm", "Frame"]);
     hq.quota(quota).start().await.unwrap();
-    let shop = world.bridge("shop", "shop").import(["Files@hq"]);
-    shop.import_events(["Scan@hq", "Alarm@hq"]).start().await.unwrap();
+    let shop = bridge("shop").import(["Files@hq"]);
+    shop.import_events(["Scan@hq", "Alarm@hq", "Frame@hq"]).start().await.unwrap();
     offered(&till, "Files@hq", 1).await;
     sleep(5 * SECOND).await;
     (office, till)
@@ -220,4 +237,75 @@ async fn subscriber_gets_every_event_beside_a_hung_queue_group() {
         .await
         .unwrap();
     assert_burst_arrives(&office, &till, SECOND / 50).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscriber_gets_every_event_beside_a_stalled_one_of_another_key() {
+    let mut world = World::new();
+    let (office, till) = start(&mut world, Quota::default()).await;
+    let neighbour = world.start("shop", "neighbour").await;
+    let _stalled = neighbour.subscribe::<Frame>().key(1_u32).buffer(2).lossless().await.unwrap();
+    let mut frames = till.subscribe::<Frame>().key(2_u32).await.unwrap();
+    sleep(SECOND).await;
+    for _ in 0..20 {
+        office.publish(Frame { camera: 1, pixels: vec![0; 500_000].into() }).await.unwrap();
+        office.publish(Frame { camera: 2, pixels: Bytes::new() }).await.unwrap();
+        timeout(3 * SECOND, frames.next()).await.expect("the event is late").unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_call_is_rejected_while_the_cluster_is_within_its_bandwidth() {
+    let (_office, till) = start(&mut World::new(), small_quota()).await;
+    let files = FilesClient::new(&till);
+    files.upload(chunks(RATE / 5).take(1)).await.unwrap();
+    files.read(RATE * 3 / 4).await.unwrap();
+    files.read(1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_overload_protection_one_method_gets_the_whole_quota() {
+    let (_office, till) = start_with(&mut World::new(), small_quota(), false).await;
+    let files = FilesClient::new(&till);
+    let calls = std::iter::repeat_n(files.clone(), 40);
+    let calls = JoinSet::from_iter(calls.map(|it| async move { it.hang().timeout(SECOND).await }));
+    let results = calls.join_all().await;
+    let admitted = results.iter().filter(|it| matches!(it, Err(CallError::Deadline(_))));
+    assert_eq!(admitted.count(), 32 - 3, "each imported event uses a slot");
+
+    sleep(SECOND).await;
+    files.read(10 * RATE).await.unwrap();
+    assert!(matches!(files.ping().await, Err(CallError::Overloaded { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_overload_protection_slow_subscriber_slows_down_the_import() {
+    let mut world = World::new();
+    let (office, till) = start_with(&mut world, Quota::default(), false).await;
+    let fast = world.start("shop", "fast").await;
+    let _scans = fast.subscribe::<Scan>().await.unwrap();
+    assert_burst_arrives(&office, &till, SECOND / 4).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_overload_protection_slow_group_slows_down_the_import() {
+    let mut world = World::new();
+    let (office, till) = start_with(&mut world, Quota::default(), false).await;
+    let _scans = till.subscribe::<Scan>().await.unwrap();
+    let worker = world.start("shop", "worker").await;
+    let handled = Arc::new(Mutex::new(0));
+    let counter = Arc::clone(&handled);
+    let handle = move |_| {
+        let counter = Arc::clone(&counter);
+        async move {
+            let mut count = counter.lock().await;
+            sleep(SECOND / 6).await;
+            *count += 1;
+        }
+    };
+    worker.subscribe::<Scan>().group("archive").each(handle).await.unwrap();
+    sleep(SECOND).await;
+    publish_scans(&office, 100).await;
+    sleep(20 * SECOND).await;
+    assert_eq!(*handled.lock().await, 100);
 }

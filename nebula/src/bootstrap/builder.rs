@@ -319,6 +319,9 @@ impl NodeBuilder {
     /// queues, calls never spill over from the local node, load balancing ignores panics, method
     /// errors and rejections, and all services share one retry budget.
     ///
+    /// On the inner node of a bridge, `false` also lets one method use a whole quota, and a slow
+    /// receiver of an imported event slow down the import, as in 0.1.1.
+    ///
     /// The mailbox of an actor sheds load either way.
     ///
     /// ```

@@ -269,8 +269,9 @@ impl OpaqueEvents {
     ///
     /// If a queue is full, this waits up to `wait` for capacity, and then drops that queue's oldest
     /// events, for a lossless node only if another receiver is waiting. Until that queue is half
-    /// empty, it delays no other receiver again. Returns the number of dropped events. This method
-    /// is cancel safe.
+    /// empty, it delays no other receiver again. Without overload protection, every event waits,
+    /// and a lossless node loses none. Returns the number of dropped events. This method is cancel
+    /// safe.
     ///
     /// # Errors
     ///
@@ -286,12 +287,14 @@ impl OpaqueEvents {
         tokio::task::coop::consume_budget().await;
         self.start_publishing().await?;
         let (now, wait) = (Instant::now(), wait.min(DEFAULT_TIMEOUT));
+        let cluster = self.cluster.as_deref();
+        let isolates = self.node.server().has_overload_protection;
         let republish = async {
             for (waits, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
                 loop {
                     let changed = self.topic.changed.notified();
                     if let Some(dropped) =
-                        self.topic.republish(event, self.cluster.as_deref(), delivery, waits)?
+                        self.topic.republish(event, cluster, delivery, waits, isolates)?
                     {
                         return Ok(dropped);
                     }
@@ -372,6 +375,7 @@ impl Topic {
         cluster: Option<&str>,
         delivery: Delivery,
         waits: bool,
+        isolates: bool,
     ) -> Result<Option<u64>, PublishError> {
         let is_retained = delivery == Delivery::Retained;
         // A live event supersedes this cluster's earlier events, whatever the other cluster's clock.
@@ -384,7 +388,13 @@ impl Topic {
         if outbox.is_closed() {
             return Err(PublishError::NodeStopped);
         }
-        if outbox.delays_import(&event.key, named.len() + MAX_IMPORT_OVERHEAD, waits) {
+        let length = named.len() + MAX_IMPORT_OVERHEAD;
+        let must_wait = if isolates {
+            outbox.delays_import(&event.key, length, waits)
+        } else {
+            !outbox.fits(&event.key, length, waits)
+        };
+        if must_wait {
             return Ok(None);
         }
         let retains = time > 0 && self.newest.lock().add(&event.key, time);

@@ -178,7 +178,7 @@ impl Outbox {
         self.fits(&event.key, event.len(), waits)
     }
 
-    fn fits(&self, key: &[u8], length: usize, waits: bool) -> bool {
+    pub(crate) fn fits(&self, key: &[u8], length: usize, waits: bool) -> bool {
         let blocks = |peer: &RemoteSubscriber| {
             (waits || peer.queue.filter.is_lossless())
                 && !peer.queue.has_room(length)
@@ -228,9 +228,10 @@ impl Outbox {
     /// Whether an imported event of this length [has to wait](pacing) for a receiver.
     pub(crate) fn delays_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
         let fits = self.fits(key, length, may_wait);
-        let peers = self.peers.values_mut().filter(|peer| peer.queue.filter.passes(key));
-        let peers = peers.map(|RemoteSubscriber { queue, pace, .. }| {
-            (pace, Level::new(queue.has_room(length), queue.is_half_empty()))
+        // Subscribers of other keys count too, because their events wait behind this one.
+        let peers = self.peers.values_mut().map(|RemoteSubscriber { queue, pace, .. }| {
+            let has_room = queue.has_room(length) || !queue.filter.passes(key);
+            (pace, Level::new(has_room, queue.is_half_empty()))
         });
         let groups = self.groups.values_mut().map(|WorkerGroup { queue, pace, .. }| {
             (pace, Level::new(queue.has_room(length), queue.is_half_empty()))
