@@ -288,6 +288,7 @@ impl Options {
         self.extra.as_ref().is_some_and(|extra| extra.waits_for_capacity)
     }
 
+    #[inline]
     pub(crate) fn is_near_only(&self) -> bool {
         self.extra.as_ref().is_some_and(|extra| extra.is_near_only)
     }

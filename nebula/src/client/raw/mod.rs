@@ -149,6 +149,13 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self
     }
 
+    /// Retries until the deadline while every node is overloaded: see
+    /// [`Options::wait_for_capacity`].
+    pub fn wait_for_capacity(mut self) -> Self {
+        self.options = self.options.wait_for_capacity();
+        self
+    }
+
     /// Redacts the method's own errors, for gateways whose clients are outside the cluster.
     ///
     /// An error that has a [status](Status) is replaced by the [public](crate::IntoStatus::public)

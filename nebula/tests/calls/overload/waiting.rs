@@ -67,7 +67,8 @@ fn call_waits_only_if_it_opts_in_and_only_until_its_deadline() {
             let db = cluster.node("db").serve(importer.clone()).start().await;
             let web = cluster.node("web").start().await;
             cluster.settle().await;
-            let import = ImportClient::new(if is_local { &db } else { &web });
+            let caller = if is_local { &db } else { &web };
+            let import = ImportClient::new(caller);
             let _busy = start_rows(&import, 8, 20_000);
             sleep(ms(100)).await;
             assert_eq!(import.row(0).await.unwrap_err().attempts().len(), 1);
@@ -78,8 +79,14 @@ fn call_waits_only_if_it_opts_in_and_only_until_its_deadline() {
             assert_eq!(error.executed(), Executed::No);
             assert!((ms(8000)..=ms(10_000)).contains(&began.elapsed()), "{:?}", began.elapsed());
 
-            import.row(0).to(db.id()).wait_for_capacity().await.unwrap();
-            assert_eq!(importer.0.load(SeqCst), 9);
+            let by_name = caller.call_raw("Import", "row", serde_json::json!([0]));
+            let (typed, by_name) = tokio::join!(
+                import.row(0).to(db.id()).wait_for_capacity(),
+                by_name.timeout(ms(60_000)).wait_for_capacity()
+            );
+            typed.unwrap();
+            by_name.unwrap();
+            assert_eq!(importer.0.load(SeqCst), 10);
         });
     }
 }
