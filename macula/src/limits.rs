@@ -143,8 +143,11 @@ pub(crate) const BODY_STREAMS: u32 = 64;
 /// Initial limit on a peer's body streams, which is raised when its first stream arrives: 4. QUIC
 /// reserves memory for each stream that it allows.
 pub(crate) const FIRST_BODY_STREAMS: u32 = 4;
-/// Maximum number of concurrent streaming calls from one node to another: 512.
+/// Maximum number of concurrent streaming calls from one node to another: 512. Methods with few
+/// streams can exceed it by a small reserve.
 pub const STREAMING_CALLS: u32 = 512;
+/// The size of that reserve: 64.
+pub(crate) const RESERVED_STREAMING_CALLS: u32 = 64;
 /// Initial flow-control window for stream items, in bytes: 16 KiB.
 pub(crate) const ITEM_WINDOW: u64 = 16 << 10;
 /// Maximum flow-control window for stream items, reached with a fast reader: 4 MiB.
@@ -157,8 +160,8 @@ pub(crate) const ITEM_WINDOW_BUDGET: u64 = 8 << 20;
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Receive window for a peer before admission: 16 KiB.
 pub(crate) const UNADMITTED_WINDOW: u32 = 16 << 10;
-/// Receive window for an admitted peer, per connection: 24 MiB.
-pub(crate) const ADMITTED_WINDOW: u32 = 24 << 20;
+/// Receive window for an admitted peer, per connection: 26 MiB.
+pub(crate) const ADMITTED_WINDOW: u32 = 26 << 20;
 /// Maximum size of an outgoing datagram. It fits into QUIC's minimum packet size.
 pub(crate) const DATAGRAM: usize = 1100;
 /// Maximum number of deadline extensions per call: 1000.

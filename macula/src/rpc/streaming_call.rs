@@ -74,11 +74,13 @@ async fn begin(
         return Err(RpcError::RequestTooLarge { limit });
     }
     let channel = ready_channel(connector, node, request.request.term, request.body_len()).await?;
-    if channel.link.items.is_full() {
+    let method = request.request.method;
+    if channel.link.items.is_full(method) {
         return Err(RpcError::Overloaded { retry_after: STREAM_LIMIT_RETRY_AFTER });
     }
     let (mut call, message) = register(channel, request, Instant::now(), Waker::noop())?;
     call.channel.link.expect_items(ItemStreamId { call: call.id, is_input: false });
+    call.channel.link.items.count_call(call.id, method);
     call.has_items = true;
     Ok((call, message))
 }

@@ -94,7 +94,12 @@ async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
     for _ in 0..512 {
         open.push(files.stalls().await.unwrap());
     }
-    let upload = files.sum(stream::iter([Even(2)])).await.unwrap_err();
+    // Another stalled method takes half of the reserve.
+    let mut reserved = Vec::new();
+    for _ in 0..32 {
+        reserved.push(files.echo(stream::pending::<Even>()).await.unwrap());
+    }
+    let upload = files.echo(stream::iter([Even(2)])).await.unwrap_err();
     for full in [upload, files.stalls().await.unwrap_err()] {
         assert!(matches!(full, CallError::Overloaded { .. }), "{full:?}");
         assert!(full.to_string().contains("512 streaming calls to"), "{full}");
@@ -103,6 +108,23 @@ async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
     assert_eq!(files.size("name".into()).await, Ok(4));
     open.pop();
     open.push(files.stalls().await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_method_leaves_streams_between_two_nodes_for_others() {
+    let world = world().await;
+    let [(_, files), ..] = &world.clients;
+    let mut open = Vec::new();
+    while let Ok(stalled) = files.stalls().await {
+        open.push(stalled);
+    }
+    assert_eq!(open.len(), 512);
+    // More calls than the reserve has slots.
+    for _ in 0..70 {
+        assert_eq!(files.sum(stream::iter([Even(2)])).await, Ok(2));
+    }
+    let mut pieces = files.pieces(1).await.unwrap();
+    assert_eq!(pieces.next().await.unwrap().unwrap().len(), 100_000);
 }
 
 #[service(global)]

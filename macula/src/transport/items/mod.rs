@@ -13,6 +13,7 @@ mod credit;
 mod fragments;
 mod receiver;
 mod sender;
+mod slots;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +28,9 @@ use self::credit::{SendCredit, WindowBudget};
 use self::fragments::ItemFragments;
 pub use self::receiver::ItemReader;
 pub use self::sender::ItemWriter;
+use self::slots::CallSlots;
 use super::link::ProtocolViolation;
-use crate::limits::{ADMITTED_WINDOW, STREAMING_CALLS};
+use crate::limits::{ADMITTED_WINDOW, RESERVED_STREAMING_CALLS, STREAMING_CALLS};
 use crate::sync::Mutex;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
@@ -86,8 +88,7 @@ pub(crate) struct ItemStreams {
 struct OpenItemStreams {
     sending: BTreeMap<ItemStreamId, Arc<SendCredit>>,
     receiving: BTreeMap<ItemStreamId, ExpectedItems>,
-    /// The number of outgoing calls that may receive a streamed response.
-    calls: usize,
+    calls: CallSlots,
     /// The bytes of all queued fragments.
     fragment_bytes: usize,
     /// The connection has closed.
@@ -122,14 +123,13 @@ impl ItemStreams {
         let (first, has_begun, stream, is_aborted) = (None, false, None, false);
         let fragments = None;
         let expected = ExpectedItems { reader, first, has_begun, stream, fragments, is_aborted };
-        match state.receiving.insert(id, expected) {
-            None => state.calls += usize::from(!id.is_input),
-            Some(former) => state.fragment_bytes -= former.fragments.map_or(0, |it| it.len()),
+        if let Some(former) = state.receiving.insert(id, expected) {
+            state.fragment_bytes -= former.fragments.map_or(0, |it| it.len());
         }
         let expected = u32::try_from(state.receiving.len()).unwrap_or(u32::MAX);
         drop(state);
         // Twice the call limit: responses to outgoing calls, plus the inputs of incoming calls.
-        let expected = expected.min(2 * STREAMING_CALLS);
+        let expected = expected.min(2 * (STREAMING_CALLS + RESERVED_STREAMING_CALLS));
         // QUIC announces freed stream slots only once they reach an eighth of the limit.
         let needed = expected * 8 / 7 + 2;
         let mut allowed = self.allowed.lock();
@@ -139,9 +139,14 @@ impl ItemStreams {
         }
     }
 
-    /// Whether the limit on outgoing streaming calls to the peer is reached.
-    pub(crate) fn is_full(&self) -> bool {
-        self.state.lock().calls >= STREAMING_CALLS as usize
+    /// Whether the limit on outgoing streaming calls to the peer is reached for this method.
+    pub(crate) fn is_full(&self, method: u64) -> bool {
+        self.state.lock().calls.is_full(method)
+    }
+
+    /// Counts an outgoing call against that limit, until its response is forgotten.
+    pub(crate) fn count_call(&self, call: u64, method: u64) {
+        self.state.lock().calls.insert(call, method);
     }
 
     /// Unregisters an expected stream, so that its items are rejected from now on.
@@ -150,7 +155,9 @@ impl ItemStreams {
         let forgotten = state.receiving.remove(&id);
         if let Some(forgotten) = &forgotten {
             state.fragment_bytes -= forgotten.fragments.as_ref().map_or(0, |it| it.len());
-            state.calls -= usize::from(!id.is_input);
+        }
+        if !id.is_input {
+            state.calls.remove(id.call);
         }
         drop(state);
         // Dropped after unlocking, because dropping a stream takes another lock.

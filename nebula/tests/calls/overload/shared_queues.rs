@@ -1,6 +1,7 @@
 //! A stalled user of a node's queues beside a healthy one. `tests/isolation.md` lists all queues.
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
 use nebula::{Limits, event};
@@ -11,12 +12,16 @@ use tokio::time::{sleep, timeout};
 trait Stuck {
     #[api]
     async fn hang(&self);
+    #[api(timeout = "1m")]
+    async fn hold(&self, body: Bytes);
 }
 
 #[service(global)]
 trait Healthy {
     #[api]
     async fn ping(&self);
+    #[api]
+    async fn echo(&self, body: Bytes) -> Bytes;
 }
 
 struct Hanging;
@@ -25,12 +30,20 @@ impl Stuck for Hanging {
     async fn hang(&self) {
         std::future::pending().await
     }
+
+    async fn hold(&self, _body: Bytes) {
+        self.hang().await
+    }
 }
 
 struct Replying;
 
 impl Healthy for Replying {
     async fn ping(&self) {}
+
+    async fn echo(&self, body: Bytes) -> Bytes {
+        body
+    }
 }
 
 #[test]
@@ -50,6 +63,21 @@ fn peer_at_its_call_limit_leaves_other_peers_alone() {
         sleep(ms(100)).await;
         assert!(matches!(stuck.hang().await, Err(CallError::Overloaded { .. })));
         HealthyClient::new(&quiet).ping().await.unwrap();
+    });
+}
+
+/// A connection has 64 streams for large messages.
+#[test]
+fn hung_handlers_hold_no_stream_of_a_large_message() {
+    run(1, async |mut cluster| {
+        let _db = cluster.node("db").serve(Hanging).serve(Replying).start().await;
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        let body = Bytes::from(vec![0; 100_000]);
+        let stuck = StuckClient::new(&web);
+        let mut hung = join_all((0..80).map(|_| stuck.hold(body.clone()).into_future()));
+        assert!(timeout(ms(1000), &mut hung).await.is_err());
+        HealthyClient::new(&web).echo(body).timeout(ms(100)).await.unwrap();
     });
 }
 

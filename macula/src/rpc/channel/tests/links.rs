@@ -66,8 +66,8 @@ async fn misplaced_link_messages_and_invalid_fragments_close_the_connection() {
     };
     let cases = [
         (false, vec![switch(), LinkMessage::Resume { offset: 0 }, fragment(15, 2, &[4, 0])]),
-        (false, vec![items(4); 260]),
-        (true, vec![items(2); 260]),
+        (false, vec![items(4); 280]),
+        (true, vec![items(2); 280]),
         (true, vec![LinkMessage::Resume { offset: 0 }]),
         (true, vec![LinkMessage::Ack { offset: 0 }]),
         (true, vec![switch(), switch()]),
