@@ -1,12 +1,10 @@
 //! Shared benchmark harness: arguments, child processes, resource meters and tables.
 
 pub mod args;
-pub mod delays;
 pub mod machine;
 pub mod meter;
 pub mod orders;
 pub mod process;
-pub mod table;
 pub mod targets;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -1,49 +1,36 @@
-//! Measures background load from other programs.
+//! Describes what was measured, and where.
 
-use nix::sys::resource::{UsageWho, getrusage};
+use std::fs::read_to_string;
+use std::process::Command;
 
 use crate::Failure;
-use crate::meter::{Mark, Meter};
 
-/// Measures background load during a step. Read it after all of the step's processes have exited.
-#[derive(Debug)]
-pub struct Load {
-    meter: Meter,
-    mark: Mark,
-    children: f64,
+/// The paragraphs that start a result: the command, the checked-out commit and the machine.
+///
+/// # Errors
+/// git or `/proc` is unavailable.
+pub fn provenance() -> Result<String, Failure> {
+    let commit = git(&["rev-parse", "--short=8", "HEAD"])?;
+    let is_clean = git(&["status", "--porcelain", "--", ":/*.rs"])?.is_empty();
+    let changes = if is_clean { "" } else { " with uncommitted changes" };
+    let args = Vec::from_iter(std::env::args().skip(1)).join(" ");
+    let cores = std::thread::available_parallelism()?;
+    let cpus = read_to_string("/proc/cpuinfo")?;
+    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    let model = model.map_or("an unknown processor", |(_, model)| model);
+    let release = read_to_string("/proc/sys/kernel/osrelease")?;
+    let linux = release.split(['-', '+', '\n']).next().unwrap_or_default();
+    Ok(format!(
+        "Command, at `{commit}`{changes}: `cargo run --release -- {args}`\n\n\
+         Machine: {cores} cores of {model}, Linux {linux}\n"
+    ))
 }
 
-impl Load {
-    /// Starts the measurement.
-    ///
-    /// # Errors
-    /// The kernel counters cannot be read.
-    pub fn begin() -> Result<Self, Failure> {
-        let meter = Meter::with(&[]);
-        let mark = meter.mark()?;
-        Ok(Self { meter, mark, children: children()? })
+fn git(args: &[&str]) -> Result<String, Failure> {
+    let output = Command::new("git").args(args).current_dir(env!("CARGO_MANIFEST_DIR")).output()?;
+    if !output.status.success() {
+        let cause = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("cannot determine the commit: {cause}").into());
     }
-
-    /// Background CPU load from other programs, in cores.
-    ///
-    /// # Errors
-    /// The kernel counters cannot be read.
-    pub fn others(&self) -> Result<f64, Failure> {
-        let used = self.meter.since(self.mark)?;
-        let children = (children()? - self.children) / used.lasted.as_secs_f64();
-        Ok((used.others - children).max(0.0))
-    }
-}
-
-/// The CPU time of all child processes that have exited, in seconds.
-fn children() -> Result<f64, Failure> {
-    let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
-    let times = [usage.user_time(), usage.system_time()];
-    Ok(times.iter().map(|time| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6).sum())
-}
-
-/// Formats the machine's load during each step.
-pub fn text(loads: &[f64]) -> String {
-    let loads: Vec<_> = loads.iter().map(|load| format!("{load:.2}")).collect();
-    format!("Cores kept busy by other programs in each step: {}.\n", loads.join(", "))
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

@@ -9,8 +9,6 @@ use crate::Failure;
 
 /// The ticks per second in `/proc`, the same on all current Linux systems.
 const TICKS: f64 = 100.0;
-/// The size of a page in bytes.
-const PAGE: u64 = 4096;
 
 /// Measures the CPU time of some processes, including system time, and of the rest of the machine.
 #[derive(Clone, Debug)]
@@ -76,16 +74,6 @@ impl Meter {
 pub fn cpu_time(process: u32) -> Result<Duration, Failure> {
     let clock = clock_getcpuclockid(Pid::from_raw(process.cast_signed()))?;
     Ok(clock_gettime(clock)?.into())
-}
-
-/// The resident memory of a process, in bytes.
-///
-/// # Errors
-/// The process has exited.
-pub fn resident(process: u32) -> Result<u64, Failure> {
-    let text = std::fs::read_to_string(format!("/proc/{process}/statm"))?;
-    let pages: u64 = text.split_whitespace().nth(1).ok_or("invalid /proc/PID/statm")?.parse()?;
-    Ok(pages * PAGE)
 }
 
 /// The busy time of all cores since boot, with a resolution of 10 ms.

@@ -6,17 +6,16 @@ use std::io::{BufRead, Write};
 use crate::Failure;
 use crate::args::Args;
 
-/// Reports that this process is ready, with its address and the PIDs of its helper processes.
+/// Reports that this process is ready, with its address.
 ///
 /// # Errors
 /// Stdout is closed.
-pub fn ready(addr: &str, helpers: &[u32]) -> Result<(), Failure> {
-    let helpers: Vec<_> = helpers.iter().map(u32::to_string).collect();
-    print(&format!("{addr} {}", helpers.join(" ")))
+pub fn ready(addr: &str) -> Result<(), Failure> {
+    print(addr)
 }
 
 /// Executes commands until the main process closes stdin. Blocks the calling thread, which leaves
-/// the async runtime free for publishing and receiving.
+/// the async runtime free for the calls.
 ///
 /// # Errors
 /// Stdout is closed. Failed commands are reported to the main process.

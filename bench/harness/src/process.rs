@@ -1,6 +1,7 @@
 //! Child processes that re-execute this binary in another role.
 
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
@@ -24,7 +25,15 @@ impl Process {
     /// # Errors
     /// The process cannot be started.
     pub fn start(words: &[&str]) -> Result<Self, Failure> {
-        let mut command = Command::new(std::env::current_exe()?);
+        Self::start_program(&std::env::current_exe()?, words)
+    }
+
+    /// Starts another build of this program.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub fn start_program(program: &Path, words: &[&str]) -> Result<Self, Failure> {
+        let mut command = Command::new(program);
         let command = command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let orders = child.stdin.take();

@@ -1,5 +1,4 @@
-//! The performance targets table, which all benchmarks print in the same format. The `all` command
-//! merges their tables.
+//! A table of measurements and their targets.
 
 use std::fmt::Write;
 

@@ -18,7 +18,7 @@ mod tests {
 
     #[test]
     fn lock_file_has_one_version_of_each_peer() {
-        for peer in ["async-nats", "iroh", "irpc", "quinn", "tonic", "zenoh"] {
+        for peer in ["tarpc", "tonic"] {
             assert!(!locked(peer).contains("unknown"), "{peer}");
         }
         assert_eq!(locked("no-such-package"), "no-such-package of an unknown version");

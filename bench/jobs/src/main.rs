@@ -51,6 +51,7 @@ async fn main() -> Result<(), Failure> {
     let jobs: u64 = args.number_option("--jobs", 20_000)?.max(100);
     let turns: usize = args.number_option("--turns", 3)?.max(1);
     args.end()?;
+    println!("# Background jobs\n\n{}", harness::machine::provenance()?);
     let mut server = Postgres::create(&[]);
     let port = server.start_on_loopback();
     let mut databases = 0;

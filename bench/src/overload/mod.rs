@@ -10,11 +10,12 @@ use futures_util::future::{join_all, try_join_all};
 use harness::Failure;
 use harness::args::Args;
 use harness::process::Process;
+use nix::sched::{CpuSet, sched_setaffinity};
+use nix::unistd::Pid;
 use tokio::time::{Instant, sleep_until, timeout};
 
 pub use self::servers::serve;
 use self::servers::{CANDIDATES, Candidate, Client, TIMEOUT, WORKLOADS, Workload};
-use crate::role::pin;
 
 /// Calls are measured after the warm-up, during which queues fill and the adaptive concurrency
 /// limit converges. CPU-bound handlers also have a backlog to drain.
@@ -43,6 +44,7 @@ type Row = (f64, Vec<Point>);
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let (only, chart) = (args.option("--only"), args.option("--chart"));
     args.end()?;
+    println!("# Overload\n\n{}", harness::machine::provenance()?);
     pin(1)?;
     let runtime = tokio::runtime::Runtime::new()?;
     println!(
@@ -63,6 +65,13 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Restricts this thread, and those that it starts later, to one core.
+fn pin(core: usize) -> Result<(), Failure> {
+    let mut cores = CpuSet::new();
+    cores.set(core)?;
+    Ok(sched_setaffinity(Pid::this(), &cores)?)
 }
 
 fn cell(point: &Point) -> String {
@@ -87,7 +96,7 @@ async fn measure_all(workload: &Workload, load: f64) -> Result<Vec<Point>, Failu
 }
 
 async fn measure(candidate: Candidate, workload: &Workload, load: f64) -> Result<Point, Failure> {
-    let words = ["--core", "0", "overload-server", candidate.name(), workload.id];
+    let words = ["overload-server", candidate.name(), workload.id];
     let mut server = Process::start(&words)?;
     let client = Client::connect(candidate, server.line()?.trim()).await?;
     let interval = Duration::from_secs_f64(1.0 / (workload.capacity * load));

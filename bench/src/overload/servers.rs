@@ -8,14 +8,13 @@ use harness::args::Args;
 use harness::orders::{carry_out, ready};
 use nebula::prelude::*;
 use nix::time::{ClockId, clock_gettime};
+use peers::messages::Raw;
+use peers::tonic::generated::worker_client::WorkerClient;
+use peers::tonic::generated::worker_server::{Worker, WorkerServer};
 use tokio::sync::Semaphore;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
-
-use crate::peers::tonic::Body;
-use crate::peers::tonic::generated::echoer_client::EchoerClient;
-use crate::peers::tonic::generated::echoer_server::{Echoer, EchoerServer};
 
 const COOKIE: &str = "for measurements on loopback only";
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,8 +128,8 @@ impl Fixed for Handler {
 }
 
 #[tonic::async_trait]
-impl Echoer for Handler {
-    async fn echo(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+impl Worker for Handler {
+    async fn work(&self, request: Request<Raw>) -> Result<Response<Raw>, Status> {
         self.run().await;
         Ok(Response::new(request.into_inner()))
     }
@@ -148,12 +147,13 @@ pub fn serve(mut args: Args) -> Result<(), Failure> {
         Some("inline") => Handler::Inline,
         other => return Err(format!("unknown workload {other:?}").into()),
     };
+    super::pin(0)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let (addr, _node) = runtime.block_on(async {
         if is_tonic {
             let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?.with_nodelay(Some(true));
             let addr = incoming.local_addr()?;
-            let server = Server::builder().add_service(EchoerServer::new(handler));
+            let server = Server::builder().add_service(WorkerServer::new(handler));
             tokio::spawn(server.serve_with_incoming(incoming));
             return Ok::<_, Failure>((addr, None));
         }
@@ -162,7 +162,7 @@ pub fn serve(mut args: Args) -> Result<(), Failure> {
         let node = node.serve_as::<FixedClient>(handler).start().await?;
         Ok((node.local_addr(), Some(node)))
     })?;
-    ready(&addr.to_string(), &[])?;
+    ready(&addr.to_string())?;
     carry_out(|_, _| Ok(Vec::new()))?;
     // Do not wait for the backlog of blocking tasks.
     std::process::exit(0)
@@ -171,13 +171,13 @@ pub fn serve(mut args: Args) -> Result<(), Failure> {
 #[derive(Clone)]
 pub(super) enum Client {
     Nebula(Node, Candidate),
-    Tonic(EchoerClient<Channel>),
+    Tonic(WorkerClient<Channel>),
 }
 
 impl Client {
     pub(super) async fn connect(candidate: Candidate, addr: &str) -> Result<Self, Failure> {
         if candidate == Candidate::Tonic {
-            return Ok(Self::Tonic(EchoerClient::connect(format!("http://{addr}")).await?));
+            return Ok(Self::Tonic(WorkerClient::connect(format!("http://{addr}")).await?));
         }
         let node = Node::builder("client").cookie(COOKIE).local_discovery(false).seed(addr);
         let node = node.start().await?;
@@ -191,9 +191,9 @@ impl Client {
             Self::Nebula(node, Candidate::Fixed) => FixedClient::new(&node).work().await.is_ok(),
             Self::Nebula(node, _) => AdaptiveClient::new(&node).work().await.is_ok(),
             Self::Tonic(mut client) => {
-                let mut request = Request::new(Body::default());
+                let mut request = Request::new(Raw::default());
                 request.set_timeout(TIMEOUT);
-                client.echo(request).await.is_ok()
+                client.work(request).await.is_ok()
             }
         }
     }

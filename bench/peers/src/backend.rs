@@ -1,0 +1,67 @@
+//! What the handlers of all candidates do.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use harness::Failure;
+use tokio::sync::{mpsc, oneshot};
+use tokio_postgres::{NoTls, Statement};
+
+use crate::messages::Item;
+
+/// Creates the table that [`Backend::select`] reads.
+pub const SCHEMA: &str = "create table items (id int8 primary key, name text); \
+    insert into items select n, 'item number ' || n from generate_series(0, 9999) n";
+
+#[derive(Clone)]
+pub struct Backend(Arc<Connections>);
+
+struct Connections {
+    driver: mpsc::UnboundedSender<oneshot::Sender<()>>,
+    database: Option<(tokio_postgres::Client, Statement)>,
+}
+
+impl Backend {
+    /// Starts the task that handlers await, and connects to Postgres if there is a URL.
+    ///
+    /// # Errors
+    /// Postgres is unreachable, or lacks the [`SCHEMA`].
+    pub fn start(postgres: Option<String>) -> BoxFuture<'static, Result<Self, Failure>> {
+        Box::pin(async {
+            let (driver, mut requests) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
+            tokio::spawn(async move {
+                while let Some(reply) = requests.recv().await {
+                    // The handler may have been cancelled.
+                    let _ = reply.send(());
+                }
+            });
+            let mut database = None;
+            if let Some(url) = postgres {
+                let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
+                tokio::spawn(connection);
+                let statement = client.prepare("select name from items where id = $1").await?;
+                database = Some((client, statement));
+            }
+            Ok(Self(Arc::new(Connections { driver, database })))
+        })
+    }
+
+    /// Returns the value after a round trip to another task, as to a database driver.
+    pub async fn echo<T>(&self, value: T) -> T {
+        let (reply, replied) = oneshot::channel();
+        // Both fail only while the runtime shuts down.
+        let _ = self.0.driver.send(reply);
+        let _ = replied.await;
+        value
+    }
+
+    /// Reads the item's name by its primary key, on one pipelined connection.
+    ///
+    /// # Errors
+    /// There is no database, or the query fails.
+    pub async fn select(&self, item: Item) -> Result<Item, String> {
+        let (client, statement) = self.0.database.as_ref().ok_or("no database")?;
+        let row = client.query_one(statement, &[&item.id.cast_signed()]).await;
+        Ok(Item { name: row.map_err(|error| error.to_string())?.get(0), ..item })
+    }
+}

@@ -1,0 +1,137 @@
+//! The rows of the benchmark.
+
+use bytes::Bytes;
+use harness::Failure;
+use serde_json::{Value, json};
+
+use self::Load::{Callers, Rate};
+use crate::messages::{
+    Embeddings, File, Item, Items, Labels, OldItem, Order, Payment, Point, Series, Vector,
+};
+
+pub const SERVERS: usize = 3;
+pub const QUORUM: usize = 2;
+pub const STREAM_ITEMS: usize = 256;
+
+/// A method and its argument, which is also the expected reply.
+#[derive(Clone, PartialEq)]
+pub enum Call {
+    Item(Item),
+    Items(Items),
+    File(File),
+    Embeddings(Embeddings),
+    Series(Series),
+    Labels(Labels),
+    Order(Order),
+    Json(Value),
+    OldItem(OldItem),
+    Query(Item),
+    All(Item),
+    Quorum(Item),
+    /// The handler does not await.
+    Raw(Bytes),
+    /// The reply is a stream of [`STREAM_ITEMS`] copies.
+    Download(Bytes),
+}
+
+#[derive(Clone, Copy)]
+pub enum Load {
+    /// Closed loop: each caller sends its next call when it has the previous reply.
+    Callers(u32),
+    /// Open loop: calls per second, regardless of the replies.
+    Rate(u32),
+}
+
+pub struct Workload {
+    pub id: &'static str,
+    pub load: Load,
+    pub title: &'static str,
+    pub call: fn() -> Call,
+}
+
+pub const WORKLOADS: &[Workload] = &[
+    row("item-1", Callers(1), "a struct of five fields", || Call::Item(item(7))),
+    row("item-64", Callers(64), "a struct of five fields", || Call::Item(item(7))),
+    row("items", Callers(8), "500 structs", || Call::Items(Items { items: items(500) })),
+    row("file", Callers(8), "a struct with a `Vec<u8>` of 256 KiB", file),
+    row("embeddings", Callers(8), "32 `Vec<f32>` of 768", embeddings),
+    row("series", Callers(8), "5,000 `(i64, f64)`", series),
+    row("labels", Callers(8), "a map of 100 strings", labels),
+    row("all-1", Callers(1), "`all()` on three nodes", || Call::All(item(7))),
+    row("all-32", Callers(32), "`all()` on three nodes", || Call::All(item(7))),
+    row("quorum-32", Callers(32), "a quorum of two in three", || Call::Quorum(item(7))),
+    row("prost", Callers(8), "nested prost messages", order),
+    row("json", Callers(8), "a `serde_json::Value` of 20 objects", || Call::Json(json!(items(20)))),
+    row("old-types", Callers(64), "an older version of the struct", old_item),
+    row("postgres", Callers(64), "a Postgres query", || Call::Query(item(7))),
+    row("bytes-1", Callers(1), "`Bytes`, 64 B", || Call::Raw(bytes(64))),
+    row("bytes-64", Callers(64), "`Bytes`, 64 B", || Call::Raw(bytes(64))),
+    row("bytes-4k", Callers(8), "`Bytes`, 4 KiB", || Call::Raw(bytes(4 << 10))),
+    row("bytes-64k", Callers(8), "`Bytes`, 64 KiB", || Call::Raw(bytes(64 << 10))),
+    row("bytes-4m", Callers(1), "`Bytes`, 4 MiB", || Call::Raw(bytes(4 << 20))),
+    row("stream-64", Callers(1), "a stream of 256 × 64 B", || Call::Download(bytes(64))),
+    row("stream-64k", Callers(1), "a stream of 256 × 64 KiB", || Call::Download(bytes(64 << 10))),
+    row("open-loop", Rate(10_000), "a struct of five fields", || Call::Item(item(7))),
+];
+
+impl Workload {
+    /// # Errors
+    /// No workload has this id.
+    pub fn find(id: &str) -> Result<&'static Self, Failure> {
+        WORKLOADS.iter().find(|workload| workload.id == id).ok_or_else(|| {
+            let ids: Vec<_> = WORKLOADS.iter().map(|workload| workload.id).collect();
+            format!("unknown workload `{id}`; use one of {}", ids.join(", ")).into()
+        })
+    }
+}
+
+const fn row(id: &'static str, load: Load, title: &'static str, call: fn() -> Call) -> Workload {
+    Workload { id, load, title, call }
+}
+
+fn item(id: u64) -> Item {
+    let (name, note) = (format!("item number {id}"), Some("ships within two days".to_owned()));
+    Item { id, name, price: id as f64 + 0.25, in_stock: true, note }
+}
+
+fn items(count: u64) -> Vec<Item> {
+    (0..count).map(item).collect()
+}
+
+fn old_item() -> Call {
+    let Item { id, name, price, in_stock, .. } = item(7);
+    Call::OldItem(OldItem { id, name, price, in_stock })
+}
+
+fn bytes(length: usize) -> Bytes {
+    (0..length).map(|at| at as u8).collect()
+}
+
+fn file() -> Call {
+    Call::File(File { name: "report.pdf".to_owned(), content: bytes(256 << 10).into() })
+}
+
+fn embeddings() -> Call {
+    let vector = Vector { values: (0..768_u16).map(|at| f32::from(at).sin()).collect() };
+    Call::Embeddings(Embeddings { vectors: vec![vector; 32] })
+}
+
+fn series() -> Call {
+    let point = |at: i64| Point(1_700_000_000_000 + 1000 * at, (at as f64).sin());
+    Call::Series(Series { points: (0..5000).map(point).collect() })
+}
+
+fn labels() -> Call {
+    let label = |at| (format!("label-{at}"), format!("the value of label {at}"));
+    Call::Labels(Labels { labels: (0..100).map(label).collect() })
+}
+
+fn order() -> Call {
+    let payment = Some(Payment::Card("card-4242".to_owned()));
+    Call::Order(Order {
+        id: "order-1001".to_owned(),
+        gift: Some(item(7)),
+        lines: items(10),
+        payment,
+    })
+}

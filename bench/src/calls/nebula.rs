@@ -1,0 +1,197 @@
+//! The workloads with nebula's defaults.
+
+use std::iter::repeat_n;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, stream};
+use harness::Failure;
+use macula::Transport;
+use nebula::NodeBuilder;
+use nebula::prelude::*;
+use peers::Client;
+use peers::backend::Backend;
+use peers::messages::{Embeddings, File, Item, Items, Labels, OldItem, Order, Series};
+use peers::workloads::{Call, QUORUM, SERVERS, STREAM_ITEMS};
+use serde_json::Value;
+
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Served by the first server.
+#[service(global)]
+trait Echo {
+    #[api]
+    async fn item(&self, value: Item) -> Item;
+    #[api]
+    async fn items(&self, value: Items) -> Items;
+    #[api]
+    async fn file(&self, value: File) -> File;
+    #[api]
+    async fn embeddings(&self, value: Embeddings) -> Embeddings;
+    #[api]
+    async fn series(&self, value: Series) -> Series;
+    #[api]
+    async fn labels(&self, value: Labels) -> Labels;
+    #[api]
+    async fn order(&self, value: Order) -> Order;
+    #[api]
+    async fn json(&self, value: Value) -> Value;
+    #[api]
+    async fn query(&self, value: Item) -> Result<Item, String>;
+    #[api]
+    async fn raw(&self, value: Bytes) -> Bytes;
+    #[api]
+    async fn download(&self, value: Bytes) -> impl Stream<Item = Bytes>;
+}
+
+#[service(global, name = "Echo")]
+trait OldEcho {
+    #[api]
+    async fn item(&self, value: OldItem) -> OldItem;
+}
+
+/// Served by all servers.
+#[service(global)]
+trait Replica {
+    #[api]
+    async fn item(&self, value: Item) -> Item;
+}
+
+impl Echo for Backend {
+    async fn item(&self, value: Item) -> Item {
+        self.echo(value).await
+    }
+
+    async fn items(&self, value: Items) -> Items {
+        self.echo(value).await
+    }
+
+    async fn file(&self, value: File) -> File {
+        self.echo(value).await
+    }
+
+    async fn embeddings(&self, value: Embeddings) -> Embeddings {
+        self.echo(value).await
+    }
+
+    async fn series(&self, value: Series) -> Series {
+        self.echo(value).await
+    }
+
+    async fn labels(&self, value: Labels) -> Labels {
+        self.echo(value).await
+    }
+
+    async fn order(&self, value: Order) -> Order {
+        self.echo(value).await
+    }
+
+    async fn json(&self, value: Value) -> Value {
+        self.echo(value).await
+    }
+
+    async fn query(&self, value: Item) -> Result<Item, String> {
+        self.select(value).await
+    }
+
+    async fn raw(&self, value: Bytes) -> Bytes {
+        value
+    }
+
+    async fn download(&self, value: Bytes) -> impl Stream<Item = Bytes> {
+        stream::iter(repeat_n(value, STREAM_ITEMS))
+    }
+}
+
+impl Replica for Backend {
+    async fn item(&self, value: Item) -> Item {
+        self.echo(value).await
+    }
+}
+
+/// A node on loopback whose calls use this transport.
+pub fn node(name: &str, transport: Transport) -> NodeBuilder {
+    let node = Node::builder(name).cookie("for measurements on loopback only");
+    let node = node.listen(([127, 0, 0, 1], 0).into()).local_discovery(false).seeds_from_env(false);
+    node.tcp_links(transport == Transport::Tcp).unix_links(transport == Transport::Unix)
+}
+
+/// Starts a server. All but the first have a seed.
+pub async fn serve(
+    node: NodeBuilder,
+    seed: Option<String>,
+    backend: Backend,
+) -> Result<Node, Failure> {
+    let node = match seed {
+        Some(seed) => node.seed(seed),
+        None => node.serve_as::<EchoClient>(backend.clone()),
+    };
+    Ok(node.serve_as::<ReplicaClient>(backend).start().await?)
+}
+
+/// Starts a client, and waits until it has discovered all servers.
+pub async fn connect(node: NodeBuilder, transport: Transport) -> Result<Arc<dyn Client>, Failure> {
+    let node = node.start().await?;
+    let replicas = ReplicaClient::new(&node);
+    let discovered = async {
+        while replicas.item(Item::default()).available_nodes().len() < SERVERS {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await?;
+    let (server, old) = (EchoClient::new(&node), OldEchoClient::new(&node));
+    Ok(Arc::new(Nebula { server, old, replicas, node, transport }))
+}
+
+struct Nebula {
+    server: EchoClient,
+    old: OldEchoClient,
+    replicas: ReplicaClient,
+    node: Node,
+    transport: Transport,
+}
+
+impl Client for Nebula {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<Call, Failure>> {
+        let Self { server, old, replicas, .. } = self;
+        Box::pin(async move {
+            Ok(match call {
+                Call::Item(value) => Call::Item(server.item(value).await?),
+                Call::Items(value) => Call::Items(server.items(value).await?),
+                Call::File(value) => Call::File(server.file(value).await?),
+                Call::Embeddings(value) => Call::Embeddings(server.embeddings(value).await?),
+                Call::Series(value) => Call::Series(server.series(value).await?),
+                Call::Labels(value) => Call::Labels(server.labels(value).await?),
+                Call::Order(value) => Call::Order(server.order(value).await?),
+                Call::Json(value) => Call::Json(server.json(value).await?),
+                Call::OldItem(value) => Call::OldItem(old.item(value).await?),
+                Call::Query(value) => {
+                    Call::Query(server.query(value).await.map_err(|error| error.to_string())?)
+                }
+                Call::All(value) => {
+                    let replies = replicas.item(value).all().await?;
+                    let last = replies.into_iter().flat_map(|entry| entry.result).nth(SERVERS - 1);
+                    Call::All(last.ok_or("a reply is missing")?)
+                }
+                Call::Quorum(value) => {
+                    let votes = replicas.item(value).quorum(at_least(QUORUM)).await?;
+                    Call::Quorum(votes.into_iter().next().ok_or("no vote")?.result?)
+                }
+                Call::Raw(value) => Call::Raw(server.raw(value).await?),
+                Call::Download(value) => {
+                    Call::Download(peers::download(server.download(value).await?).await?)
+                }
+            })
+        })
+    }
+
+    fn is_on_transport(&self, call: &Call) -> bool {
+        let nodes = match call {
+            Call::All(_) | Call::Quorum(_) => self.replicas.item(Item::default()).available_nodes(),
+            _ => self.server.item(Item::default()).available_nodes(),
+        };
+        nodes.iter().all(|node| self.node.mesh().transport(&node.id) == Some(self.transport))
+    }
+}

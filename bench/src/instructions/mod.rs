@@ -1,0 +1,212 @@
+//! `-- instructions`: counts the instructions of an operation with valgrind's callgrind,
+//! independently of the load of the machine. The results are compared with `instructions.txt`, to
+//! detect regressions. The operations `syscalls-…` count system calls instead, with strace.
+//!
+//! Each operation runs in separate processes with two different repetition counts, so that the
+//! difference excludes the startup cost.
+
+mod local;
+mod remote;
+mod views;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use harness::Failure;
+use harness::args::Args;
+use tokio::runtime::{Builder, Runtime};
+
+use self::local::{here, snapshots_and_selectors, through, waiting};
+use self::remote::{over_udp, remote, with_keys, with_names, with_relay_sockets, workload};
+
+/// The operations, and the number of repetitions of each.
+const OPERATIONS: &[(&str, u32)] = &[
+    ("direct", 10_000),
+    ("local", 10_000),
+    ("served-here", 5_000),
+    ("local-waits", 5_000),
+    ("served-here-waits", 5_000),
+    ("chain-none", 5_000),
+    ("chain-before-1", 5_000),
+    ("chain-before-7", 5_000),
+    ("chain-around-1", 5_000),
+    ("snapshot", 10_000),
+    ("selector-parse", 1_000),
+    ("selector-match", 20),
+    ("news-10", 200),
+    ("news-100", 100),
+    ("news-1000", 20),
+    ("methods-1000", 20),
+    ("remote-64", 500),
+    ("remote-waits", 500),
+    ("remote-64-names", 500),
+    ("remote-64-relays", 500),
+    ("remote-64-by-64", 30),
+    ("remote-64k", 30),
+    ("remote-sticky-by-64", 30),
+    ("remote-keyed-by-64", 30),
+    ("calls-item-1", 300),
+    ("calls-item-64", 20),
+    ("calls-items", 2),
+    ("calls-file", 1),
+    ("calls-embeddings", 2),
+    ("calls-series", 2),
+    ("calls-labels", 10),
+    ("calls-all-1", 100),
+    ("calls-all-32", 10),
+    ("calls-quorum-32", 10),
+    ("calls-prost", 30),
+    ("calls-json", 20),
+    ("calls-old-types", 10),
+    ("syscalls-64-times-100", 10),
+    ("syscalls-64k-times-100", 3),
+];
+/// The tolerated relative increase over the baseline in the file. The counts of remote calls vary
+/// with packet boundaries, and system call counts depend on how two threads interleave.
+const TOLERANCE: f64 = 0.03;
+const TOLERANCE_REMOTE: f64 = 0.08;
+const TOLERANCE_SYSCALLS: f64 = 0.15;
+
+/// `instructions [--only PREFIX,…] [--accept]`.
+///
+/// # Errors
+/// Valgrind or strace is missing, or an operation exceeds its baseline by more than the tolerance.
+pub fn run(mut args: Args) -> Result<(), Failure> {
+    let accept = args.flag("--accept");
+    let only = args.option("--only").unwrap_or_default();
+    args.end()?;
+    let is_chosen = |name: &str| only.split(',').any(|prefix| name.starts_with(prefix));
+    if !OPERATIONS.iter().any(|(name, _)| is_chosen(name)) {
+        return Err(format!("no operation starts with `{only}`; see instructions.txt").into());
+    }
+    let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt"));
+    let known = read(&std::fs::read_to_string(&path).unwrap_or_default())?;
+    let (mut lines, mut over) = (String::new(), Vec::new());
+    println!("| operation | instructions | before | |");
+    println!("|---|---:|---:|---|");
+    for &(name, times) in OPERATIONS {
+        let before = known.get(name).copied();
+        if !is_chosen(name) {
+            lines.extend(before.map(|count| format!("{name} {count}\n")));
+            continue;
+        }
+        let (measure, allowed): (fn(_, _) -> _, _) = match name.split('-').next() {
+            Some("syscalls") => (system_calls, TOLERANCE_SYSCALLS),
+            Some("remote" | "calls") => (instructions, TOLERANCE_REMOTE),
+            _ => (instructions, TOLERANCE),
+        };
+        let (few, many) = (measure(name, times)?, measure(name, 3 * times)?);
+        let each = many.saturating_sub(few) as f64 / f64::from(2 * times);
+        let verdict = match before {
+            Some(before) if each > before * (1.0 + allowed) => {
+                over.push(name);
+                "more"
+            }
+            Some(before) if each < before * (1.0 - allowed) => "less",
+            Some(_) => "",
+            None => "new",
+        };
+        let before = before.map_or("–".to_owned(), |before| format!("{before:.0}"));
+        println!("| {name} | {each:.0} | {before} | {verdict} |");
+        lines.push_str(&format!("{name} {each:.0}\n"));
+    }
+    if accept {
+        return Ok(std::fs::write(path, lines)?);
+    }
+    match over.as_slice() {
+        [] => Ok(()),
+        names => Err(format!(
+            "{} regressed compared with instructions.txt; if that is intended, run \
+             `instructions --accept`",
+            names.join(", ")
+        )
+        .into()),
+    }
+}
+
+fn read(text: &str) -> Result<BTreeMap<String, f64>, Failure> {
+    let pairs = text.lines().filter_map(|line| line.split_once(' '));
+    pairs.map(|(name, count)| Ok((name.to_owned(), count.trim().parse()?))).collect()
+}
+
+/// The number of instructions of a process that repeats an operation.
+fn instructions(name: &str, times: u32) -> Result<u64, Failure> {
+    let output = Command::new("valgrind")
+        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null", "--"])
+        .arg(std::env::current_exe()?)
+        .args(["count", name, &times.to_string()])
+        .stdout(Stdio::null())
+        .output()
+        .map_err(|error| format!("cannot run valgrind: {error}"))?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    let line = text.lines().find_map(|line| line.split_once("Collected :"));
+    match line {
+        Some((_, count)) if output.status.success() => Ok(count.trim().parse()?),
+        _ => Err(format!("`count {name}` failed under valgrind:\n{text}").into()),
+    }
+}
+
+/// The number of system calls of a process that repeats an operation.
+fn system_calls(name: &str, times: u32) -> Result<u64, Failure> {
+    let output = Command::new("strace")
+        .args(["--follow-forks", "--summary-only", "--summary-columns=calls,name", "--"])
+        .arg(std::env::current_exe()?)
+        .args(["count", name, &times.to_string()])
+        .output()
+        .map_err(|error| format!("cannot run strace: {error}"))?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    match text.lines().find_map(|line| line.strip_suffix("total")) {
+        Some(count) if output.status.success() => Ok(count.trim().parse()?),
+        _ => Err(format!("`count {name}` failed under strace:\n{text}").into()),
+    }
+}
+
+/// `count OPERATION TIMES`: the process under measurement. For instruction counts, it uses one
+/// thread and virtual time, so that runs are deterministic.
+///
+/// # Errors
+/// The operation is unknown, or a node does not start.
+pub fn count(mut args: Args) -> Result<(), Failure> {
+    let name = args.next().ok_or("missing the operation")?;
+    let times: u32 = args.number("the number of repetitions")?;
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
+    match name.as_str() {
+        "snapshot" | "selector-parse" | "selector-match" => {
+            snapshots_and_selectors(&runtime, &name, times)
+        }
+        _ if ["news-", "methods-", "rebuild-"].iter().any(|prefix| name.starts_with(prefix)) => {
+            views::count(&name, times)
+        }
+        "direct" | "local" | "served-here" => in_task(&runtime, here(name, times)),
+        "local-waits" | "served-here-waits" | "remote-waits" => {
+            in_task(&runtime, waiting(name, times))
+        }
+        "chain-none" => in_task(&runtime, through(0, false, times)),
+        "chain-before-1" => in_task(&runtime, through(1, false, times)),
+        "chain-before-7" => in_task(&runtime, through(7, false, times)),
+        "chain-around-1" => in_task(&runtime, through(0, true, times)),
+        "remote-64" => runtime.block_on(remote(times, 1, 64)),
+        "remote-64-names" => runtime.block_on(with_names(times)),
+        "remote-64-relays" => runtime.block_on(with_relay_sockets(times)),
+        "remote-64-by-64" => runtime.block_on(remote(times, 64, 64)),
+        "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
+        "remote-sticky-by-64" => runtime.block_on(with_keys(times, false)),
+        "remote-keyed-by-64" => runtime.block_on(with_keys(times, true)),
+        "syscalls-64-times-100" => over_udp(100 * times, 64),
+        "syscalls-64k-times-100" => over_udp(100 * times, 64 << 10),
+        _ => match name.strip_prefix("calls-") {
+            Some(id) => runtime.block_on(workload(id, times)),
+            None => Err(format!("unknown operation `{name}`").into()),
+        },
+    }
+}
+
+/// Runs calls in a task, as applications do. In `block_on`, an in-process call would also have to
+/// look up the runtime.
+fn in_task(
+    runtime: &Runtime,
+    calls: impl Future<Output = Result<(), Failure>> + Send + 'static,
+) -> Result<(), Failure> {
+    runtime.block_on(runtime.spawn(calls))?
+}
