@@ -57,6 +57,9 @@ pub fn encode_vectored<E>(
         let _scope = Scope::enter(out, &mut omitted);
         write(out)
     })?;
+    if omitted.is_empty() {
+        return Ok(rest.into());
+    }
     let mut tail = Vec::new();
     for (offset, bytes) in omitted.into_iter().rev() {
         let after = rest.split_off(offset.min(rest.len()));

@@ -11,7 +11,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -111,11 +111,15 @@ impl From<ReadError> for Malformed {
 const MAX_COPIED: usize = 4096;
 /// The maximum capacity of the buffer that a thread keeps.
 const MAX_KEPT: usize = 256 << 10;
+/// The number of long outputs whose buffers a thread reuses once they are dropped. The allocator
+/// tends to return such buffers to the OS, so each new one costs page faults.
+const MAX_LENT: usize = 8;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     /// The capacity of the next buffer. A long value is usually followed by a similar one.
     static NEXT_CAPACITY: Cell<usize> = const { Cell::new(0) };
+    static LENT: RefCell<Vec<Bytes>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Returns the bytes that `write` appends to an empty buffer. The thread reuses the buffer, so that
@@ -134,7 +138,34 @@ pub fn encode_to_bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> 
 #[inline]
 fn take_buffer() -> Vec<u8> {
     let buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
-    if buffer.capacity() == 0 { Vec::with_capacity(NEXT_CAPACITY.take()) } else { buffer }
+    if buffer.capacity() == 0 { next_buffer() } else { buffer }
+}
+
+fn next_buffer() -> Vec<u8> {
+    let returned = LENT.try_with(|lent| {
+        let mut lent = lent.borrow_mut();
+        lent.iter().rposition(Bytes::is_unique).map(|at| lent.remove(at))
+    });
+    let mut buffer = returned.ok().flatten().map(Vec::from).unwrap_or_default();
+    buffer.clear();
+    buffer.reserve_exact(NEXT_CAPACITY.take());
+    buffer
+}
+
+fn lend(buffer: Vec<u8>) -> Bytes {
+    let is_kept = buffer.capacity() <= MAX_KEPT;
+    let bytes = Bytes::from(buffer);
+    if is_kept {
+        // This fails only while the thread is being destroyed.
+        let _ = LENT.try_with(|lent| {
+            let mut lent = lent.borrow_mut();
+            if lent.len() == MAX_LENT {
+                lent.remove(0);
+            }
+            lent.push(bytes.clone());
+        });
+    }
+    bytes
 }
 
 #[inline]
@@ -143,7 +174,7 @@ fn finish_buffer(buffer: Vec<u8>) -> Bytes {
     if length > MAX_COPIED && length >= buffer.capacity() / 2 {
         let capacity = length + length / 8;
         NEXT_CAPACITY.set(if capacity <= MAX_KEPT { capacity } else { MAX_COPIED });
-        return buffer.into();
+        return lend(buffer);
     }
     let bytes = Bytes::copy_from_slice(&buffer);
     keep_buffer(buffer);
@@ -345,6 +376,20 @@ pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Une
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffer_of_a_long_output_is_reused_only_after_it_is_dropped() {
+        let long = |byte| {
+            let write = |out: &mut Vec<u8>| std::io::Write::write_all(out, &[byte; 2 * MAX_COPIED]);
+            encode_to_bytes(write).unwrap()
+        };
+        let mut outputs = Vec::from_iter((0..20).map(long));
+        assert_eq!(LENT.with_borrow(Vec::len), MAX_LENT);
+        let address = outputs.pop().unwrap().as_ptr();
+        outputs.push(long(19));
+        assert_eq!(outputs[19].as_ptr(), address);
+        assert!(outputs.iter().zip(0..).all(|(bytes, byte)| bytes[..] == [byte; 2 * MAX_COPIED]));
+    }
 
     #[test]
     fn encode_to_bytes_keeps_nested_calls_apart() {

@@ -161,8 +161,11 @@ impl FieldReader {
             self.0.advance(1);
             return Ok(byte.into());
         }
-        let (mut value, mut shift) = (0, 0);
-        for (at, &byte) in self.0.iter().enumerate() {
+        let mut value = 0;
+        // The constant bound lets the compiler unroll the loop.
+        for at in 0..10 {
+            let Some(&byte) = self.0.get(at) else { break };
+            let shift = 7 * at;
             if shift == 63 && byte > 1 {
                 return Err(WireError::BadField);
             }
@@ -171,7 +174,6 @@ impl FieldReader {
                 self.0.advance(at + 1);
                 return Ok(value);
             }
-            shift += 7;
         }
         Err(WireError::Truncated)
     }
