@@ -4,13 +4,15 @@
 // caller has timed out.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::RpcError;
 use super::logic::call_terms::{DeadlineBudget, NotExtended, ReplyHeaderCollector};
@@ -71,6 +73,8 @@ struct CallLifecycle {
     reply_tail: Vec<Bytes>,
     ended: bool,
     cancelled: bool,
+    /// The task of a remote call, until the call is cancelled or has a token to wait for.
+    task: Option<Waker>,
     /// The response is streamed, on a dedicated stream.
     replies_with_items: bool,
 }
@@ -98,6 +102,7 @@ impl CallControl {
             reply_tail: Vec::new(),
             ended: false,
             cancelled: false,
+            task: None,
             replies_with_items: false,
         };
         Self(Arc::new(CallControlInner {
@@ -113,7 +118,10 @@ impl CallControl {
 
     /// The current deadline. Takes no lock.
     pub fn deadline(&self) -> Instant {
-        self.0.first + Duration::from_micros(self.0.moved.load(Ordering::Acquire))
+        match self.0.moved.load(Ordering::Acquire) {
+            0 => self.0.first,
+            micros => self.0.first + Duration::from_micros(micros),
+        }
     }
 
     /// The current deadline, and how far it may still be extended.
@@ -127,12 +135,42 @@ impl CallControl {
             return token;
         }
         // Hold the lock, so that a concurrent cancellation either sees the token or is seen here.
-        let state = self.0.state.lock();
+        let mut state = self.0.state.lock();
         let token = self.0.token.get_or_init(CancellationToken::new);
         if state.cancelled {
             token.cancel();
         }
+        let task = state.task.take();
+        drop(state);
+        task.inspect(Waker::wake_by_ref);
         token
+    }
+
+    /// Wakes `task` when it must call [`poll_cancelled`](Self::poll_cancelled).
+    pub(super) fn wake_on_cancel(&self, task: &Waker) {
+        let mut state = self.0.state.lock();
+        if state.cancelled || self.0.token.get().is_some() {
+            drop(state);
+            return task.wake_by_ref();
+        }
+        state.task = Some(task.clone());
+    }
+
+    /// Resolves at the cancellation, in the task of [`wake_on_cancel`](Self::wake_on_cancel). This
+    /// creates no token, but waits for an existing one, which its holder can cancel directly.
+    pub(super) fn poll_cancelled(
+        &self,
+        wait: &mut Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        match self.0.token.get() {
+            Some(token) => wait
+                .get_or_insert_with(|| Box::pin(token.clone().cancelled_owned()))
+                .as_mut()
+                .poll(cx),
+            None if self.0.state.lock().cancelled => Poll::Ready(()),
+            None => Poll::Pending,
+        }
     }
 
     /// A token that is cancelled when the handler returns or the caller abandons the call.
@@ -152,13 +190,15 @@ impl CallControl {
 
     /// Cancels the call, because the caller has abandoned it or work on it must stop.
     pub fn cancel(&self) {
-        let token = {
-            self.0.state.lock().cancelled = true;
-            self.0.token.get()
+        let task = {
+            let mut state = self.0.state.lock();
+            state.cancelled = true;
+            state.task.take()
         };
-        if let Some(token) = token {
+        if let Some(token) = self.0.token.get() {
             token.cancel();
         }
+        task.inspect(Waker::wake_by_ref);
     }
 
     /// Whether the call has been cancelled.
@@ -282,7 +322,7 @@ impl CallControl {
 
     /// Whether the response is streamed.
     pub(super) fn replies_with_items(&self) -> bool {
-        self.0.state.lock().replies_with_items
+        self.has_items() && self.0.state.lock().replies_with_items
     }
 
     /// Inserts a reply header, replacing any with the same key. Returns `false` if the call has

@@ -27,6 +27,7 @@ use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
 use super::RpcError;
 use super::server::RpcServer;
+use super::server::task_pool::TaskPool;
 use crate::limits::{DIRECTORY_BODY, FRAME_OVERHEAD};
 use crate::rpc::Answer;
 use crate::sync::{Mutex, MutexGuard};
@@ -44,6 +45,7 @@ pub(crate) struct Channel {
     deadlines: DeadlineTimer,
     /// Incoming requests.
     pub(super) running: IncomingCalls,
+    pub(super) tasks: Arc<TaskPool>,
     silence: PeerHealth,
     go_away: GracefulClose,
     usage: LastCallTime,
@@ -63,6 +65,7 @@ impl Channel {
             calls: Mutex::new(CallTable::new()),
             deadlines: DeadlineTimer::new(link.since),
             running: IncomingCalls::default(),
+            tasks: Arc::default(),
             silence: PeerHealth::default(),
             go_away: GracefulClose::default(),
             usage: LastCallTime::default(),
@@ -111,6 +114,7 @@ impl Channel {
             waker.wake();
         }
         self.running.close();
+        self.tasks.close();
         inbound.control.closed(&self);
     }
 
@@ -197,7 +201,8 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
     }
 
     fn is_busy(&self) -> bool {
-        self.channel.calls().len() > 1
+        let Channel { running, tasks, .. } = &*self.channel;
+        (running.count() > 0 && tasks.may_delay_write()) || self.channel.calls().len() > 1
     }
 
     fn is_complete(&self) -> bool {

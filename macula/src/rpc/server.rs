@@ -4,6 +4,7 @@
 mod call;
 mod error_reply;
 pub(crate) mod polls;
+pub(super) mod task_pool;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -205,8 +206,8 @@ impl Channel {
             return Ok(());
         }
         match entry {
-            Admission::Admitted(permit) => call.start(service, method, incoming, permit, now),
-            Admission::Queued(turn) => call.queue(service, incoming, turn),
+            Admission::Admitted(permit) => call.start(self, service, method, incoming, permit, now),
+            Admission::Queued(turn) => call.queue(self, service, incoming, turn),
             Admission::Rejected(_) => Ok(()),
         }
     }

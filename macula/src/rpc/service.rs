@@ -230,6 +230,16 @@ pub trait Handler: Send + Sync + 'static {
         }
     }
 
+    /// Like [`start`](Self::start), but a pending call need not be polled until `waker` is woken.
+    #[doc(hidden)]
+    fn start_with_waker(&self, call: Incoming, key: [u8; 8], waker: &Waker) -> Handled {
+        let handled = self.start(call, key);
+        if let Handled::Running(_) = handled {
+            waker.wake_by_ref();
+        }
+        handled
+    }
+
     /// Whether the handler must see calls in their order of arrival. If so, a call that needs a
     /// task of its own is first passed to [`prepare`](Self::prepare).
     #[doc(hidden)]

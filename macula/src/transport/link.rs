@@ -11,8 +11,10 @@ mod migration;
 mod streams;
 mod trust;
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -42,6 +44,7 @@ use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
 use crate::sync::Mutex;
+use crate::util::wake_filter::WakeFilter;
 use crate::wire::{
     FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION,
     WireError,
@@ -190,14 +193,23 @@ impl PeerLink {
     ) -> Option<ProtocolViolation> {
         self.items.set_limit(receiver.max_frame());
         let streams = TaskTracker::new();
-        let violation = tokio::select! {
-            // The close is detected on the lane, and only after received data is processed, because
-            // a departing peer's last messages may arrive together with the close.
-            biased;
-            violation = self.read_streams(&streams, receiver) => Some(violation),
-            () = self.read_datagrams(&**receiver) => None,
-            () = self.accept_items(&streams) => None,
-            read = self.run_lane(lane, &**receiver) => read.err(),
+        let violation = {
+            let mut others = pin!(async {
+                tokio::select! {
+                    biased;
+                    violation = self.read_streams(&streams, receiver) => Some(violation),
+                    () = self.read_datagrams(&**receiver) => None,
+                    () = self.accept_items(&streams) => None,
+                }
+            });
+            let mut filter = WakeFilter::default();
+            tokio::select! {
+                // The close is detected on the lane, and only after received data is processed,
+                // because a departing peer's last messages may arrive together with the close.
+                biased;
+                violation = poll_fn(|cx| filter.poll(cx, |cx| others.as_mut().poll(cx))) => violation,
+                read = self.run_lane(lane, &**receiver) => read.err(),
+            }
         };
         self.note_distrust();
         if violation.is_some() {

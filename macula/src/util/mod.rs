@@ -3,3 +3,4 @@
 pub(crate) mod log_throttle;
 pub(crate) mod on_drop;
 pub(crate) mod race;
+pub(crate) mod wake_filter;

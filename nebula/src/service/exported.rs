@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use bytes::Bytes;
 use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
 use tokio::time::Instant;
 
 use super::describe::describe;
-use super::remote_call::{CallEncoding, named_answer, start_call};
+use super::remote_call::{CallEncoding, named_answer, start_call, unpolled};
 use super::served::{ServedService, ServiceCore};
 use super::slot::{ServedServiceRef, ServiceSlot};
 use crate::cluster::callers::CallerDirectory;
@@ -108,7 +109,7 @@ pub(crate) fn export(
 impl ExportedService {
     /// Starts a call, and adds the run time and the load to its reply if the caller asks for them.
     #[inline]
-    fn begin(&self, mut call: Incoming, key: [u8; 8], may_poll: bool) -> Handled {
+    fn begin(&self, mut call: Incoming, key: [u8; 8], waker: Option<&Waker>) -> Handled {
         let wants_load = call.headers.get(RUN_TIME_HEADER).map(|value| value == WITH_LOAD);
         let began = wants_load.map(|_| {
             call.headers.remove(RUN_TIME_HEADER);
@@ -116,7 +117,7 @@ impl ExportedService {
         });
         let method = call.method;
         let mut handled =
-            self.try_start(call, key, may_poll).unwrap_or_else(|error| Handled::Done(Err(error)));
+            self.try_start(call, key, waker).unwrap_or_else(|error| Handled::Done(Err(error)));
         // A handler that returns `Pending` reports no run time, since it does not occupy its
         // thread.
         if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
@@ -139,13 +140,13 @@ impl ExportedService {
         &self,
         mut call: Incoming,
         key: [u8; 8],
-        may_poll: bool,
+        waker: Option<&Waker>,
     ) -> Result<Handled, HandlerError> {
         // The service may have been closed or replaced after this call was admitted.
         let served = self.open().ok_or(HandlerError::Draining)?;
         match call.headers.get(HEADER) {
             Some(SAMPLES) => return Ok(Handled::Done(self.reply_samples(call.method))),
-            Some(DESCRIBE) => return Ok(description(&served)),
+            Some(DESCRIBE) => return Ok(unpolled(description(&served), waker)),
             _ => {}
         }
         let encoding = self.encoding(&mut call, key)?;
@@ -167,7 +168,7 @@ impl ExportedService {
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
             None => call.body,
         };
-        start_call((served.into_arc(), position), cx, (encoding, &body), may_poll)
+        start_call((served.into_arc(), position), cx, (encoding, &body), waker)
     }
 
     /// Returns the current service, if it accepts calls.
@@ -228,13 +229,13 @@ impl ExportedService {
 }
 
 /// The reply to a request for the description of a service.
-fn description(served: &ServedService) -> Handled {
+fn description(served: &ServedService) -> rpc::HandlerFuture {
     let described = describe(served);
-    Handled::Running(Box::pin(async move {
+    Box::pin(async move {
         let body = described.await.encoded.clone();
         let body = body.map_err(|error| HandlerError::Unwritable(error.to_string()))?;
         named_answer(body, Headers::new())
-    }))
+    })
 }
 
 /// Adds the load of the method at the time of the reply, unless the reply headers are full.
@@ -271,7 +272,11 @@ impl rpc::Handler for ExportedService {
     }
 
     fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
-        self.begin(call, key, true)
+        self.start_with_waker(call, key, Waker::noop())
+    }
+
+    fn start_with_waker(&self, call: Incoming, key: [u8; 8], waker: &Waker) -> Handled {
+        self.begin(call, key, Some(waker))
     }
 
     fn keeps_order(&self) -> bool {
@@ -279,7 +284,7 @@ impl rpc::Handler for ExportedService {
     }
 
     fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
-        self.begin(call, key, false)
+        self.begin(call, key, None)
     }
 
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {

@@ -55,12 +55,13 @@ impl CallEncoding {
 
 /// Starts a remote call, and completes it inline if its first poll returns `Ready`. The arguments
 /// are decoded first, so a call with invalid arguments is guaranteed not to have run.
+/// Without a `waker`, the call is not polled.
 #[inline]
 pub(super) fn start_call(
     (served, position): (Arc<ServedService>, u16),
     mut cx: Context,
     (encoding, args): (CallEncoding, &Bytes),
-    may_poll: bool,
+    waker: Option<&Waker>,
 ) -> Result<Handled, HandlerError> {
     let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
         if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
@@ -71,18 +72,18 @@ pub(super) fn start_call(
     if let Some(method) = served.info().at(position).filter(|method| method.has_streams()) {
         let mut running = start_streaming(served, method, cx, encoding, values);
         // A short stream that is ready needs no task.
-        let poll = || running.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
-        return Ok(match may_poll.then(poll) {
+        let poll = |waker| running.as_mut().poll(&mut task::Context::from_waker(waker));
+        return Ok(match waker.map(poll) {
             Some(Poll::Ready(ended)) => Handled::Done(ended),
             _ => Handled::Running(running),
         });
     }
     let control = cx.control();
-    if wanted() || !may_poll || served.has_earlier_call(&cx) {
+    let Some(waker) = waker.filter(|_| !wanted() && !served.has_earlier_call(&cx)) else {
         let call = RunningCall::new(served, position, cx, false);
-        return Ok(Handled::Running(answer(Box::new(call), control, encoding, values)));
-    }
-    let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
+        return Ok(unpolled(answer(Box::new(call), control, encoding, values), waker));
+    };
+    let (scope, task) = (cx.scope(), &mut task::Context::from_waker(waker));
     match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
         Ok(headers) => {
             if values.is_error() {
@@ -95,6 +96,12 @@ pub(super) fn start_call(
             Ok(Handled::Running(answer(call, control, encoding, values)))
         }
     }
+}
+
+/// Schedules the first poll of a call.
+pub(super) fn unpolled(call: rpc::HandlerFuture, waker: Option<&Waker>) -> Handled {
+    waker.inspect(|waker| waker.wake_by_ref());
+    Handled::Running(call)
 }
 
 /// Runs a call whose method takes or returns a stream.

@@ -121,7 +121,7 @@ fn unfinished(
     (served, position, local): (&ServedService, u16, bool),
 ) -> Unfinished {
     let running = served.activity().begin(position);
-    // Only a local call was polled with the caller's real waker, which is now registered.
+    // Only a local call is polled again immediately, with the waker that is now registered.
     let call =
         RunningCall { start: None, execution, scope, span: None, is_registered: local, running };
     match polled {

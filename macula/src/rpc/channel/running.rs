@@ -1,8 +1,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio_util::sync::CancellationToken;
-
+use crate::rpc::CallControl;
 use crate::sync::Mutex;
 use crate::transport::link::ProtocolViolation;
 
@@ -19,16 +18,16 @@ const MAX_EARLY_CANCELLATIONS: usize = 1024;
 #[derive(Debug, Default)]
 pub(in crate::rpc) struct IncomingCalls {
     count: AtomicUsize,
-    cancellations: Mutex<CancelTokens>,
+    cancellations: Mutex<Cancellations>,
     /// Bytes of replies waiting to be sent on dedicated streams.
     unsent: AtomicUsize,
 }
 
 /// Maps a peer's cancellations to its requests.
 #[derive(Debug, Default)]
-struct CancelTokens {
-    /// The tokens of requests that did not complete on their first poll.
-    running: BTreeMap<u64, CancellationToken>,
+struct Cancellations {
+    /// The controls of requests that did not complete on their first poll.
+    running: BTreeMap<u64, CallControl>,
     /// The most recent requests that were cancelled before they arrived: a cancellation is small
     /// and may overtake its request.
     early: VecDeque<u64>,
@@ -64,9 +63,9 @@ impl IncomingCalls {
     pub(in crate::rpc) fn begin(
         &self,
         id: u64,
-        cancel: CancellationToken,
+        control: CallControl,
     ) -> Result<(), ProtocolViolation> {
-        match self.register(id, cancel) {
+        match self.register(id, control) {
             None => Ok(()),
             Some(earlier) => {
                 earlier.cancel();
@@ -76,8 +75,8 @@ impl IncomingCalls {
     }
 
     /// Registers a request whose reply is being sent, so that it can still be cancelled.
-    pub(in crate::rpc) fn keep(&self, id: u64, cancel: CancellationToken) {
-        drop(self.register(id, cancel));
+    pub(in crate::rpc) fn keep(&self, id: u64, control: CallControl) {
+        drop(self.register(id, control));
     }
 
     /// Unregisters a request.
@@ -87,20 +86,20 @@ impl IncomingCalls {
 
     /// Cancels a request that the peer has abandoned.
     pub(super) fn cancel(&self, id: u64) {
-        let token = {
+        let control = {
             let mut cancellations = self.cancellations.lock();
-            let token = cancellations.running.remove(&id);
+            let control = cancellations.running.remove(&id);
             // A request on the lane arrived before its cancellation, so it has already finished.
-            if token.is_none() && has_own_stream(id) && !cancellations.closed {
+            if control.is_none() && has_own_stream(id) && !cancellations.closed {
                 if cancellations.early.len() == MAX_EARLY_CANCELLATIONS {
                     cancellations.early.pop_front();
                 }
                 cancellations.early.push_back(id);
             }
-            token
+            control
         };
-        if let Some(token) = token {
-            token.cancel();
+        if let Some(control) = control {
+            control.cancel();
         }
     }
 
@@ -117,23 +116,23 @@ impl IncomingCalls {
             cancellations.closed = true;
             std::mem::take(&mut cancellations.running)
         };
-        running.into_values().for_each(|token| token.cancel());
+        running.into_values().for_each(|control| control.cancel());
     }
 
-    /// Stores the token of a request, or cancels it if the request is already cancelled. Returns
-    /// the previous token with the same id.
-    fn register(&self, id: u64, cancel: CancellationToken) -> Option<CancellationToken> {
+    /// Stores the control of a request, or cancels it if the request is already cancelled. Returns
+    /// the previous control with the same id.
+    fn register(&self, id: u64, control: CallControl) -> Option<CallControl> {
         let mut cancellations = self.cancellations.lock();
         if cancellations.closed || (has_own_stream(id) && cancellations.take_early(id)) {
             drop(cancellations);
-            cancel.cancel();
+            control.cancel();
             return None;
         }
-        cancellations.running.insert(id, cancel)
+        cancellations.running.insert(id, control)
     }
 }
 
-impl CancelTokens {
+impl Cancellations {
     fn take_early(&mut self, id: u64) -> bool {
         let at = self.early.iter().position(|known| *known == id);
         at.is_some_and(|at| self.early.remove(at).is_some())

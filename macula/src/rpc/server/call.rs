@@ -1,29 +1,29 @@
 //! Runs one incoming request.
 
+mod reply;
+
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
-use super::error_reply::{status_of, status_of_forwarded};
-use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
-use crate::limits::UNSENT_REPLIES;
+use super::polls::{BLOCKING_THRESHOLD, TimedCall, note};
+use super::task_pool::IdleTask;
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
 use crate::rpc::logic::call_counters::{CallCounters, is_nearly_expired};
 use crate::rpc::service::panicked;
 use crate::rpc::{
-    Answer, CallControl, Handled, HandlerError, HandlerFuture, HeaderError, Incoming, Method,
-    REASON_HEADER, Service, StopReason,
+    Answer, CallControl, Handled, HandlerError, HandlerFuture, Incoming, Method, Service,
 };
 use crate::transport::link::ProtocolViolation;
-use crate::wire::{Message, ReplyStatus, total_len};
+use crate::wire::ReplyStatus;
 
 /// One incoming request, from admission to reply. If it is dropped without a reply, the caller
 /// receives `Aborted`.
@@ -40,6 +40,12 @@ pub(super) struct IncomingCall {
     unsent: usize,
 }
 
+enum HandlerEnd {
+    Returned(Result<Answer, HandlerError>),
+    Cancelled,
+    Expired,
+}
+
 impl IncomingCall {
     pub(super) fn new(channel: Arc<Channel>, id: u64, key: [u8; 8], control: CallControl) -> Self {
         channel.server.serving.fetch_add(1, Ordering::SeqCst);
@@ -48,10 +54,11 @@ impl IncomingCall {
         Self { channel, id, key, control, registered: false, answered: false, unsent: 0 }
     }
 
-    /// Polls the handler once inline, and spawns it if it is pending. `now` is the current time,
-    /// and is updated after the poll.
+    /// Polls the handler once inline, and moves it to a task if it is pending. `now` is the current
+    /// time, and is updated after the poll.
     pub(super) fn start(
         mut self,
+        channel: &Channel,
         service: &Arc<Service>,
         method: &Method,
         incoming: Incoming,
@@ -59,38 +66,46 @@ impl IncomingCall {
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let position = incoming.method;
+        let executor = &channel.server.executor;
         let may_block = method.polls.count_call();
         let needs_task = may_block || method.spawn;
         if needs_task && !service.handler.keeps_order() {
             permit.observe(method.id, &self.control);
             self.register()?;
             let owned = Arc::clone(service);
-            self.spawn(service, position, may_block, |call| async move {
+            let call = self.timed(service, position, may_block, |call| async move {
                 call.run(&owned, incoming, permit).await
             });
+            channel.tasks.start(call, executor);
             return Ok(());
         }
         let began = *now;
-        let executor = &self.channel.server.executor;
-        let polled = executor.as_handler(|| begin(service, incoming, self.key, !needs_task));
+        let task = channel.tasks.take();
+        let waker = task.as_ref().map_or(Waker::noop(), IdleTask::waker);
+        let polled = executor.as_handler(|| begin(service, incoming, self.key, !needs_task, waker));
         *now = Instant::now();
+        let took = *now - began;
         // Most polls are too short to be recorded.
-        if *now > began + BLOCKING_THRESHOLD {
-            note(service, Some(method), *now - began, false);
+        if took > BLOCKING_THRESHOLD {
+            note(service, Some(method), took, false);
         }
         match polled {
             Handled::Done(ran) => {
                 let status = self.finish(ran, permit);
-                count(&method.counters, *now - began, status);
+                count(&method.counters, took, status);
+                if let Some(task) = task {
+                    channel.tasks.put_back(task);
+                }
             }
             Handled::Running(run) => {
                 permit.observe(method.id, &self.control);
                 self.register()?;
                 let counters = Arc::clone(&method.counters);
-                let needs_timer = !service.handler.passes_calls_on();
-                self.spawn(service, position, may_block, |call| {
-                    call.run_on(run, permit, counters, began, needs_timer)
+                let may_expire = !service.handler.passes_calls_on();
+                let call = self.timed(service, position, may_block, |call| {
+                    call.run_on(run, permit, counters, began, may_expire)
                 });
+                channel.tasks.resume(task, call, executor);
             }
         }
         Ok(())
@@ -99,6 +114,7 @@ impl IncomingCall {
     /// Runs the handler when `turn` yields a permit, unless the call terminates first.
     pub(super) fn queue(
         mut self,
+        channel: &Channel,
         service: &Arc<Service>,
         incoming: Incoming,
         turn: BoxFuture<'static, Result<Permit, Duration>>,
@@ -108,7 +124,7 @@ impl IncomingCall {
         let left = deadline.saturating_duration_since(Instant::now());
         let last_turn = deadline - rejection_margin(left, self.channel.link.last_round_trip());
         let owned = Arc::clone(service);
-        self.spawn(service, incoming.method, false, |call| async move {
+        let call = self.timed(service, incoming.method, false, |call| async move {
             let (control, drains) = (call.control.clone(), call.channel.server.drains.clone());
             let method = owned.methods.get(incoming.method);
             tokio::select! {
@@ -129,26 +145,26 @@ impl IncomingCall {
                 },
             }
         });
+        channel.tasks.start(call, &channel.server.executor);
         Ok(())
     }
 
-    /// Continues a call to the method at index `position` in its own task, whose polls are timed.
-    fn spawn<F: Future<Output = ()> + Send + 'static>(
+    /// Prepares a call to the method at index `position` for a task of its own.
+    fn timed<F: Future<Output = ()> + Send + 'static>(
         self,
         service: &Arc<Service>,
         position: usize,
         blocks_first: bool,
         task: impl FnOnce(Self) -> F,
-    ) {
-        let (channel, control) = (self.channel.clone(), self.control.clone());
-        let task = time_polls(Arc::clone(service), position, control, blocks_first, task(self));
-        channel.server.executor.spawn_handler(task);
+    ) -> TimedCall {
+        let control = self.control.clone();
+        TimedCall::new(Arc::clone(service), position, control, blocks_first, task(self).boxed())
     }
 
     /// Allows the peer to cancel the call while it runs.
     fn register(&mut self) -> Result<(), ProtocolViolation> {
         self.registered = true;
-        self.channel.running.begin(self.id, self.control.cancelled().clone())
+        self.channel.running.begin(self.id, self.control.clone())
     }
 
     async fn run(self, service: &Arc<Service>, incoming: Incoming, mut permit: Permit) {
@@ -162,7 +178,7 @@ impl IncomingCall {
             return self.refuse(ReplyStatus::Expired, Some(method));
         }
         permit.observe(method.id, &self.control);
-        match begin(service, incoming, self.key, true) {
+        match begin(service, incoming, self.key, true, Waker::noop()) {
             Handled::Done(ran) => {
                 let status = self.finish(ran, permit);
                 count(&method.counters, began.elapsed(), status);
@@ -174,190 +190,49 @@ impl IncomingCall {
     }
 
     /// Runs until the handler returns or the caller stops waiting. A call cancelled well before its
-    /// deadline is not counted. If `needs_timer` is false, the handler enforces the deadline itself.
+    /// deadline is not counted. If `may_expire` is false, the handler enforces the deadline itself.
     async fn run_on(
         self,
-        run: HandlerFuture,
+        mut run: HandlerFuture,
         permit: Permit,
         counters: Arc<CallCounters>,
         began: Instant,
-        needs_timer: bool,
+        may_expire: bool,
     ) {
-        let control = self.control.clone();
-        let end = |status| count(&counters, began.elapsed(), status);
-        tokio::select! {
-            biased;
+        let control = &self.control;
+        let mut token = None;
+        // The task pool polls this future at the cancellation and at the deadline.
+        let end = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| run.poll_unpin(cx))) {
+            Ok(Poll::Ready(ran)) => Poll::Ready(HandlerEnd::Returned(ran)),
             // A panic of the handler fails only its own call.
-            ran = AssertUnwindSafe(run).catch_unwind() => {
-                end(self.finish(ran.unwrap_or_else(|panic| Err(panicked(&*panic))), permit));
+            Err(panic) => Poll::Ready(HandlerEnd::Returned(Err(panicked(&*panic)))),
+            _ if control.poll_cancelled(&mut token, cx).is_ready() => {
+                Poll::Ready(HandlerEnd::Cancelled)
             }
-            // Cancellation must work even if the handler exhausts the task's coop budget on every
-            // poll.
-            () = unconstrained(control.cancelled().cancelled()) => {
+            _ if may_expire && control.expire() => Poll::Ready(HandlerEnd::Expired),
+            _ => Poll::Pending,
+        })
+        .await;
+        drop(run);
+        let status = match end {
+            HandlerEnd::Returned(ran) => self.finish(ran, permit),
+            HandlerEnd::Cancelled => {
+                let is_late = is_nearly_expired(began, control.deadline(), Instant::now())
+                    && !control.has_no_deadline();
                 self.dismiss();
-                let is_late = is_nearly_expired(began, control.deadline(), Instant::now());
-                if is_late && !control.has_no_deadline() {
-                    end(ReplyStatus::Overran);
+                if !is_late {
+                    return;
                 }
+                ReplyStatus::Overran
             }
-            () = unconstrained(control.expired()), if needs_timer => {
+            HandlerEnd::Expired => {
                 control.cancel();
                 self.channel.leave_unanswered(control.deadline());
                 self.dismiss();
-                end(ReplyStatus::Overran);
-            }
-        }
-    }
-
-    /// Sends the reply. Returns its status.
-    fn finish(self, ran: Result<Answer, HandlerError>, mut permit: Permit) -> ReplyStatus {
-        if ran.is_ok() {
-            permit.complete();
-        }
-        // Before the reply, or the caller's next call could be rejected because of this one.
-        drop(permit);
-        let (headers, tail) = (self.control.end(), self.control.take_reply_tail());
-        let limit = self.channel.server.limits.max_body;
-        let (status, answer) = match ran {
-            Ok(answer) if answer.body.len() + total_len(&tail) > limit => {
-                (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
-            }
-            // The caller has already seen the end of the stream.
-            Ok(_) if self.control.replies_with_items() => {
-                self.dismiss();
-                return ReplyStatus::Done;
-            }
-            Ok(answer) if !self.channel.link.takes(&answer.headers) => {
-                let reason = Bytes::from(HeaderError::OldRelease.to_string());
-                (ReplyStatus::ReplyUnwritable, reason.into())
-            }
-            Ok(answer) => {
-                self.reply_vectored(ReplyStatus::Done, answer, tail);
-                return ReplyStatus::Done;
-            }
-            Err(fault) => {
-                if matches!(fault, HandlerError::Panicked(_)) {
-                    self.control.cancel();
-                }
-                let (status, body) = match self.control.take_stop_reason() {
-                    Some(StopReason::Closing) => (ReplyStatus::Aborted, Bytes::new()),
-                    Some(StopReason::Input(text)) => (ReplyStatus::InputUnreadable, text.into()),
-                    Some(StopReason::Idle) => (ReplyStatus::Idle, Bytes::new()),
-                    Some(StopReason::PassedOn(error)) => status_of_forwarded(error),
-                    None => status_of(fault),
-                };
-                let link = &self.channel.link;
-                if status == ReplyStatus::OutcomeUnknown && !link.supports_unknown_outcome() {
-                    return self.end_unknown_for_old_release();
-                }
-                self.channel.server.rejections.note(status);
-                let mut answer = Answer::from(body);
-                if let (ReplyStatus::Draining, Some(why)) = (status, headers.get(REASON_HEADER)) {
-                    answer.headers.insert_optional(REASON_HEADER, why);
-                }
-                (status, answer)
+                ReplyStatus::Overran
             }
         };
-        self.reply(status, answer);
-        status
-    }
-
-    /// Finishes a call with an unknown outcome for a caller whose release lacks that status.
-    ///
-    /// Every status in that release states that the method either did or did not start. So no reply
-    /// is sent, and the caller reports "may have run" at its deadline. A call that is already
-    /// streaming has no deadline, but streaming proves that the method started.
-    fn end_unknown_for_old_release(self) -> ReplyStatus {
-        if self.control.has_no_deadline() || cfg!(mutant = "unknown_outcome_told_as_run") {
-            self.reply(ReplyStatus::Aborted, Answer::default());
-        } else {
-            self.channel.leave_unanswered(self.control.deadline());
-            self.dismiss();
-        }
-        ReplyStatus::OutcomeUnknown
-    }
-
-    /// Rejects the call before its handler runs.
-    pub(super) fn refuse(self, status: ReplyStatus, method: Option<&Method>) {
-        self.channel.server.note_refused(status, method);
-        self.reply(status, Answer::default());
-    }
-
-    fn reply(self, status: ReplyStatus, answer: Answer) {
-        self.reply_vectored(status, answer, Vec::new());
-    }
-
-    /// Sends a reply whose body continues in `tail`.
-    fn reply_vectored(mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
-        let length = answer.body.len() + total_len(&tail);
-        if self.channel.link.reserve_lane(length) {
-            return self.answer(status, answer, tail);
-        }
-        self.answered = true;
-        // From here on, a cancellation stops the reply.
-        self.registered = true;
-        self.channel.running.keep(self.id, self.control.cancelled().clone());
-        self.unsent = length;
-        let unsent = self.channel.running.add_unsent(self.unsent);
-        if unsent > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
-            return self.channel.close_unread();
-        }
-        let message = answer.reply(self.id, self.load_without_self(), status);
-        // The call stays counted until the peer has its reply, so that a draining node waits for
-        // delivery.
-        let channel = self.channel.clone();
-        channel.server.executor.spawn_io(self.send_on_stream(message, tail).boxed());
-    }
-
-    /// Sends a large reply, unless the caller stops waiting for it.
-    async fn send_on_stream(self, message: Message, tail: Vec<Bytes>) {
-        let (channel, control) = (&self.channel, &self.control);
-        let sent = async {
-            let arrived = match channel.link.send_on_stream(message, tail).await {
-                // If the link has closed, the caller sees the disconnect instead.
-                Ok(delivery) => channel.link.confirm(delivery).await,
-                Err(error) => {
-                    tracing::debug!(
-                        target: "macula::rpc::server::call",
-                        peer = %channel.link.peer.id,
-                        %error,
-                        "cannot send reply"
-                    );
-                    false
-                }
-            };
-            if !arrived {
-                // The peer has stopped reading the reply. It may still wait until the deadline, if
-                // there is one, and the handler did run.
-                channel.leave_unanswered(match control.has_no_deadline() {
-                    true => Instant::now(),
-                    false => control.deadline(),
-                });
-            }
-        };
-        tokio::select! {
-            biased;
-            () = sent => {}
-            () = control.cancelled().cancelled() => {}
-            () = control.expired() => channel.leave_unanswered(control.deadline()),
-        }
-    }
-
-    /// The load of the node without this call: a node with no other call is idle.
-    fn load_without_self(&self) -> u16 {
-        self.channel.server.load().saturating_sub(1)
-    }
-
-    /// Finishes without a reply, because the caller has stopped waiting.
-    fn dismiss(mut self) {
-        self.answered = true;
-    }
-
-    fn answer(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
-        self.answered = true;
-        let message = answer.reply(self.id, self.load_without_self(), status);
-        // If the link has closed, the caller sees the disconnect instead.
-        let _ = self.channel.link.lane.push_vectored(&message, tail);
+        count(&counters, began.elapsed(), status);
     }
 }
 
@@ -396,10 +271,22 @@ impl Drop for IncomingCall {
 }
 
 /// Starts the handler, and polls it once if it `may_poll`. It may panic now or in a later poll.
-fn begin(service: &Service, incoming: Incoming, key: [u8; 8], may_poll: bool) -> Handled {
+fn begin(
+    service: &Service,
+    incoming: Incoming,
+    key: [u8; 8],
+    may_poll: bool,
+    waker: &Waker,
+) -> Handled {
     let handler = &service.handler;
-    let begin =
-        || if may_poll { handler.start(incoming, key) } else { handler.prepare(incoming, key) };
+    let begin = || {
+        if may_poll {
+            handler.start_with_waker(incoming, key, waker)
+        } else {
+            waker.wake_by_ref();
+            handler.prepare(incoming, key)
+        }
+    };
     catch_unwind(AssertUnwindSafe(begin))
         .unwrap_or_else(|panic| Handled::Done(Err(panicked(&*panic))))
 }

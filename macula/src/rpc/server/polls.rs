@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::poll_fn;
+use futures_util::future::{BoxFuture, poll_fn};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
@@ -82,25 +82,39 @@ impl BlockingHistory {
     }
 }
 
-/// Runs the task of a call to the method at index `position`, moving other tasks off the thread
-/// before any poll that is likely to block.
-///
-/// `blocks_first` marks the first poll as likely to block, because calls that start before that
-/// poll may exhaust the `blocking_next` count.
-pub(super) async fn time_polls(
+/// A call whose polls are timed. Other tasks move off the thread before any poll that is likely to
+/// block.
+pub(super) struct TimedCall {
+    future: BoxFuture<'static, ()>,
     service: Arc<Service>,
     position: usize,
-    control: CallControl,
-    mut blocks_first: bool,
-    task: impl Future<Output = ()>,
-) {
-    let (mut task, mut permits) = (pin!(task), permits());
-    poll_fn(|cx| {
-        let method = service.methods.get(position);
+    pub(super) control: CallControl,
+    blocks_first: bool,
+    permits: Option<PollSemaphore>,
+}
+
+impl TimedCall {
+    /// Wraps a call to the method at index `position`.
+    ///
+    /// `blocks_first` marks the first poll as likely to block, because calls that start before that
+    /// poll may exhaust the `blocking_next` count.
+    pub(super) fn new(
+        service: Arc<Service>,
+        position: usize,
+        control: CallControl,
+        blocks_first: bool,
+        future: BoxFuture<'static, ()>,
+    ) -> Self {
+        Self { future, service, position, control, blocks_first, permits: None }
+    }
+
+    /// Also returns the duration of the poll.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> (Poll<()>, Duration) {
+        let method = self.service.methods.get(self.position);
         // A stream is polled so often that some polls are slow on a busy machine.
-        let has_items = control.has_items();
+        let has_items = self.control.has_items();
         let mut blocks = |method: &Method| {
-            !has_items && (std::mem::take(&mut blocks_first) || method.polls.may_block())
+            !has_items && (std::mem::take(&mut self.blocks_first) || method.polls.may_block())
         };
         let may_block = method.is_some_and(|method| method.spawn || blocks(method));
         let gives_way = may_block && is_multi_threaded();
@@ -108,20 +122,20 @@ pub(super) async fn time_polls(
         // Exclude the time spent acquiring another thread.
         let mut timed = poll_fn(|cx| {
             let began = Instant::now();
-            let polled = task.as_mut().poll(cx);
+            let polled = self.future.as_mut().poll(cx);
             took = began.elapsed();
             polled
         });
-        let polled = match gives_way {
-            true => poll_blocking(Pin::new(&mut timed), &mut permits, cx),
-            false => Pin::new(&mut timed).poll(cx),
+        let polled = if gives_way {
+            poll_blocking(Pin::new(&mut timed), self.permits.get_or_insert_with(permits), cx)
+        } else {
+            Pin::new(&mut timed).poll(cx)
         };
         if !has_items || took >= LOG_THRESHOLD {
-            note(&service, method, took, gives_way);
+            note(&self.service, method, took, gives_way);
         }
-        polled
-    })
-    .await;
+        (polled, took)
+    }
 }
 
 /// Runs a future that may block its thread.

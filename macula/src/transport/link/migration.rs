@@ -18,6 +18,7 @@ use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits;
 use crate::transport::lane::{LaneStop, LaneWriter};
 use crate::transport::socket::{Socket, SocketReader};
+use crate::util::wake_filter::WakeFilter;
 use crate::wire::{FrameDecoder, LinkMessage, Message};
 
 /// The number of messages from one read that share a timestamp. Most take less than a microsecond;
@@ -154,10 +155,13 @@ impl PeerLink {
         let (mut frames, mut lane) =
             (FrameDecoder::new(limits::LANE_FRAME), IncomingLane::default());
         let mut since_yield = 0;
+        let mut quic = WakeFilter::default();
         loop {
-            let read = poll_fn(|cx| match pin!(stream.read_chunk(64 << 10, true)).poll(cx) {
-                Poll::Ready(chunk) => Poll::Ready(Some(chunk)),
-                Poll::Pending => self.poll_socket(&mut lane, cx).map(|()| None),
+            let read = poll_fn(|cx| {
+                match quic.poll(cx, |cx| pin!(stream.read_chunk(64 << 10, true)).poll(cx)) {
+                    Poll::Ready(chunk) => Poll::Ready(Some(chunk)),
+                    Poll::Pending => self.poll_socket(&mut lane, cx).map(|()| None),
+                }
             });
             let chunk = match read.await {
                 Some(Ok(Some(chunk))) => chunk,

@@ -6,6 +6,7 @@ mod lane;
 mod links;
 mod refusals;
 mod streams;
+mod task_reuse;
 mod vectored;
 
 use std::net::SocketAddr;

@@ -76,11 +76,15 @@ fn cx() -> Context {
 
 async fn run_call(method: u16, args: Vec<u8>) -> Result<Vec<u8>, HandlerError> {
     let served = ServedService::new(Arc::new(Numbers));
-    let answer =
-        match start_call((served, method), cx(), (CallEncoding::OldRelease, &args.into()), true)? {
-            Handled::Done(answer) => answer,
-            Handled::Running(running) => running.await,
-        };
+    let answer = match start_call(
+        (served, method),
+        cx(),
+        (CallEncoding::OldRelease, &args.into()),
+        Some(Waker::noop()),
+    )? {
+        Handled::Done(answer) => answer,
+        Handled::Running(running) => running.await,
+    };
     Ok(answer?.body.into())
 }
 

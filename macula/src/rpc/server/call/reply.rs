@@ -1,0 +1,169 @@
+//! Sends the reply of an incoming request.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::time::Instant;
+
+use super::IncomingCall;
+use crate::limits::UNSENT_REPLIES;
+use crate::rpc::admission::Permit;
+use crate::rpc::server::error_reply::{status_of, status_of_forwarded};
+use crate::rpc::{Answer, HandlerError, HeaderError, Method, REASON_HEADER, StopReason};
+use crate::wire::{Message, ReplyStatus, total_len};
+
+impl IncomingCall {
+    /// Sends the reply. Returns its status.
+    pub(super) fn finish(
+        self,
+        ran: Result<Answer, HandlerError>,
+        mut permit: Permit,
+    ) -> ReplyStatus {
+        if ran.is_ok() {
+            permit.complete();
+        }
+        // Before the reply, or the caller's next call could be rejected because of this one.
+        drop(permit);
+        let (headers, tail) = (self.control.end(), self.control.take_reply_tail());
+        let limit = self.channel.server.limits.max_body;
+        let (status, answer) = match ran {
+            Ok(answer) if answer.body.len() + total_len(&tail) > limit => {
+                (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
+            }
+            // The caller has already seen the end of the stream.
+            Ok(_) if self.control.replies_with_items() => {
+                self.dismiss();
+                return ReplyStatus::Done;
+            }
+            Ok(answer) if !self.channel.link.takes(&answer.headers) => {
+                let reason = Bytes::from(HeaderError::OldRelease.to_string());
+                (ReplyStatus::ReplyUnwritable, reason.into())
+            }
+            Ok(answer) => {
+                self.reply_vectored(ReplyStatus::Done, answer, tail);
+                return ReplyStatus::Done;
+            }
+            Err(fault) => {
+                if matches!(fault, HandlerError::Panicked(_)) {
+                    self.control.cancel();
+                }
+                let (status, body) = match self.control.take_stop_reason() {
+                    Some(StopReason::Closing) => (ReplyStatus::Aborted, Bytes::new()),
+                    Some(StopReason::Input(text)) => (ReplyStatus::InputUnreadable, text.into()),
+                    Some(StopReason::Idle) => (ReplyStatus::Idle, Bytes::new()),
+                    Some(StopReason::PassedOn(error)) => status_of_forwarded(error),
+                    None => status_of(fault),
+                };
+                let link = &self.channel.link;
+                if status == ReplyStatus::OutcomeUnknown && !link.supports_unknown_outcome() {
+                    return self.end_unknown_for_old_release();
+                }
+                self.channel.server.rejections.note(status);
+                let mut answer = Answer::from(body);
+                if let (ReplyStatus::Draining, Some(why)) = (status, headers.get(REASON_HEADER)) {
+                    answer.headers.insert_optional(REASON_HEADER, why);
+                }
+                (status, answer)
+            }
+        };
+        self.reply(status, answer);
+        status
+    }
+
+    /// Finishes a call with an unknown outcome for a caller whose release lacks that status.
+    ///
+    /// Every status in that release states that the method either did or did not start. So no reply
+    /// is sent, and the caller reports "may have run" at its deadline. A call that is already
+    /// streaming has no deadline, but streaming proves that the method started.
+    fn end_unknown_for_old_release(self) -> ReplyStatus {
+        if self.control.has_no_deadline() || cfg!(mutant = "unknown_outcome_told_as_run") {
+            self.reply(ReplyStatus::Aborted, Answer::default());
+        } else {
+            self.channel.leave_unanswered(self.control.deadline());
+            self.dismiss();
+        }
+        ReplyStatus::OutcomeUnknown
+    }
+
+    /// Rejects the call before its handler runs.
+    pub(in crate::rpc::server) fn refuse(self, status: ReplyStatus, method: Option<&Method>) {
+        self.channel.server.note_refused(status, method);
+        self.reply(status, Answer::default());
+    }
+
+    fn reply(self, status: ReplyStatus, answer: Answer) {
+        self.reply_vectored(status, answer, Vec::new());
+    }
+
+    /// Sends a reply whose body continues in `tail`.
+    fn reply_vectored(mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
+        let length = answer.body.len() + total_len(&tail);
+        if self.channel.link.reserve_lane(length) {
+            return self.answer(status, answer, tail);
+        }
+        self.answered = true;
+        // From here on, a cancellation stops the reply.
+        self.registered = true;
+        self.channel.running.keep(self.id, self.control.clone());
+        self.unsent = length;
+        let unsent = self.channel.running.add_unsent(self.unsent);
+        if unsent > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
+            return self.channel.close_unread();
+        }
+        let message = answer.reply(self.id, self.load_without_self(), status);
+        // The call stays counted until the peer has its reply, so that a draining node waits for
+        // delivery.
+        let channel = self.channel.clone();
+        channel.server.executor.spawn_io(self.send_on_stream(message, tail).boxed());
+    }
+
+    /// Sends a large reply, unless the caller stops waiting for it.
+    async fn send_on_stream(self, message: Message, tail: Vec<Bytes>) {
+        let (channel, control) = (&self.channel, &self.control);
+        let sent = async {
+            let arrived = match channel.link.send_on_stream(message, tail).await {
+                // If the link has closed, the caller sees the disconnect instead.
+                Ok(delivery) => channel.link.confirm(delivery).await,
+                Err(error) => {
+                    tracing::debug!(
+                        target: "macula::rpc::server::call",
+                        peer = %channel.link.peer.id,
+                        %error,
+                        "cannot send reply"
+                    );
+                    false
+                }
+            };
+            if !arrived {
+                // The peer has stopped reading the reply. It may still wait until the deadline, if
+                // there is one, and the handler did run.
+                channel.leave_unanswered(match control.has_no_deadline() {
+                    true => Instant::now(),
+                    false => control.deadline(),
+                });
+            }
+        };
+        tokio::select! {
+            biased;
+            () = sent => {}
+            () = control.cancelled().cancelled() => {}
+            () = control.expired() => channel.leave_unanswered(control.deadline()),
+        }
+    }
+
+    /// The load of the node without this call: a node with no other call is idle.
+    fn load_without_self(&self) -> u16 {
+        self.channel.server.load().saturating_sub(1)
+    }
+
+    /// Finishes without a reply, because the caller has stopped waiting.
+    pub(super) fn dismiss(mut self) {
+        self.answered = true;
+    }
+
+    pub(super) fn answer(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
+        self.answered = true;
+        let message = answer.reply(self.id, self.load_without_self(), status);
+        // If the link has closed, the caller sees the disconnect instead.
+        let _ = self.channel.link.lane.push_vectored(&message, tail);
+    }
+}
