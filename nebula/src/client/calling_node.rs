@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::task::coop::consume_budget;
+use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 
 use crate::client::background::BackgroundCalls;
@@ -166,19 +166,34 @@ pub(crate) fn spawn(task: BoxFuture<'static, ()>) {
 }
 
 /// Runs `work`, entering the node's runtime whenever `work` is polled outside a runtime.
-pub(crate) async fn in_runtime<T>(
-    node: Option<Arc<CallingNode>>,
-    work: impl Future<Output = T>,
-) -> T {
-    // Calls that fail immediately may be retried in a tight loop, which must not starve other
-    // tasks.
-    consume_budget().await;
-    let mut work = pin!(work);
-    poll_fn(|task| {
-        let _entered = enter(node.as_deref());
-        work.as_mut().poll(task)
-    })
-    .await
+pub(crate) fn in_runtime<F: Future>(node: Option<Arc<CallingNode>>, work: F) -> InRuntime<F> {
+    InRuntime { work, node, has_started: false }
+}
+
+pin_project_lite::pin_project! {
+    // An async function would have twice the size of `work`, and copy it.
+    pub(crate) struct InRuntime<F> {
+        #[pin]
+        work: F,
+        node: Option<Arc<CallingNode>>,
+        has_started: bool,
+    }
+}
+
+impl<F: Future> Future for InRuntime<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
+        let this = self.project();
+        if !*this.has_started {
+            // Calls that fail immediately may be retried in a tight loop, which must not starve
+            // other tasks.
+            ready!(poll_proceed(task)).made_progress();
+            *this.has_started = true;
+        }
+        let _entered = enter(this.node.as_deref());
+        this.work.poll(task)
+    }
 }
 
 /// The maximum number of failed calls in the log.

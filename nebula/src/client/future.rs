@@ -2,8 +2,7 @@
 
 // As async functions, `UnicastState`, `CallDriver` and `ResponseFuture` would be larger than a
 // kilobyte and allocate more. Manual polling saves a fifth of the instructions of a remote call.
-// Boxed futures are still used to wait for a provider, and to continue a local call after its first
-// poll.
+// Boxed futures are still used to wait for a provider, and to continue a slow local call.
 
 use std::fmt;
 use std::hint::cold_path;
@@ -14,7 +13,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::poll_proceed;
 
-use crate::client::attempt::local::{LocalStart, run_inline};
+use crate::client::attempt::inline::{InlineCall, is_local_in_doubt, report_reply, run_inline};
+use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::CallingNode;
 use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
@@ -22,16 +22,12 @@ use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
-use crate::client::reply::NodeRef;
 use crate::client::routing::CallRouting;
 use crate::client::state::ClientHome;
-use crate::client::tracked::TrackedAttempt;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::shape::ShapeOf as _;
 use crate::payload::values::{CallPayload, CallValues};
-use crate::routing::health::Ticket;
-use crate::routing::outcome::Outcome;
 use crate::service::served::ServedService;
 use crate::service::slot::ServedServiceRef;
 
@@ -50,6 +46,7 @@ pub struct Unicast<'a, M: Method> {
 /// The type-erased state of a unicast call.
 pub(crate) enum UnicastState<'a> {
     New(CallSpec<'a>),
+    Inline(Box<InlineCall<'a>>),
     Driven(Box<CallDriver>),
     /// Waiting for a retry, or for candidates.
     Searching(CandidateSearch<'a>),
@@ -188,6 +185,16 @@ impl<'a> UnicastState<'a> {
                     }
                     NextStep::Confirm => self.prepare(CallDriver::confirm),
                 },
+                Self::Inline(call) => match ready!(call.poll(payload, task)) {
+                    Ok(headers) => {
+                        report_reply(&call.spec, &call.start, headers, payload);
+                        break Ok(());
+                    }
+                    Err(from) => {
+                        let served = Arc::clone(&call.served);
+                        *self = drive_local(&call.spec, call.start.clone(), served, from, payload);
+                    }
+                },
                 Self::Searching(search) => match ready!(search.as_mut().poll(task)) {
                     Ok(driver) => *self = Self::Driven(driver),
                     Err(error) => break Err(error),
@@ -239,24 +246,14 @@ fn begin<'a>(
                 }
                 _ => match run_inline((&served, position), own_node, &start, payload, task) {
                     Ok(headers) => {
-                        if let Some(history) = &spec.defaults().history {
-                            match payload.is_error() {
-                                false => history.count_inline_success(start.started),
-                                true => report_error(spec, &start, payload),
-                            }
-                        }
-                        if let Some(metadata) = spec.options.metadata() {
-                            metadata.put(NodeRef::own(own_node.map(Arc::as_ref)), headers);
-                        }
+                        report_reply(spec, &start, headers, payload);
                         return ControlFlow::Break(Ok(()));
                     }
                     Err(from) => from,
                 },
             };
-            let plan = CallPlan::new(spec, start, spec.types(payload));
-            let driver =
-                CallDriver::local(plan, served.into_arc(), own_node.cloned(), from, payload);
-            ControlFlow::Continue(UnicastState::Driven(driver))
+            let method = (served.into_arc(), position);
+            ControlFlow::Continue(continue_local(spec, start, method, from, payload))
         }
         CallRoute::Cluster { own_node, local } => {
             let mut plan = CallPlan::new(spec, start, spec.types(payload));
@@ -277,22 +274,38 @@ fn begin<'a>(
     }
 }
 
-/// Reports a method error from a local call that completed inline.
-#[cold]
+/// Returns the state of a local call that its first poll has not completed.
 #[inline(never)]
-fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPayload) {
-    if let Some(recorder) = spec.recorder(start.started, start.term.deadline()) {
-        recorder.erred_locally(payload);
+fn continue_local<'a>(
+    spec: &mut CallSpec<'a>,
+    start: CallStart,
+    (served, position): (Arc<ServedService>, u16),
+    mut from: LocalStart,
+    payload: &mut dyn CallPayload,
+) -> UnicastState<'a> {
+    if let LocalStart::Running(call, permit) = &mut from
+        && let Some(control) = call.control()
+    {
+        permit.observe(spec.method.wire_id(), &control);
     }
-    let (Some(own_node), Some(history)) = (spec.shared.place.node(), &spec.defaults().history)
-    else {
-        return;
-    };
-    let ticket = Ticket::local(start.started, matches!(spec.target, CallTarget::Unsaid));
-    let method = spec.method.wire_id();
-    if let Some(mut tracked) = TrackedAttempt::local(own_node, &history.router, method, ticket) {
-        tracked.set(Outcome::MethodError, Some(start.term.deadline()));
+    match from {
+        LocalStart::Running(call, permit) if InlineCall::suits(spec, &served, position) => {
+            let spec = std::mem::replace(spec, CallSpec::new(spec.shared, spec.method.clone()));
+            UnicastState::Inline(InlineCall::new(spec, start, served, (call, permit)))
+        }
+        from => drive_local(spec, start, served, from, payload),
     }
+}
+
+fn drive_local<'a>(
+    spec: &CallSpec<'_>,
+    start: CallStart,
+    served: Arc<ServedService>,
+    from: LocalStart,
+    payload: &mut dyn CallPayload,
+) -> UnicastState<'a> {
+    let plan = CallPlan::new(spec, start, spec.types(payload));
+    UnicastState::Driven(CallDriver::local(plan, served, spec.node(), from, payload))
 }
 
 /// The first step of a call.
@@ -336,11 +349,6 @@ fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedServ
         && !is_local_in_doubt(spec)
         && !own_node.routing.is_used()
         || matches_local(spec, own_node, served)
-}
-
-#[inline(always)]
-fn is_local_in_doubt(spec: &CallSpec<'_>) -> bool {
-    spec.defaults().history.as_ref().is_some_and(|method| method.router.is_local_in_doubt())
 }
 
 /// Like [`runs_locally`], for a call with options, a target or a selector.

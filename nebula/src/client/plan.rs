@@ -301,6 +301,7 @@ pub(crate) fn served_keys(
 }
 
 /// The start time, deadline and headers of a call.
+#[derive(Clone)]
 pub(crate) struct CallStart {
     pub(crate) started: Instant,
     pub(crate) term: DeadlineBudget,

@@ -34,7 +34,7 @@ use crate::service::stream_stop::{IdleTimer, StopRule};
 
 /// Calls shorter than this do not watch for node shutdown, because they would all contend for one
 /// lock.
-const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
+pub(super) const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a local attempt.
 pub(super) enum LocalOutcome {

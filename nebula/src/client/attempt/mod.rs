@@ -2,7 +2,9 @@
 //!
 //! Attempts are type-erased. The call's types are in the payload that is passed to each poll.
 
+pub(crate) mod inline;
 pub(crate) mod local;
+mod local_admission;
 mod local_handler;
 pub(crate) mod remote;
 pub(crate) mod request;
@@ -26,13 +28,10 @@ use crate::cluster::logic::snapshot::Path;
 use crate::payload::values::CallPayload;
 
 /// An in-flight attempt. Dropping it cancels the attempt.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly all attempts are remote, and are boxed together with their call"
-)]
 pub(crate) enum RunningAttempt {
     Local(LocalAttempt),
-    Remote(RemoteAttempt),
+    /// Boxed, so that it is never moved, and a driver stays in the allocator's small size classes.
+    Remote(Box<RemoteAttempt>),
 }
 
 /// The result of an attempt: the reply headers, with the reply in the payload, or the error.

@@ -1,16 +1,15 @@
 //! An attempt on a remote node.
 
+mod resend;
+mod response;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::rpc::{
-    self, DeadlineExtension, Headers, Phase, REASON_HEADER, ReplyItems, Response, ResponseFuture,
-    RpcError, SentFlag,
-};
+use macula::rpc::{self, DeadlineExtension, Phase, ResponseFuture, RpcError, SentFlag};
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -19,23 +18,18 @@ use super::request::RemoteRequest;
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::counters;
 use crate::client::encoded_args::EncodedArgs;
-use crate::client::encoding::{NegotiatedEncoding, check_replies};
+use crate::client::encoding::NegotiatedEncoding;
 use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::history::MethodHistory;
 use crate::client::observe::record_attempt;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
-use crate::client::tracked::{self, TrackedAttempt, take_load_report};
+use crate::client::tracked::{self};
 use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
-use crate::payload::dropped_fields::DroppedFieldLog;
-use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
 use crate::routing::health::Ticket;
 use crate::routing::outcome::Outcome;
 use crate::service::failure::Failure;
-use crate::service::plugin::Refusal;
 
 pub(crate) struct RemoteAttempt {
     pub(super) request: RemoteRequest,
@@ -55,9 +49,6 @@ pub(crate) struct RemoteAttempt {
     is_registered: bool,
     cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
-
-/// The maximum number of resends. A node that follows the protocol needs fewer.
-const MAX_RESENDS: u8 = 6;
 
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
@@ -89,7 +80,7 @@ impl RemoteAttempt {
         target: &NodeRef,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         options: AttemptOptions<'_, '_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Box<Self>, String> {
         record_attempt(&target.name);
         let AttemptOptions { began, keeps_args, can_fail_over, is_raced, moved, task } = options;
         let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
@@ -127,7 +118,7 @@ impl RemoteAttempt {
             }
         })?;
         let needs_barrier = plan.policy.is_keyed() && !calling.is_sent();
-        Ok(Self {
+        Ok(Box::new(Self {
             barrier: needs_barrier.then(|| request.barrier()),
             request,
             began,
@@ -138,7 +129,7 @@ impl RemoteAttempt {
             is_registered: calling.is_sent(),
             calling,
             cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
-        })
+        }))
     }
 
     pub(super) fn poll(
@@ -211,196 +202,6 @@ impl RemoteAttempt {
         Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
     }
 
-    /// Returns the encoding in which to resend the request, if the node rejected the current
-    /// encoding or sent sample replies.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this node cannot read the samples.
-    fn next_encoding(
-        &mut self,
-        response: &Response,
-        plan: &CallPlan,
-        payload: &mut dyn CallPayload,
-    ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
-        let is_bridged = plan.bridged_id.is_some();
-        match (&response.result, self.request.encoding) {
-            (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
-                match check_replies(samples, plan.method.info(), payload) {
-                    Ok(()) => Ok(Some(NegotiatedEncoding::Names(theirs))),
-                    // Another node behind the bridge may have the caller's types.
-                    Err(_) if is_bridged && !self.request.needs_same_types => {
-                        self.request.needs_same_types = true;
-                        Ok(Some(NegotiatedEncoding::first(plan.types)))
-                    }
-                    Err(why) => {
-                        if !is_bridged {
-                            // The next call requests samples first.
-                            self.keep_encoding(plan);
-                        }
-                        self.report_outcome(Outcome::Inconclusive);
-                        let theirs = theirs.unwrap_or(NO_KEY);
-                        Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
-                    }
-                }
-            }
-            // The nodes behind the bridge have changed their types since they sent samples.
-            (
-                Err(RpcError::Incompatible { theirs }),
-                NegotiatedEncoding::Names(Some(sampled))
-                | NegotiatedEncoding::Samples(Some(sampled)),
-            ) if is_bridged && *theirs != sampled && self.repeats < MAX_RESENDS => {
-                Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
-            }
-            (Err(failure), encoding) if self.repeats < MAX_RESENDS => {
-                Ok(encoding.after(failure, self.request.key, plan.types))
-            }
-            _ => Ok(None),
-        }
-    }
-
-    /// Resends the call in another encoding. Nothing has run on the node yet.
-    #[cold]
-    fn resend(
-        &mut self,
-        plan: &CallPlan,
-        payload: &mut dyn CallPayload,
-        task: &Context<'_>,
-    ) -> Result<(), String> {
-        self.repeats += 1;
-        if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
-            self.keep_encoding(plan);
-        }
-        let (args, now) = (self.args.get_or_insert_default(), (Instant::now(), task.waker()));
-        self.calling = self.request.send(plan, (args, payload), false, Some(now))?;
-        self.is_registered = self.calling.is_sent();
-        Ok(())
-    }
-
-    fn keep_encoding(&self, plan: &CallPlan) {
-        let RemoteRequest { own_node, target, encoding, .. } = &self.request;
-        if let Some(history) = &self.history {
-            history.set_encoding(&own_node.mesh, target.id, plan.types, *encoding);
-        }
-    }
-
-    fn ended(
-        &mut self,
-        response: Response,
-        plan: &CallPlan,
-        payload: &mut dyn CallPayload,
-    ) -> AttemptResult {
-        let Response { result, mut headers, term, load } = response;
-        self.request.term = term;
-        if let Some(items) = self.calling.take_items() {
-            self.count_reply(plan, false, payload);
-            self.open_stream(items, plan, payload);
-            return Ok(headers);
-        }
-        let failure = match result {
-            Ok(body) => match self.read_reply(&body, &mut headers, plan, payload) {
-                Ok(()) => {
-                    let is_error = payload.is_error();
-                    self.report_outcome(Outcome::from_reply(is_error));
-                    self.count_reply(plan, is_error, payload);
-                    return Ok(headers);
-                }
-                Err(reason) => {
-                    self.report_outcome(Outcome::Answered);
-                    Failure::Undecodable(reason)
-                }
-            },
-            Err(error) => {
-                self.measure_unanswered();
-                // Only an actual reply from the node carries its load.
-                self.report_outcome(Outcome::from_error(&error, load.is_some()));
-                match headers.get(REASON_HEADER).filter(|_| error == RpcError::Draining) {
-                    Some(why) => *Failure::refused(Refusal::Unavailable(why.to_owned()), false),
-                    None => self.failure(error, load.is_some()),
-                }
-            }
-        };
-        Err(self.failed(failure, plan))
-    }
-
-    /// Maps the request's `RpcError` to a `Failure` of the call.
-    fn failure(&self, error: RpcError, has_replied: bool) -> Failure {
-        match (error, self.request.encoding) {
-            (RpcError::RequestTooLarge { limit }, _) if !has_replied => Failure::TooLarge { limit },
-            (RpcError::Overloaded { retry_after }, _) if !has_replied => {
-                Failure::TooManyStreams { retry_after }
-            }
-            (RpcError::Malformed(why), _) if !has_replied => Failure::Unwritable(why),
-            // A node drops a queued call when at most half of the call's time is left.
-            (RpcError::Deadline { phase: Phase::Queue }, _)
-                if self.began + 2 * self.began.elapsed() >= self.request.term.deadline() =>
-            {
-                Failure::Late(Phase::Queue, rpc::Executed::No)
-            }
-            // A bridge times out at the same deadline, and its reply may arrive before the local
-            // timer fires.
-            (RpcError::OutcomeUnknown(_), _) if Instant::now() >= self.request.term.deadline() => {
-                Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
-            }
-            (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
-                Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
-            }
-            (RpcError::Malformed(why), NegotiatedEncoding::OldRelease(_)) => {
-                Failure::OtherArguments { theirs: NO_KEY, why }
-            }
-            (error, _) => Failure::Rpc(error),
-        }
-    }
-
-    /// Hands the handler's reply stream to the caller.
-    fn open_stream(
-        &mut self,
-        items: Box<ReplyItems>,
-        plan: &CallPlan,
-        payload: &mut dyn CallPayload,
-    ) {
-        let track =
-            |(router, ticket)| TrackedAttempt::new(router, self.request.target.clone(), ticket);
-        let origin = StreamOrigin {
-            tracked: plan.router().zip(self.ticket.take()).map(track),
-            own_node: Some(Arc::clone(&self.request.own_node)),
-            method: plan.method.clone(),
-            node: self.request.target.clone(),
-            path: self.path(),
-            began: self.began,
-        };
-        let items = OpenedItems::Remote { items, codec: self.request.encoding.codec() };
-        let idle = plan.streams.and_then(|streams| streams.idle);
-        payload.open(&mut Some(OpenedStream { items, origin, idle }));
-    }
-
-    /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
-    fn read_reply(
-        &self,
-        body: &Bytes,
-        headers: &mut Headers,
-        plan: &CallPlan,
-        payload: &mut dyn CallPayload,
-    ) -> Result<(), String> {
-        let codec = match headers.get(HEADER) == Some(CBOR) {
-            true => CallCodec::Cbor,
-            false => self.request.encoding.codec(),
-        };
-        headers.remove(HEADER);
-        if let Some(history) = self.history.as_ref().filter(|_| self.request.asks_for_run_time) {
-            let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
-            history.router.batcher.set_run_time(micros);
-            headers.remove(RUN_TIME_HEADER);
-            if self.request.asks_for_load {
-                take_load_report(&history.router, &self.request.target.id, headers);
-            }
-        }
-        let log = Some(&self.request.own_node.dropped_fields);
-        DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
-            codec.read_reply(body, payload)
-        })
-    }
-
     /// The path of the current connection to the node.
     pub(crate) fn path(&self) -> Path {
         path_to(&self.request.own_node.mesh, &self.request.target.id)
@@ -432,19 +233,6 @@ impl RemoteAttempt {
 
     fn report_outcome(&mut self, outcome: Outcome) {
         self.report(outcome, self.request.term.deadline());
-    }
-
-    /// Adds the reply to the statistics and to the latency estimate of the method.
-    #[inline]
-    fn count_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
-        let Some(history) = &self.history else { return };
-        // The clock was read when the reply arrived.
-        let at = self.calling.replied().unwrap_or_else(Instant::now);
-        let took = at.saturating_duration_since(self.began);
-        history.latency.observe(took);
-        if let Some(recorder) = plan.recorder() {
-            recorder.replied(&self.request.target, (took, at), is_error.then_some(payload));
-        }
     }
 
     /// Adds an attempt without a reply to the latency estimate if it was slow. Otherwise the

@@ -23,15 +23,17 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use macula::rpc::Headers;
 use nebula_util::panics::panic_message;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::deadlines::OpenDeadlines;
 use self::hedging::Spares;
@@ -67,6 +69,8 @@ pub(crate) struct FanoutCall {
     started: Instant,
     /// The deadline of each in-flight attempt.
     deadlines: OpenDeadlines,
+    /// Stays registered between replies.
+    timer: Option<Pin<Box<Sleep>>>,
     /// The latest possible deadline of any attempt, including all extensions.
     latest: Instant,
     /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
@@ -92,6 +96,7 @@ impl FanoutCall {
             targets,
             started,
             deadlines: OpenDeadlines::default(),
+            timer: None,
             latest: started,
             stragglers: Stragglers::Finish,
             straggler_budget: None,
@@ -168,14 +173,23 @@ impl FanoutCall {
             return false;
         };
         let due = self.spares.as_ref().map_or(due, |spares| spares.due.min(due));
-        match timeout_at(due, attempts.next()).await {
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        if timer.deadline() != due {
+            timer.as_mut().reset(due);
+        }
+        let next = poll_fn(|task| match attempts.poll_next_unpin(task) {
+            Poll::Ready(ended) => Poll::Ready(Ok(ended)),
+            // A local handler may have exhausted the task's coop budget.
+            Poll::Pending => unconstrained(timer.as_mut()).poll_unpin(task).map(Err),
+        });
+        match next.await {
             Ok(None) => return false,
             Ok(Some(ended @ (_, Err(CallError::Deadline(_))))) => {
                 self.accept(ended);
                 self.expire().await;
             }
             Ok(Some(ended)) => self.accept(ended),
-            Err(_) => self.expire().await,
+            Err(()) => self.expire().await,
         }
         true
     }

@@ -2,6 +2,7 @@
 //! where its targets and arguments come from.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -177,7 +178,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
             let mut prepared = prepare(goal).await;
             let mut spans = Spans(std::mem::take(&mut prepared.spans));
             let call = async move { run(prepared.start(), judge).await };
-            let ended = within(spans.only(), call).await;
+            let ended = within(spans.only(), pin!(call)).await;
             spans.end(outcome(&ended));
             ended
         };

@@ -1,7 +1,7 @@
 //! The requests of a multicast call, from which it starts one attempt on each target.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -113,7 +113,7 @@ impl PreparedCall {
             });
             (call, request)
         };
-        let (call, request) = within(span.as_mut(), prepare).await;
+        let (call, request) = within(span.as_mut(), pin!(prepare)).await;
         Self { call, requests: vec![request], spans: Vec::from_iter(span) }
     }
 

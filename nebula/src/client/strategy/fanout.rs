@@ -75,8 +75,11 @@ impl<T, E> FanoutMachine<T, E> {
     /// Deduplicates the targets, keeping the first occurrence and the order. A bridge counts once
     /// for each cluster.
     fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
-        let mut known = std::collections::BTreeSet::new();
-        targets.retain(|node| known.insert(node.clone()) || cfg!(mutant = "node_counts_twice"));
+        // Providers are usually sorted, which proves them distinct.
+        if !targets.is_sorted_by(|a, b| a.id < b.id) {
+            let mut known = std::collections::BTreeSet::new();
+            targets.retain(|node| known.insert(node.clone()) || cfg!(mutant = "node_counts_twice"));
+        }
         Self {
             answered: vec![false; targets.len()],
             open: targets.len(),

@@ -1,0 +1,191 @@
+//! The fast path of local calls: the caller's future polls the handler, without a plan or a driver.
+//!
+//! A call that fails, must queue or runs for long continues as a
+//! [`LocalAttempt`](super::local::LocalAttempt), which also enforces the deadline.
+
+use std::hint::cold_path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as Task, Poll};
+
+use futures_util::FutureExt;
+use macula::rpc::admission::Permit;
+use macula::rpc::{Headers, RpcError};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Sleep, sleep_until};
+
+use super::local::LocalStart;
+use super::local_handler::NODE_WATCH_DELAY;
+use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
+use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
+use crate::client::plan::CallStart;
+use crate::client::reply::NodeRef;
+use crate::client::tracked::TrackedAttempt;
+use crate::context::trace::wanted;
+use crate::context::{Context, HandlerScope};
+use crate::payload::values::CallPayload;
+use crate::routing::health::Ticket;
+use crate::routing::outcome::Outcome;
+use crate::service::running::{RunningCall, Unfinished, poll_in_place};
+use crate::service::served::ServedService;
+
+/// Fast path: runs a local handler inline. Most calls need nothing else, so nothing is merged,
+/// cloned, boxed or timed in advance.
+///
+/// # Errors
+///
+/// Returns the state from which the call resumes, or its error.
+#[inline(always)]
+pub(crate) fn run_inline(
+    (served, position): (&Arc<ServedService>, u16),
+    own_node: Option<&Arc<CallingNode>>,
+    start: &CallStart,
+    payload: &mut dyn CallPayload,
+    task: &mut Task<'_>,
+) -> Result<Headers, LocalStart> {
+    // The work of plugins and of the handler belongs to the client span of the call, if it has one.
+    // A handler may also need a runtime, which only the slow path enters.
+    let Some(values) = payload.values().filter(|_| !wanted() && is_in_runtime()) else {
+        cold_path();
+        return Err(LocalStart::New(None));
+    };
+    let Some(place) = served.gate(position).pass() else {
+        cold_path();
+        return Err(LocalStart::New(None));
+    };
+    if served.is_closed() {
+        cold_path();
+        // The service may have been closed as idle after the lookup, before this permit was taken.
+        return Err(LocalStart::New(None));
+    }
+    let is_encoded = is_encoded(own_node.map(|own| &**own), served);
+    if is_encoded {
+        round_trip_args(values).map_err(LocalStart::Failed)?;
+    }
+    let CallStart { term, headers, .. } = start;
+    let scope = HandlerScope::new(*term, None, headers.clone());
+    let caller = || own_node.map(|own| Arc::clone(&own.caller));
+    let cx = || Context::new(caller(), *term, None, headers.clone());
+    let polled = poll_in_place((served, position, true), cx, scope, values, task);
+    if is_encoded && polled.is_ok() {
+        round_trip_reply(values).map_err(LocalStart::Failed)?;
+    }
+    polled.map_err(|why| match why {
+        Unfinished::Pending(call) => LocalStart::Running(call, place.keep()),
+        Unfinished::Failed(error) => LocalStart::Failed(error),
+    })
+}
+
+/// A local call whose handler is pending, during its first [`NODE_WATCH_DELAY`].
+pub(crate) struct InlineCall<'a> {
+    pub(crate) spec: CallSpec<'a>,
+    pub(crate) start: CallStart,
+    pub(crate) served: Arc<ServedService>,
+    /// The handler is dropped before its permit.
+    running: Option<(Box<RunningCall>, Permit)>,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl<'a> InlineCall<'a> {
+    /// Whether a call needs neither a cancellation token nor reports to its router.
+    pub(crate) fn suits(spec: &CallSpec<'_>, served: &ServedService, position: u16) -> bool {
+        spec.shared.within.is_none() && !is_local_in_doubt(spec) && !served.is_congested(position)
+    }
+
+    pub(crate) fn new(
+        spec: CallSpec<'a>,
+        start: CallStart,
+        served: Arc<ServedService>,
+        running: (Box<RunningCall>, Permit),
+    ) -> Box<Self> {
+        let due = start.term.deadline().min(start.started + NODE_WATCH_DELAY);
+        let timer = Box::pin(sleep_until(due));
+        Box::new(Self { spec, start, served, running: Some(running), timer })
+    }
+
+    /// Continues [`run_inline`], with the same results.
+    pub(crate) fn poll(
+        &mut self,
+        payload: &mut dyn CallPayload,
+        task: &mut Task<'_>,
+    ) -> Poll<Result<Headers, LocalStart>> {
+        let own_node = self.spec.shared.place.node().map(Arc::as_ref);
+        let _entered = enter(own_node);
+        let Some(((mut call, mut permit), values)) = self.running.take().zip(payload.values())
+        else {
+            return Poll::Ready(Err(LocalStart::Failed(RpcError::UnknownMethod.into())));
+        };
+        let Poll::Ready(ended) = call.poll(values, task) else {
+            // The handler may have exhausted the task's coop budget.
+            if unconstrained(&mut self.timer).poll_unpin(task).is_ready() {
+                return Poll::Ready(Err(LocalStart::Running(call, permit)));
+            }
+            self.running = Some((call, permit));
+            return Poll::Pending;
+        };
+        if ended.is_ok() {
+            permit.complete();
+        }
+        drop((call, permit));
+        if ended.is_ok() && is_encoded(own_node, &self.served) {
+            round_trip_reply(values).map_err(LocalStart::Failed)?;
+        }
+        Poll::Ready(ended.map_err(LocalStart::Failed))
+    }
+}
+
+impl Drop for InlineCall<'_> {
+    fn drop(&mut self) {
+        if self.running.is_some()
+            && let Some(recorder) =
+                self.spec.recorder(self.start.started, self.start.term.deadline())
+        {
+            let node = NodeRef::own(self.spec.shared.place.node().map(Arc::as_ref));
+            recorder.cancelled(Some((node.id, &node.name)));
+        }
+    }
+}
+
+/// Records a reply that needed no driver.
+#[inline(always)]
+pub(crate) fn report_reply(
+    spec: &CallSpec<'_>,
+    start: &CallStart,
+    headers: Headers,
+    payload: &mut dyn CallPayload,
+) {
+    if let Some(history) = &spec.defaults().history {
+        if payload.is_error() {
+            report_error(spec, start, payload);
+        } else {
+            history.count_inline_success(start.started);
+        }
+    }
+    if let Some(metadata) = spec.options.metadata() {
+        metadata.put(NodeRef::own(spec.shared.place.node().map(Arc::as_ref)), headers);
+    }
+}
+
+/// Reports a method error from a local call that completed inline.
+#[cold]
+#[inline(never)]
+fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPayload) {
+    if let Some(recorder) = spec.recorder(start.started, start.term.deadline()) {
+        recorder.erred_locally(payload);
+    }
+    let (Some(own_node), Some(history)) = (spec.shared.place.node(), &spec.defaults().history)
+    else {
+        return;
+    };
+    let ticket = Ticket::local(start.started, matches!(spec.target, CallTarget::Unsaid));
+    let method = spec.method.wire_id();
+    if let Some(mut tracked) = TrackedAttempt::local(own_node, &history.router, method, ticket) {
+        tracked.set(Outcome::MethodError, Some(start.term.deadline()));
+    }
+}
+
+#[inline(always)]
+pub(crate) fn is_local_in_doubt(spec: &CallSpec<'_>) -> bool {
+    spec.defaults().history.as_ref().is_some_and(|method| method.router.is_local_in_doubt())
+}

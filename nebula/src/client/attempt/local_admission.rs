@@ -1,0 +1,184 @@
+//! Takes a local call through its method's admission gate, and starts its handler.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use macula::rpc::admission::{Admission, Permit};
+use macula::rpc::{DeadlineBudget, Executed, Headers, Phase, RpcError};
+use tokio::time::Instant;
+
+use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, LocalStreams};
+use super::round_trip::{is_encoded, round_trip_args};
+use crate::client::calling_node::CallingNode;
+use crate::client::method::CalledMethod;
+use crate::client::observe::record_attempt;
+use crate::client::plan::{CallPlan, StreamOptions};
+use crate::client::reply::IN_PROCESS;
+use crate::context::Context;
+use crate::payload::codec::{CallCodec, STREAM_HEADER};
+use crate::payload::stored;
+use crate::payload::streams::item_errors::ItemErrors;
+use crate::payload::values::{CallPayload, TypedPayload};
+use crate::service::failure::Failure;
+use crate::service::running::{RunningCall, decode};
+use crate::service::served::ServedService;
+
+/// The caller id of local calls in a gate's fair queue. Remote callers use part of their node id.
+const LOCAL_CALLER: u64 = 0;
+
+/// Whether the method of a pending call has run. The call may still be waiting in a wrapping
+/// plugin, or for its actor.
+pub(super) fn executed_while_pending(served: &ServedService) -> Executed {
+    let may_wait = served.chain().has_around_hooks() || served.info().is_keyed();
+    if may_wait { Executed::Unknown } else { Executed::Yes }
+}
+
+/// A call that has not passed its method's admission gate.
+pub(super) struct UnadmittedCall {
+    own_node: Option<Arc<CallingNode>>,
+    served: Arc<ServedService>,
+    method: CalledMethod,
+    /// The index of the method in the service.
+    position: u16,
+    term: DeadlineBudget,
+    headers: Headers,
+    codec: CallCodec,
+    streams: Option<StreamOptions>,
+}
+
+impl UnadmittedCall {
+    pub(super) fn new(
+        own_node: Option<Arc<CallingNode>>,
+        served: Arc<ServedService>,
+        plan: &CallPlan,
+    ) -> Self {
+        let mut headers = plan.headers.clone();
+        let codec = CallCodec::take_from(&mut headers).unwrap_or_default();
+        if codec.is_json() {
+            headers.remove(STREAM_HEADER);
+        }
+        let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
+        let (method, term, streams) = (plan.method.clone(), plan.term, plan.streams);
+        Self { own_node, served, method, position, term, headers, codec, streams }
+    }
+
+    /// Returns the arguments in the method's types: taken from the payload, or else decoded.
+    pub(super) fn take_values(
+        &self,
+        encoded: Option<(CallCodec, Bytes)>,
+        payload: &mut dyn CallPayload,
+    ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
+        if self.served.is_closed() {
+            return Err(RpcError::Draining.into());
+        }
+        if let Some(stored) = self.method.stored_signature() {
+            let method = self.served.info().at(self.position).ok_or(RpcError::UnknownMethod)?;
+            let (codec, args) = CallCodec::Cbor.write_args(payload).map_err(RpcError::Malformed)?;
+            let args = stored.args_for(method, args).map_err(RpcError::Malformed)?;
+            return decode(&self.served, self.position, codec, &args);
+        }
+        let (codec, args) = match payload.values() {
+            Some(values) => match encoded.filter(|_| values.args().is_none()) {
+                Some(encoded) => encoded,
+                None => {
+                    if is_encoded(self.own_node.as_deref(), &self.served) {
+                        round_trip_args(values)?;
+                    }
+                    return Ok(values.take());
+                }
+            },
+            #[cfg(feature = "json")]
+            None => CallCodec::Json.write_args(payload).map_err(RpcError::Malformed)?,
+            #[cfg(not(feature = "json"))]
+            None => return Err(RpcError::UnknownMethod.into()),
+        };
+        decode(&self.served, self.position, codec, &args)
+    }
+
+    pub(super) async fn run(
+        mut self,
+        values: Box<dyn TypedPayload>,
+        deadline: DeadlineWatch,
+    ) -> LocalOutcome {
+        let mut permit = match self.admit(&deadline).await {
+            Ok(permit) => permit,
+            Err(failure) => return LocalOutcome::Failed(Some(values), failure),
+        };
+        if self.method.stored_signature().is_some() {
+            stored::admit(&mut self.headers, &deadline.control);
+        }
+        permit.observe(self.method.wire_id(), &deadline.control);
+        let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
+        record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
+        let (caller, control) =
+            (own_node.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
+        let mut cx = Context::new(caller, term, Some(control.clone()), headers);
+        let streams = streams.map(|options| {
+            let errors = ItemErrors::new(codec, &*values);
+            LocalStreams::new(options, (&served, position), &mut cx, values.input(), errors)
+        });
+        let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
+        // A spawned handler may be waiting for a thread, and may start at any moment.
+        let (is_waiting, executed) =
+            (Arc::new(AtomicBool::new(is_spawned)), executed_while_pending(&served));
+        let call = Box::new(RunningCall::new(served, position, cx, true));
+        let handler = AdmittedHandler { call, values, permit };
+        let mut handler = match is_spawned {
+            true => handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed(),
+            false => handler.run().boxed(),
+        };
+        if let Some(streams) = streams {
+            handler = streams.run(handler, control).boxed();
+        }
+        let executed = move || if is_waiting.load(Relaxed) { Executed::Unknown } else { executed };
+        deadline.watch(handler, executed).await
+    }
+
+    /// Resolves when the node shuts down, after which the queued call would be rejected anyway.
+    async fn until_shutdown(&self) {
+        self.served.closed().await;
+        if !self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining()) {
+            pending().await
+        }
+    }
+
+    /// Waits for a permit to run the method.
+    async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
+        let gate = self.served.gate(self.position);
+        let call = || {
+            let left = self.term.deadline().saturating_duration_since(Instant::now());
+            (gate.flow(self.method.wire_id(), LOCAL_CALLER, &self.headers), left)
+        };
+        let decision = match gate.admit(call) {
+            Admission::Admitted(permit) => Ok(permit),
+            Admission::Queued(turn) => tokio::select! {
+                // If the permit races with expiry or cancellation, the permit loses.
+                biased;
+                failure = deadline.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
+                () = self.until_shutdown() => return Err(RpcError::Draining.into()),
+                decision = turn => decision,
+            },
+            Admission::Rejected(retry_after) => Err(retry_after),
+        };
+        let permit = decision.map_err(|retry_after| {
+            if let Some(own_node) = &self.own_node {
+                own_node.mesh.note_overloaded();
+                let (service, method) = self.method.names();
+                let name = format!("{service}.{method}");
+                own_node.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
+            }
+            RpcError::Overloaded { retry_after }
+        })?;
+        // The plugins of the service may have changed during the wait.
+        let now = self.own_node.as_ref().and_then(|own_node| own_node.serving(&self.method));
+        if let Some(now) = now.filter(|now| now.is_same_service(&self.served)) {
+            self.served = now;
+        }
+        // The service may have been closed as idle after the lookup, before this permit was taken.
+        if self.served.is_closed() { Err(RpcError::Draining.into()) } else { Ok(permit) }
+    }
+}

@@ -1,0 +1,95 @@
+//! Resends a request in another encoding if the node has different types.
+
+use std::task::Context;
+
+use macula::rpc::{Response, RpcError};
+use tokio::time::Instant;
+
+use super::RemoteAttempt;
+use crate::client::attempt::request::RemoteRequest;
+use crate::client::encoding::{NegotiatedEncoding, check_replies};
+use crate::client::failed::FailedAttempt;
+use crate::client::plan::CallPlan;
+use crate::payload::types::NO_KEY;
+use crate::payload::values::CallPayload;
+use crate::routing::outcome::Outcome;
+use crate::service::failure::Failure;
+
+/// The maximum number of resends. A node that follows the protocol needs fewer.
+const MAX_RESENDS: u8 = 6;
+
+impl RemoteAttempt {
+    /// Returns the encoding in which to resend the request, if the node rejected the current
+    /// encoding or sent sample replies.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node cannot read the samples.
+    #[inline]
+    pub(super) fn next_encoding(
+        &mut self,
+        response: &Response,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
+        let is_bridged = plan.bridged_id.is_some();
+        match (&response.result, self.request.encoding) {
+            (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
+                match check_replies(samples, plan.method.info(), payload) {
+                    Ok(()) => Ok(Some(NegotiatedEncoding::Names(theirs))),
+                    // Another node behind the bridge may have the caller's types.
+                    Err(_) if is_bridged && !self.request.needs_same_types => {
+                        self.request.needs_same_types = true;
+                        Ok(Some(NegotiatedEncoding::first(plan.types)))
+                    }
+                    Err(why) => {
+                        if !is_bridged {
+                            // The next call requests samples first.
+                            self.keep_encoding(plan);
+                        }
+                        self.report_outcome(Outcome::Inconclusive);
+                        let theirs = theirs.unwrap_or(NO_KEY);
+                        Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
+                    }
+                }
+            }
+            // The nodes behind the bridge have changed their types since they sent samples.
+            (
+                Err(RpcError::Incompatible { theirs }),
+                NegotiatedEncoding::Names(Some(sampled))
+                | NegotiatedEncoding::Samples(Some(sampled)),
+            ) if is_bridged && *theirs != sampled && self.repeats < MAX_RESENDS => {
+                Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
+            }
+            (Err(failure), encoding) if self.repeats < MAX_RESENDS => {
+                Ok(encoding.after(failure, self.request.key, plan.types))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Resends the call in another encoding. Nothing has run on the node yet.
+    #[cold]
+    pub(super) fn resend(
+        &mut self,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+        task: &Context<'_>,
+    ) -> Result<(), String> {
+        self.repeats += 1;
+        if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
+            self.keep_encoding(plan);
+        }
+        let (args, now) = (self.args.get_or_insert_default(), (Instant::now(), task.waker()));
+        self.calling = self.request.send(plan, (args, payload), false, Some(now))?;
+        self.is_registered = self.calling.is_sent();
+        Ok(())
+    }
+
+    fn keep_encoding(&self, plan: &CallPlan) {
+        let RemoteRequest { own_node, target, encoding, .. } = &self.request;
+        if let Some(history) = &self.history {
+            history.set_encoding(&own_node.mesh, target.id, plan.types, *encoding);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Converts a response into the result of the attempt.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::rpc::{self, Headers, Phase, REASON_HEADER, ReplyItems, Response, RpcError};
+use tokio::time::Instant;
+
+use super::RemoteAttempt;
+use crate::client::attempt::AttemptResult;
+use crate::client::encoding::NegotiatedEncoding;
+use crate::client::plan::CallPlan;
+use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
+use crate::client::tracked::{TrackedAttempt, take_load_report};
+use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::payload::dropped_fields::DroppedFieldLog;
+use crate::payload::types::NO_KEY;
+use crate::payload::values::CallPayload;
+use crate::routing::outcome::Outcome;
+use crate::service::failure::Failure;
+use crate::service::plugin::Refusal;
+
+impl RemoteAttempt {
+    #[inline]
+    pub(super) fn ended(
+        &mut self,
+        response: Response,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) -> AttemptResult {
+        let Response { result, mut headers, term, load } = response;
+        self.request.term = term;
+        if let Some(items) = self.calling.take_items() {
+            self.count_reply(plan, false, payload);
+            self.open_stream(items, plan, payload);
+            return Ok(headers);
+        }
+        let failure = match result {
+            Ok(body) => match self.read_reply(&body, &mut headers, plan, payload) {
+                Ok(()) => {
+                    let is_error = payload.is_error();
+                    self.report_outcome(Outcome::from_reply(is_error));
+                    self.count_reply(plan, is_error, payload);
+                    return Ok(headers);
+                }
+                Err(reason) => {
+                    self.report_outcome(Outcome::Answered);
+                    Failure::Undecodable(reason)
+                }
+            },
+            Err(error) => {
+                self.measure_unanswered();
+                // Only an actual reply from the node carries its load.
+                self.report_outcome(Outcome::from_error(&error, load.is_some()));
+                match headers.get(REASON_HEADER).filter(|_| error == RpcError::Draining) {
+                    Some(why) => *Failure::refused(Refusal::Unavailable(why.to_owned()), false),
+                    None => self.failure(error, load.is_some()),
+                }
+            }
+        };
+        Err(self.failed(failure, plan))
+    }
+
+    /// Maps the request's `RpcError` to a `Failure` of the call.
+    fn failure(&self, error: RpcError, has_replied: bool) -> Failure {
+        match (error, self.request.encoding) {
+            (RpcError::RequestTooLarge { limit }, _) if !has_replied => Failure::TooLarge { limit },
+            (RpcError::Overloaded { retry_after }, _) if !has_replied => {
+                Failure::TooManyStreams { retry_after }
+            }
+            (RpcError::Malformed(why), _) if !has_replied => Failure::Unwritable(why),
+            // A node drops a queued call when at most half of the call's time is left.
+            (RpcError::Deadline { phase: Phase::Queue }, _)
+                if self.began + 2 * self.began.elapsed() >= self.request.term.deadline() =>
+            {
+                Failure::Late(Phase::Queue, rpc::Executed::No)
+            }
+            // A bridge times out at the same deadline, and its reply may arrive before the local
+            // timer fires.
+            (RpcError::OutcomeUnknown(_), _) if Instant::now() >= self.request.term.deadline() => {
+                Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
+            }
+            (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
+                Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
+            }
+            (RpcError::Malformed(why), NegotiatedEncoding::OldRelease(_)) => {
+                Failure::OtherArguments { theirs: NO_KEY, why }
+            }
+            (error, _) => Failure::Rpc(error),
+        }
+    }
+
+    /// Hands the handler's reply stream to the caller.
+    fn open_stream(
+        &mut self,
+        items: Box<ReplyItems>,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) {
+        let track =
+            |(router, ticket)| TrackedAttempt::new(router, self.request.target.clone(), ticket);
+        let origin = StreamOrigin {
+            tracked: plan.router().zip(self.ticket.take()).map(track),
+            own_node: Some(Arc::clone(&self.request.own_node)),
+            method: plan.method.clone(),
+            node: self.request.target.clone(),
+            path: self.path(),
+            began: self.began,
+        };
+        let items = OpenedItems::Remote { items, codec: self.request.encoding.codec() };
+        let idle = plan.streams.and_then(|streams| streams.idle);
+        payload.open(&mut Some(OpenedStream { items, origin, idle }));
+    }
+
+    /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
+    fn read_reply(
+        &self,
+        body: &Bytes,
+        headers: &mut Headers,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) -> Result<(), String> {
+        let codec = match headers.get(HEADER) == Some(CBOR) {
+            true => CallCodec::Cbor,
+            false => self.request.encoding.codec(),
+        };
+        headers.remove(HEADER);
+        if let Some(history) = self.history.as_ref().filter(|_| self.request.asks_for_run_time) {
+            let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
+            history.router.batcher.set_run_time(micros);
+            headers.remove(RUN_TIME_HEADER);
+            if self.request.asks_for_load {
+                take_load_report(&history.router, &self.request.target.id, headers);
+            }
+        }
+        let log = Some(&self.request.own_node.dropped_fields);
+        DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
+            codec.read_reply(body, payload)
+        })
+    }
+
+    /// Adds the reply to the statistics and to the latency estimate of the method.
+    #[inline]
+    fn count_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
+        let Some(history) = &self.history else { return };
+        // The clock was read when the reply arrived.
+        let at = self.calling.replied().unwrap_or_else(Instant::now);
+        let took = at.saturating_duration_since(self.began);
+        history.latency.observe(took);
+        if let Some(recorder) = plan.recorder() {
+            recorder.replied(&self.request.target, (took, at), is_error.then_some(payload));
+        }
+    }
+}
