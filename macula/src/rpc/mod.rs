@@ -41,7 +41,7 @@ pub use request_progress::{DeadlineExtension, SentFlag};
 pub use response_future::ResponseFuture;
 pub(crate) use response_future::VectoredRequest;
 pub use rpc_error::{Executed, Phase, RpcError};
-pub use server::polls::run_blocking;
+pub use server::polls::threads::{run_blocking, run_blocking_method};
 pub use service::{
     Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
     REASON_HEADER, Service,

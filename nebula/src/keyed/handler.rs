@@ -16,7 +16,7 @@ use std::task::{Context as Task, Poll, ready};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
-use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking};
+use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking_method};
 use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
@@ -167,8 +167,10 @@ impl<T: Send + 'static> KeyedHandler<T> {
                 );
             }
         };
-        let may_block = info.is_some_and(|method| method.is_spawned());
-        self.objects.spawn(if may_block { run_blocking(task).boxed() } else { task.boxed() });
+        self.objects.spawn(match info.filter(|method| method.is_spawned()) {
+            Some(method) => run_blocking_method(method.wire_id(), task).boxed(),
+            None => task.boxed(),
+        });
     }
 }
 

@@ -215,6 +215,12 @@ impl RunningCall {
         Self { start, execution: None, scope, span, is_registered: false, running }
     }
 
+    /// The wire id of the method. `None` after the first poll.
+    pub(crate) fn method_id(&self) -> Option<u64> {
+        let start = self.start.as_ref()?;
+        Some(start.served.info().at(start.position)?.wire_id())
+    }
+
     /// Counts the reply to a remote caller if it is a method error.
     pub(super) fn count_reply(&self, values: &mut dyn TypedPayload) {
         if values.is_error() {

@@ -4,20 +4,19 @@
 // The task that reads the connection polls a handler once, which saves a task if the handler
 // finishes. A handler that blocks there delays all messages from that peer.
 
-use std::pin::{Pin, pin};
+pub(crate) mod threads;
+
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
-use std::sync::{Arc, LazyLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, poll_fn};
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
-use tokio::task::block_in_place;
 use tokio::time::Instant;
-use tokio_util::sync::PollSemaphore;
 
+use self::threads::{BlockingThread, is_multi_threaded};
 use crate::rpc::{CallControl, Method, Service};
 
 /// The longest poll that does not count as blocking its thread.
@@ -90,7 +89,7 @@ pub(super) struct TimedCall {
     position: usize,
     pub(super) control: CallControl,
     blocks_first: bool,
-    permits: Option<PollSemaphore>,
+    thread: BlockingThread,
 }
 
 impl TimedCall {
@@ -105,7 +104,7 @@ impl TimedCall {
         blocks_first: bool,
         future: BoxFuture<'static, ()>,
     ) -> Self {
-        Self { future, service, position, control, blocks_first, permits: None }
+        Self { future, service, position, control, blocks_first, thread: BlockingThread::default() }
     }
 
     /// Also returns the duration of the poll.
@@ -127,8 +126,9 @@ impl TimedCall {
             polled
         });
         let polled = if gives_way {
-            poll_blocking(Pin::new(&mut timed), self.permits.get_or_insert_with(permits), cx)
+            self.thread.poll(method.map_or(0, |method| method.id), Pin::new(&mut timed), cx)
         } else {
+            self.thread.stop_waiting();
             Pin::new(&mut timed).poll(cx)
         };
         if !has_items || took >= LOG_THRESHOLD {
@@ -136,54 +136,6 @@ impl TimedCall {
         }
         (polled, took)
     }
-}
-
-/// Runs a future that may block its thread.
-///
-/// On a multi-threaded runtime, other tasks keep running meanwhile. At most 256 such operations run
-/// concurrently per process, and the rest wait. Must be called from a runtime task.
-///
-/// # Cancel safety
-///
-/// Dropping the future drops `work`.
-pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
-    let (mut work, mut permits) = (pin!(work), permits());
-    poll_fn(|cx| match is_multi_threaded() {
-        true => poll_blocking(work.as_mut(), &mut permits, cx),
-        false => work.as_mut().poll(cx),
-    })
-    .await
-}
-
-/// Acquires a permit, then polls a potentially blocking future in `block_in_place`, so that another
-/// thread takes over this thread's tasks.
-fn poll_blocking<T>(
-    work: Pin<&mut impl Future<Output = T>>,
-    permits: &mut PollSemaphore,
-    cx: &mut Context<'_>,
-) -> Poll<T> {
-    let _permit = ready!(permits.poll_acquire(cx));
-    let mut work = Some(work);
-    // Inside `block_on` a future has a coop budget, as in a task, so even an always-ready future
-    // yields.
-    let once = poll_fn(|_| match work.take() {
-        Some(work) => Poll::Ready(work.poll(cx)),
-        None => Poll::Pending,
-    });
-    block_in_place(|| Handle::current().block_on(once))
-}
-
-/// Permits to block a thread. Each permit uses a thread of the runtime's blocking pool, which has
-/// 512 threads by default and is shared with other work.
-fn permits() -> PollSemaphore {
-    static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(256)));
-    PollSemaphore::new(Arc::clone(&PERMITS))
-}
-
-/// Whether the runtime can move this thread's other tasks to another thread.
-fn is_multi_threaded() -> bool {
-    let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
-    matches!(flavor, Ok(RuntimeFlavor::MultiThread))
 }
 
 /// Records a poll's duration. `gave_way` is whether other tasks kept running during the poll.

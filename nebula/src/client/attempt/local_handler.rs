@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
-use macula::rpc::{CallControl, Executed, Headers, Phase, RpcError, run_blocking};
+use macula::rpc::{CallControl, Executed, Headers, Phase, RpcError, run_blocking_method};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
@@ -127,12 +127,13 @@ impl AdmittedHandler {
         control: CallControl,
         is_waiting: Arc<AtomicBool>,
     ) -> LocalOutcome {
+        let method = self.call.method_id().unwrap_or_default();
         let run = async move {
             is_waiting.store(false, Relaxed);
             self.run().await
         };
-        let mut spawned =
-            HandlerTaskGuard { task: tokio::spawn(run_blocking(run).boxed()), control };
+        let task = tokio::spawn(run_blocking_method(method, run).boxed());
+        let mut spawned = HandlerTaskGuard { task, control };
         let ended = (&mut spawned.task).await;
         // Joining fails only if the runtime shuts down.
         ended.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into()))

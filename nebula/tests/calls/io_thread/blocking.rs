@@ -1,4 +1,4 @@
-//! Handlers that block the only thread of their runtime.
+//! Handlers that block the only thread of their runtime, or all threads for blocking handlers.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use nebula::prelude::*;
 use nebula::testing::TestRealm;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinSet;
 
 #[service(global)]
 trait Blocking {
@@ -95,4 +96,51 @@ async fn other_calls_continue_when_a_handler_blocks_the_only_thread() {
     assert_eq!((blocked, freed), (Ok(true), Ok(())));
     client.shutdown().await.unwrap();
     server.shutdown().await.unwrap();
+}
+
+#[service(global, timeout = "1m")]
+trait Mount {
+    /// Blocks until the test drops its sender.
+    #[api(spawn)]
+    async fn stall(&self);
+    #[api(spawn, timeout = "20s")]
+    async fn read(&self);
+}
+
+struct DeadMount {
+    stalled: Semaphore,
+    released: Mutex<Receiver<()>>,
+}
+
+impl Mount for DeadMount {
+    async fn stall(&self) {
+        self.stalled.add_permits(1);
+        self.released.lock().unwrap().recv().unwrap_err();
+    }
+
+    async fn read(&self) {}
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn stalled_method_leaves_threads_for_other_blocking_methods() {
+    for is_local in [false, true] {
+        let realm = TestRealm::new();
+        let (release, released) = channel();
+        let mount = Arc::new(DeadMount { stalled: Semaphore::new(0), released: released.into() });
+        let server = realm.node("server").serve(Arc::clone(&mount)).start().await.unwrap();
+        let client = realm.node("client").start().await.unwrap();
+        let heavy = MountClient::new(if is_local { &server } else { &client });
+        // More calls than there are threads, including the reserve.
+        let calls = std::iter::repeat_n(heavy, 400).map(|heavy| async move { heavy.stall().await });
+        let calls = JoinSet::from_iter(calls);
+        mount.stalled.acquire_many(256).await.unwrap().forget();
+        for node in [&client, &server].repeat(5) {
+            MountClient::new(node).read().await.unwrap();
+        }
+        assert!(mount.stalled.available_permits() <= 4);
+        drop(release);
+        calls.join_all().await.into_iter().for_each(Result::unwrap);
+        client.shutdown().await.unwrap();
+        server.shutdown().await.unwrap();
+    }
 }

@@ -29,7 +29,8 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     Gate::flow \
     Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
-    MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run";
+    MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
+    run_blocking_method";
 
 /// A public function, future type or field.
 #[derive(Debug)]

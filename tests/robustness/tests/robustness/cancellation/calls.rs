@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use futures_util::{StreamExt, stream};
 use macula::rpc::admission::{Entry, Gate};
-use macula::rpc::{CallControl, DeadlineBudget, run_blocking};
+use macula::rpc::{CallControl, DeadlineBudget, run_blocking, run_blocking_method};
 use nebula::call::{StoredCall, scatter_each};
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
@@ -169,6 +169,9 @@ pub(super) fn rows() -> Vec<Case> {
             let context = Context::detached(SECOND);
             cut.next(async || context.cancelled().await).await;
             cut.next(async || run_blocking(sleep(SECOND)).await).await;
+        }),
+        row("run_blocking_method", async |_, cut| {
+            cut.next(async || run_blocking_method(1, sleep(SECOND)).await).await;
         }),
         row(
             "Mesh::flush Mesh::answering Mesh::probe Mesh::refresh ClusterHandle::refresh \
