@@ -38,6 +38,12 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         sometimes: &[],
     },
     KnownFailure {
+        fault: "jobs that wait for a hot row take all slots that the runner gives their method",
+        rule: Rule::Isolation,
+        cells: &["job/local/hot_row"],
+        sometimes: &["job/*/hot_row"],
+    },
+    KnownFailure {
         fault: "the gateway reads events from a diagnostic tap, which does not report gaps",
         rule: Rule::NoSilentLoss,
         cells: &["feed/gateway/shutdown,partition"],

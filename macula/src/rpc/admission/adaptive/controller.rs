@@ -20,12 +20,12 @@ const ROUND_CALLS: u32 = 32;
 const TRIAL_ROUNDS: u32 = 8;
 /// A limit is verified again after this many rounds, even if nothing seems to have changed.
 const HOLD_ROUNDS: u32 = 128;
-/// The limit is removed after this many rounds in a row in which it shed no call. Rounds with less load
-/// count for more, so a load far below the capacity removes it within two rounds.
+/// The limit is removed after this many rounds in a row in which it shed no call. Rounds with less
+/// load count for more, so a load far below the capacity removes it within two rounds.
 const QUIET_ROUNDS: u32 = 24;
 /// The queue has drained when this many calls in a row complete with time to spare.
 const DRAINED_STREAK: u32 = 3;
-/// The rounds for which a drain may last once calls complete.
+/// The first rounds of a trial, in which goodput may still be a little lower.
 const DRAIN_ROUNDS: u32 = 4;
 /// The weight that earlier rounds keep after each round.
 const DECAY: f64 = 0.9;
@@ -67,6 +67,7 @@ pub(super) struct Controller {
     slots: BTreeMap<u64, Duration>,
     phase: Phase,
     round: Round,
+    /// Zero while the baseline is measured, and then the age of the trial.
     rounds: u32,
     quiet_rounds: u32,
     patience: Duration,
@@ -196,7 +197,7 @@ impl Controller {
         if let Phase::Drain { streak, .. } = &mut self.phase {
             let has_time_left = outcome == Outcome::Completed
                 && took < self.patience * 3 / 4
-                && self.round.ended.late() > 0;
+                && (self.round.ended.late() > 0 || self.round.ended.lost == 0);
             *streak = if has_time_left {
                 *streak + 1
             } else {
@@ -227,6 +228,15 @@ impl Controller {
         if let Phase::Drain { until, streak, .. } = self.phase {
             return self.drain(&round, streak >= DRAINED_STREAK) && now < until;
         }
+        let Tally { completed, prompt, lost, .. } = round.ended;
+        if self.is_confirmed && self.rounds > 2 && lost > completed * 2 && prompt == 0 {
+            // The queue is full again, perhaps with the calls of a node that has no limit yet.
+            self.phase =
+                Phase::Drain { until: now + self.patience * 4, next_start: now, streak: 0 };
+            self.limit = self.capacity.rate * self.patience.as_secs_f64() / 2.0;
+            self.latency = self.patience / 2;
+            return self.has_gain(&round);
+        }
         self.has_gain(&round) && self.is_needed(&round) && self.adjust(&round)
     }
 
@@ -234,7 +244,9 @@ impl Controller {
     fn is_bypassed(&self) -> bool {
         let calls = self.round.ended;
         let noise = if self.is_stuck { 0 } else { 2 + calls.count() / 12 };
-        matches!(self.phase, Phase::Drain { .. }) && calls.prompt > calls.late() + noise
+        matches!(self.phase, Phase::Drain { .. })
+            && calls.lost > 0
+            && calls.prompt > calls.late() + noise
     }
 
     fn is_round_over(&self) -> bool {
@@ -254,7 +266,8 @@ impl Controller {
     /// Ends a round of draining. Returns false if there is no collapse, or pacing does not cure it.
     fn drain(&mut self, round: &Round, is_drained: bool) -> bool {
         let calls = round.ended;
-        self.is_stuck = calls.completed == 0 && self.bypass == 0.0;
+        let is_dead = calls.completed == 0 && self.bypass == 0.0;
+        self.is_stuck = is_dead && calls.rate(round.arrived) > 0.75 * self.capacity.rate;
         if self.rounds == 0 {
             self.rounds = 1;
             self.baseline.span = calls.span;
@@ -267,9 +280,8 @@ impl Controller {
                 return false;
             }
         } else {
-            let is_draining =
-                self.has_gain(round) && calls.late() > 0 && self.rounds <= DRAIN_ROUNDS;
-            let has_nothing_to_lose = self.is_stuck && self.expected <= self.completed + 2.0;
+            let is_draining = self.has_gain(round) && calls.late() > 0;
+            let has_nothing_to_lose = is_dead && self.expected <= self.completed + 2.0;
             if !(is_drained || is_draining || has_nothing_to_lose) {
                 return false;
             }
@@ -278,7 +290,7 @@ impl Controller {
             self.phase = Phase::Verify;
             self.rounds = 2;
         }
-        is_drained || calls.rate(round.arrived) > 0.75 * self.capacity.rate
+        true
     }
 
     /// The calls that completed, and that would have without the limit, up to this round.
@@ -374,7 +386,8 @@ impl Controller {
                 }
             }
         };
-        self.limit = (self.limit * factor).max(1.0);
+        // With less than a few calls per round, the next round would measure nothing.
+        self.limit = (self.limit * factor).max(1.0).max(4.0 * fill.min(1.0));
         self.phase = phase;
         true
     }

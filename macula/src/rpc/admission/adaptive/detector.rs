@@ -205,8 +205,11 @@ impl Detector {
             // A method that has never been healthy has no other measure for a pile-up.
             let half_full = (capacity.rate * baseline.patience().as_secs_f64() / 2.0) as usize;
             self.usual_concurrency = self.usual_concurrency.min(Some(half_full));
-            let is_overloaded = baseline.rate(baseline.started) > capacity.rate
-                && baseline.share(baseline.lost) > 0.2;
+            // Callers eject a node that loses all calls, but return. So the recent load counts too.
+            let is_ejected = baseline.share(baseline.started) < 0.1 || baseline.completed == 0;
+            let load = baseline.started.max(if is_ejected { baseline.lost } else { 0 });
+            let is_overloaded =
+                baseline.rate(load) > capacity.rate && baseline.share(baseline.lost) > 0.2;
             let collapse = Collapse { capacity: Some(capacity), plateau, ..collapse };
             return (is_overloaded && capacity.exceeds(&plateau, 3.5)).then_some(collapse);
         }

@@ -6,8 +6,8 @@
 //! pool. The [`controller`] then sets a limit, which moves that queue here.
 //!
 //! Guarantee: a limit stays only while goodput is higher than it was without the limit, and rejects
-//! no call before that is measured, unless the queue overflows. A trial paces calls, however many
-//! are parked. While any call completes, it delays none by more than a third of its timeout.
+//! no call before that is measured, unless the queue overflows. It starts by pacing calls, however
+//! many are parked. While any call completes, pacing delays none by more than a third of its timeout.
 //!
 //! The queue serves the newest call first (adaptive LIFO), within the highest priority and the
 //! lightest flow, because the newest call has the most time left.

@@ -72,6 +72,15 @@ fn nightly_goodput_holds_with_one_bottleneck() {
 }
 
 #[test]
+#[ignore = "nightly"]
+fn nightly_overload_of_a_pool_that_five_replicas_share_is_recognised() {
+    isolate!();
+    let calls = Class { timeout: 5.0, ..class(Part::Pool, 80.0, 0.0, 100.0) };
+    let (succeeded, _) = outcomes(&Workload { replicas: 5, ..workload([calls]) }, 50.0);
+    assert!(succeeded >= 1600, "{succeeded} of a possible 2,000");
+}
+
+#[test]
 fn overload_of_a_worker_behind_a_channel_is_recognised() {
     isolate!();
     let calls = Class { time: 0.04, ..class(Part::Worker, 50.0, 0.0, 22.0) };
