@@ -213,7 +213,8 @@ impl Controller {
             self.slots.pop_first();
         }
         self.round.ended.span = now.saturating_sub(self.round.started);
-        if self.is_bypassed() {
+        let was_idle = self.round.ended.span > self.patience * 4;
+        if was_idle || self.is_bypassed() {
             return false;
         }
         if !self.is_confirmed && self.rounds > 0 {
