@@ -75,6 +75,7 @@ use proc_macro::TokenStream;
 ///   method's own limit applies in addition.
 /// - `queue = 256`: the maximum number of queued calls per node; with 0, excess calls are rejected
 ///   immediately. A call that is unlikely to meet its deadline after queueing is also rejected.
+///   Without `max_concurrent`, each method has a queue of this size.
 /// - `stragglers = "cancel" | "finish"`: whether to cancel the outstanding calls of a multicast
 ///   once its result is decided, or let them finish. Applies to methods that do not set their own.
 /// - `wait_for_provider`, `no_wait`: while no node is known to serve the method, calls wait until
