@@ -13,7 +13,7 @@ use nebula::NodeBuilder;
 use nebula::prelude::*;
 use peers::Client;
 use peers::backend::Backend;
-use peers::messages::{Embeddings, File, Item, Items, Labels, OldItem, Order, Series};
+use peers::messages::{Embeddings, File, Item, Items, Labels, Order, Series};
 use peers::workloads::{Call, QUORUM, SERVERS, STREAM_ITEMS};
 use serde_json::Value;
 
@@ -46,10 +46,16 @@ trait Echo {
     async fn download(&self, value: Bytes) -> impl Stream<Item = Bytes>;
 }
 
-#[service(global, name = "Echo")]
-trait OldEcho {
-    #[api]
-    async fn item(&self, value: OldItem) -> OldItem;
+/// The contract as an older caller has it.
+mod old {
+    use nebula::prelude::*;
+    use peers::messages::OldItem as Item;
+
+    #[service(global)]
+    pub trait Echo {
+        #[api]
+        async fn item(&self, value: Item) -> Item;
+    }
 }
 
 /// Served by all servers.
@@ -141,13 +147,13 @@ pub async fn connect(node: NodeBuilder, transport: Transport) -> Result<Arc<dyn 
         }
     };
     tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await?;
-    let (server, old) = (EchoClient::new(&node), OldEchoClient::new(&node));
+    let (server, old) = (EchoClient::new(&node), old::EchoClient::new(&node));
     Ok(Arc::new(Nebula { server, old, replicas, node, transport }))
 }
 
 struct Nebula {
     server: EchoClient,
-    old: OldEchoClient,
+    old: old::EchoClient,
     replicas: ReplicaClient,
     node: Node,
     transport: Transport,
