@@ -117,6 +117,7 @@ impl CallControl {
     }
 
     /// The current deadline. Takes no lock.
+    #[inline]
     pub fn deadline(&self) -> Instant {
         match self.0.moved.load(Ordering::Acquire) {
             0 => self.0.first,
@@ -310,6 +311,7 @@ impl CallControl {
         first
     }
 
+    #[inline]
     pub(super) fn take_reply_tail(&self) -> Vec<Bytes> {
         std::mem::take(&mut self.0.state.lock().reply_tail)
     }
@@ -321,6 +323,7 @@ impl CallControl {
     }
 
     /// Whether the response is streamed.
+    #[inline]
     pub(super) fn replies_with_items(&self) -> bool {
         self.has_items() && self.0.state.lock().replies_with_items
     }

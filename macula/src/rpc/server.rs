@@ -47,8 +47,9 @@ pub(crate) struct RpcServer {
     executor: CallSpawner,
     /// Running and queued requests of peers.
     serving: AtomicUsize,
-    /// Notified when the last request finishes.
+    /// Notified when the last request finishes, once `is_idle_awaited` is set.
     idle: Notify,
+    is_idle_awaited: AtomicBool,
     draining: AtomicBool,
     /// Cancelled when `draining` is set, to wake queued requests.
     drains: CancellationToken,
@@ -70,6 +71,7 @@ impl RpcServer {
             executor,
             serving: AtomicUsize::new(0),
             idle: Notify::new(),
+            is_idle_awaited: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             drains: CancellationToken::new(),
         }
@@ -82,6 +84,7 @@ impl RpcServer {
 
     /// Waits until no incoming request is running or queued.
     pub(crate) async fn idle(&self) {
+        self.is_idle_awaited.store(true, Ordering::SeqCst);
         loop {
             let idle = self.idle.notified();
             if self.serving() == 0 {

@@ -159,6 +159,7 @@ impl<W, E> CallTable<W, E> {
         self.unclaimed
     }
 
+    #[inline]
     fn end(&mut self, id: u64, end: impl FnOnce(W) -> E) -> Option<Waker> {
         let state =
             self.calls.get_mut(&id).filter(|state| matches!(state, CallTableEntry::Waiting(..)))?;
@@ -172,6 +173,7 @@ impl<W, E> CallTable<W, E> {
         Some(waker)
     }
 
+    #[inline]
     fn remove(&mut self, id: u64) -> Option<CallTableEntry<W, E>> {
         let removed = self.calls.remove(&id);
         if self.calls.is_empty() && self.calls.capacity() > MAX_IDLE_CAPACITY {

@@ -264,7 +264,9 @@ impl Drop for IncomingCall {
         }
         self.channel.running.remove(self.unsent);
         let server = &self.channel.server;
-        if server.serving.fetch_sub(1, Ordering::Relaxed) == 1 {
+        if server.serving.fetch_sub(1, Ordering::SeqCst) == 1
+            && server.is_idle_awaited.load(Ordering::SeqCst)
+        {
             server.idle.notify_waiters();
         }
     }

@@ -95,6 +95,7 @@ impl IncomingCall {
     }
 
     /// Sends a reply whose body continues in `tail`.
+    #[inline]
     fn reply_vectored(mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
         let length = answer.body.len() + total_len(&tail);
         if self.channel.link.reserve_lane(length) {
@@ -160,6 +161,7 @@ impl IncomingCall {
         self.answered = true;
     }
 
+    #[inline]
     pub(super) fn answer(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
         self.answered = true;
         let message = answer.reply(self.id, self.load_without_self(), status);
