@@ -42,7 +42,7 @@ pub(crate) trait Work {
     // By default, a stream may hang forever.
     #[api(idle = "5s")]
     async fn download(&self, ticket: Ticket) -> impl Stream<Item = Result<Part, String>>;
-    #[api]
+    #[api(idle = "5s")]
     async fn upload(
         &self,
         ticket: Ticket,
