@@ -220,7 +220,12 @@ impl fmt::Display for Request {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Err (executed: {:?}): {}", self.executed, self.message)
+        let claim = match self.executed {
+            Some(true) => "ran",
+            Some(false) => "did not run",
+            None => "may have run",
+        };
+        write!(f, "Err ({claim}): {}", self.message)
     }
 }
 

@@ -108,7 +108,7 @@ fn command(variables: &str, test: &str) -> String {
     format!("replay: {variables} cargo test --workspace --test guarantees {test} -- --ignored")
 }
 
-/// The faults and the first witnesses, in the order of time.
+/// The faults and the first witnesses, in the order of their start.
 fn excerpt(history: &History, violation: &Violation) -> String {
     let mut entries = Vec::from_iter(history.faults.iter().map(|it| (it.at, it.to_string())));
     for (at, phase) in [(history.repaired, "repaired"), (history.recovered, "recovered")] {

@@ -149,7 +149,9 @@ impl RunningHandler {
     pub(crate) async fn work(mut self) -> Result<Receipt, String> {
         self.provider.misbehave().await?;
         let row = &self.provider.workload.hot_row;
-        let _lock = if self.ticket == Ticket::HotRow { Some(row.lock().await) } else { None };
+        let lock = if self.ticket == Ticket::HotRow { Some(row.lock().await) } else { None };
+        // The neighbour's stored jobs outlive it, and must not continue the fault after its repair.
+        let _lock = lock.filter(|_| self.provider.workload.history.lock().repaired.is_none());
         sleep(WORK_TIME).await;
         self.is_complete = true;
         Ok(Receipt { request: self.ticket.request(), provider: self.provider.id })
