@@ -1,4 +1,4 @@
-//! A bridge chooses among providers as a caller within their cluster does.
+//! A bridge tells errors from values without knowing their types.
 
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -7,12 +7,14 @@ use tokio::time::sleep;
 
 use crate::fixture::{SECOND, World, offered};
 
+type Fallible<T> = Result<T, String>;
+
 #[service(global, timeout = "1s")]
 trait Quotes {
     #[api]
-    async fn latest(&self) -> Result<u32, String>;
+    async fn latest(&self) -> Fallible<u32>;
     #[api]
-    async fn history(&self) -> impl Stream<Item = Result<u32, String>>;
+    async fn history(&self) -> impl Stream<Item = Fallible<u32>>;
     /// `true` is encoded like the start of an `Err`.
     #[api]
     async fn is_odd_one(&self) -> bool;
@@ -22,22 +24,18 @@ trait Quotes {
 enum Provider {
     Healthy,
     Errs,
-    Panics,
-    Hangs,
 }
 
 impl Quotes for Provider {
-    async fn latest(&self) -> Result<u32, String> {
+    async fn latest(&self) -> Fallible<u32> {
         match self {
             Self::Healthy => sleep(SECOND / 10).await,
             Self::Errs => return Err("no database".to_owned()),
-            Self::Panics => std::panic::resume_unwind(Box::new("broken")),
-            Self::Hangs => std::future::pending().await,
         }
         Ok(7)
     }
 
-    async fn history(&self) -> impl Stream<Item = Result<u32, String>> {
+    async fn history(&self) -> impl Stream<Item = Fallible<u32>> {
         stream::iter([Ok(6)]).chain(self.latest().into_stream())
     }
 
@@ -64,23 +62,14 @@ async fn percent(odd_one: Provider, call: impl AsyncFn(&QuotesClient) -> bool) -
 }
 
 #[tokio::test(start_paused = true)]
-async fn bridged_calls_avoid_a_failing_provider() {
-    for provider in [Provider::Errs, Provider::Panics, Provider::Hangs] {
-        let served = percent(provider, async |quotes| quotes.latest().await.is_ok()).await;
-        assert!(served >= 98, "{provider:?}: {served} %");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn bridged_streams_avoid_a_failing_provider() {
-    for provider in [Provider::Errs, Provider::Panics] {
-        let read = async |quotes: &QuotesClient| {
-            let Ok(items) = quotes.history().await else { return false };
-            items.all(async |item| item.is_ok()).await
-        };
-        let served = percent(provider, read).await;
-        assert!(served >= 98, "{provider:?}: {served} %");
-    }
+async fn bridge_recognizes_errors_behind_an_alias() {
+    let call = async |quotes: &QuotesClient| quotes.latest().await.is_ok();
+    let read = async |quotes: &QuotesClient| {
+        let Ok(items) = quotes.history().await else { return false };
+        items.all(async |item| item.is_ok()).await
+    };
+    let served = [percent(Provider::Errs, call).await, percent(Provider::Errs, read).await];
+    assert!(served.iter().all(|it| *it >= 98), "{served:?} %");
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,11 +39,17 @@ pub(super) struct ReplyForm {
 
 impl ReplyForm {
     fn new(method: &MethodDescription) -> Self {
-        let (_, stream) = method.returns.split_once("Stream").unwrap_or_default();
+        let (wrapper, stream) = method.returns.split_once("Stream").unwrap_or_default();
         let (_, item) = stream.split_once('<').unwrap_or_default();
+        // Only the schemas see through an alias, and they merge the errors of a stream and its items.
+        #[cfg(feature = "json")]
+        let has_error = method.schemas.as_ref().is_some_and(|schemas| schemas.error.is_some());
+        #[cfg(not(feature = "json"))]
+        let has_error = false;
+        let is_bare_stream = !wrapper.contains('<') && stream.starts_with('<');
         Self {
-            reply_is_result: method.error.is_some() || is_result(&method.returns),
-            item_is_result: is_result(item),
+            reply_is_result: has_error || method.error.is_some() || is_result(&method.returns),
+            item_is_result: is_result(item) || (has_error && is_bare_stream),
             idle: method.idle,
         }
     }
