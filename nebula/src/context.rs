@@ -335,6 +335,11 @@ pub(crate) struct OuterCall {
 }
 
 impl OuterCall {
+    /// Reads only the deadline.
+    pub(crate) fn deadline() -> Option<Instant> {
+        with_ambient(|ambient| ambient.deadline())
+    }
+
     /// Reads the state of this thread; `None` outside of handlers.
     #[inline]
     pub(crate) fn now() -> Option<Self> {

@@ -58,4 +58,4 @@ pub(crate) mod stored;
 mod straggler_budget;
 pub(crate) mod strategy;
 pub(crate) mod streams;
-mod tracked;
+pub(crate) mod tracked;

@@ -1,6 +1,7 @@
 //! Reports the outcomes of attempts to their [`Router`], and logs ejections.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Phase};
@@ -24,13 +25,22 @@ pub(crate) struct TrackedAttempt {
     /// `None` for an open stream.
     pub(crate) deadline: Option<Instant>,
     pub(crate) outcome: Outcome,
+    /// The deadline of the handler that is waiting for the stream's next item.
+    pub(crate) awaited_until: Option<Instant>,
 }
 
 impl TrackedAttempt {
     /// Tracks an attempt that has [begun](Router::begin).
     pub(crate) fn new(router: &Arc<Router>, node: NodeRef, ticket: Ticket) -> Self {
         let router = Arc::clone(router);
-        Self { router, node, ticket, deadline: None, outcome: Outcome::Inconclusive }
+        Self {
+            router,
+            node,
+            ticket,
+            deadline: None,
+            outcome: Outcome::Inconclusive,
+            awaited_until: None,
+        }
     }
 
     /// Begins to track a local attempt, if another node could take the calls of `method`. A healthy
@@ -50,14 +60,24 @@ impl TrackedAttempt {
     pub(crate) fn set(&mut self, outcome: Outcome, deadline: Option<Instant>) {
         self.outcome = outcome;
         self.deadline = deadline;
+        self.awaited_until = None;
     }
 }
 
 impl Drop for TrackedAttempt {
     fn drop(&mut self) {
+        if self.awaited_until.is_some_and(|at| has_timed_out(at, at - self.ticket.began)) {
+            self.set(Outcome::TimedOut, self.awaited_until);
+        }
         let deadline = self.deadline.unwrap_or_else(Instant::now);
         report(&self.router, &self.node, self.ticket, deadline, self.outcome);
     }
+}
+
+/// Whether a wait that is dropped now has used up its `timeout`. A remote caller that times out
+/// cancels its call, which may arrive just before the `deadline` here.
+pub(crate) fn has_timed_out(deadline: Instant, timeout: Duration) -> bool {
+    deadline.saturating_duration_since(Instant::now()) <= timeout / 20
 }
 
 /// Whether another node serves the method.

@@ -18,10 +18,13 @@ use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::group_service;
 use super::topic::Topic;
 use super::transfer::is_unsendable;
+use super::worker_health::WorkerHealth;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
+use crate::client::tracked::TrackedAttempt;
 use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
+use crate::routing::outcome::Outcome;
 
 /// Delay before an unreachable worker is probed again.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -51,23 +54,32 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     };
     let (mut calls, mut questions) = (FuturesUnordered::new(), FuturesUnordered::new());
     let mut workers = WorkerBalancer::default();
-    let find = |workers: &mut WorkerBalancer| {
+    let mut health = WorkerHealth::new(&node, topic.info.name, &group);
+    let start = |worker: WorkerId, job, workers: &mut WorkerBalancer, health: &WorkerHealth| {
+        let tracked = health.track(&worker.node);
+        // An event that probes a recovering worker is the only one that it gets.
+        workers.ejected = health.ejected();
+        dispatch(&client, queue, worker, job, tracked)
+    };
+    let find = |workers: &mut WorkerBalancer, health: &mut WorkerHealth| {
         let at_once = |one: &ServiceInstance| one.metadata.get(CONCURRENCY_METADATA)?.parse().ok();
         let id = |one: &ServiceInstance| WorkerId { node: one.node, started: one.started };
         let found = node.cluster().instances(&service);
         workers.set(&found.iter().map(|one| (id(one), at_once(one))).collect());
+        health.set_workers(&found);
     };
     let mut versions = node.mesh().watch_view();
     versions.mark_unchanged();
-    find(&mut workers);
+    find(&mut workers, &mut health);
     // The deadline at which the queue closes, unless a worker joins first.
     let mut ends_at = None;
     loop {
+        workers.ejected = health.ejected();
         loop {
             let next = queue.with(|group| group.queue.take_unreadable(&mut workers));
             let Some(next) = next else { return };
             match next {
-                Some((job, Some(worker))) => calls.push(dispatch(&client, queue, worker, job)),
+                Some((job, Some(worker))) => calls.push(start(worker, job, &mut workers, &health)),
                 Some((job, None)) => {
                     if !job.is_withdrawn() {
                         let (event, error) = (topic.info.name, &job.error);
@@ -109,7 +121,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             if has_room {
                 topic.notify_changed();
             }
-            calls.push(dispatch(&client, queue, worker, job));
+            calls.push(start(worker, job, &mut workers, &health));
         }
         if has_next || has_unreadable {
             questions.extend(workers.probe_busy().map(|worker| probe(&client, worker)));
@@ -128,7 +140,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 topic.notify_changed();
             }
             Some((worker, has_room)) = questions.next() => workers.answered(worker, has_room),
-            Ok(()) = versions.changed() => find(&mut workers),
+            Ok(()) = versions.changed() => find(&mut workers, &mut health),
             () = wake.notified() => {}
             () = end => {
                 let Some(left) = topic.outbox.lock().close_unused_group(&group) else { continue };
@@ -202,6 +214,7 @@ async fn dispatch(
     queue: GroupQueueHandle<'_>,
     worker: WorkerId,
     job: GroupJob,
+    tracked: Option<TrackedAttempt>,
 ) -> JobOutcome {
     let length = job.event.len();
     if job.receipt.as_ref().is_some_and(|receipt| !receipt.begin()) {
@@ -217,6 +230,13 @@ async fn dispatch(
         Some(trace) => call.header("traceparent", trace.to_string()).await,
         None => call.await,
     };
+    if let Some(mut tracked) = tracked {
+        tracked.outcome = match &answer {
+            Ok(HandleReply::Done) => Outcome::Succeeded,
+            Ok(HandleReply::Failed(_)) | Err(CallError::Panicked { .. }) => Outcome::MethodError,
+            _ => Outcome::Inconclusive,
+        };
+    }
     let mut lost = None;
     let answer = match answer {
         Ok(reply) => Ok(reply),

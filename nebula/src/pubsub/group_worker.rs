@@ -45,6 +45,9 @@ const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 /// - If a worker's node is lost, only an `idempotent` event is redelivered. It fails permanently
 ///   once three workers were lost with it.
 /// - If a worker cannot decode an event, the other workers are tried.
+/// - A worker that fails far more events than the others is ejected like the provider of a service:
+///   events wait for the others until a probe succeeds. The comparison needs about eight events that
+///   the others have finished in the last 30 s.
 /// - Handlers have no timeout, and `nebula doctor` does not report one that hangs. After 24 hours,
 ///   the publishing node logs that the event may have failed.
 #[must_use = "no events are handled until `.each(..)` is awaited"]

@@ -81,6 +81,7 @@ mod telemetry;
 mod tests;
 mod topic;
 mod transfer;
+mod worker_health;
 mod worker_slots;
 
 pub use crate::builtin::key::IntoKey;

@@ -224,6 +224,20 @@ impl Router {
         health.explore(candidates, now);
     }
 
+    /// The ejected ones among `nodes`, for a queue that does its own balancing.
+    pub(crate) fn ejected(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        clock: impl FnOnce() -> Instant,
+    ) -> Vec<NodeId> {
+        if !self.is_adaptive || !self.service.has_failures.load(Relaxed) {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(nodes.enumerate().map(|(at, node)| Candidate::new(at, node)));
+        self.service.health.lock().eject(&mut all, self.method, true, clock());
+        all.iter().filter(|it| it.is_failing()).map(|it| it.node).collect()
+    }
+
     /// The health stage: sets the health and the load of the candidates.
     pub(super) fn assess(
         &self,

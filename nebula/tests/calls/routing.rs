@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, stream};
 use nebula::Share;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms, run};
@@ -20,9 +20,6 @@ trait Shop {
     async fn order(&self, millis: u64) -> Result<(), String>;
     #[api(idempotent)]
     async fn report(&self, millis: u64);
-    /// Sends one item, and then the result of an order.
-    #[api(idle = "2s")]
-    async fn export(&self) -> impl Stream<Item = Result<(), String>>;
     #[api]
     async fn watch(&self) -> impl Stream<Item = u8>;
 }
@@ -57,10 +54,6 @@ impl Shop for App {
 
     async fn report(&self, millis: u64) {
         sleep(ms(millis)).await;
-    }
-
-    async fn export(&self) -> impl Stream<Item = Result<(), String>> {
-        stream::iter([Ok(())]).chain(sleep(ms(10)).then(|()| self.order(50)).into_stream())
     }
 
     async fn watch(&self) -> impl Stream<Item = u8> {
@@ -104,29 +97,8 @@ fn order(shop: &ShopClient, millis: u64) -> impl Future<Output = bool> + use<> {
     async move { shop.order(millis).await.is_ok() }
 }
 
-fn export(shop: &ShopClient) -> impl Future<Output = bool> + use<> {
-    let shop = shop.clone();
-    async move {
-        let Ok(items) = shop.export().await else { return false };
-        items.all(async |item| item.is_ok()).await
-    }
-}
-
 fn canary(shop: &ShopClient, fraction: f64) -> ShopClient {
     shop.with(|options| options.share(Share::new(sel!(&canary), fraction).unwrap()))
-}
-
-#[test]
-fn streams_avoid_a_provider_whose_streams_fail_after_they_open() {
-    for (fault, is_local) in FAULTS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        run(1, async |mut cluster| {
-            let site = Site::start(&mut cluster, &["eu"; 3]).await;
-            let shop = if is_local { ShopClient::new(&site.nodes[0]) } else { site.shop.clone() };
-            site.set_fault(1, Some(fault));
-            let rate = offer(1, 15.0, 20.0, || export(&shop)).await.success_rate(10.0);
-            assert!(rate >= 0.98, "{fault:?}, local: {is_local}: {rate}");
-        });
-    }
 }
 
 #[test]

@@ -83,6 +83,43 @@ async fn each_event_is_handled_by_one_worker_of_each_group() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_waits_for_healthy_workers_until_a_failing_one_recovers() {
+    let mut cluster = Cluster::new(2);
+    let publisher = cluster.node("a").start().await;
+    let log = Log::default();
+    for name in ["bad", "b", "c"] {
+        let log = Arc::clone(&log);
+        let handle = move |order: nebula::pubsub::Received<Order>| {
+            log.lock().unwrap().push((name, order.id));
+            async move {
+                if name == "bad" && order.id < 1000 {
+                    return Err("no database");
+                }
+                sleep(Duration::from_millis(100)).await;
+                Ok(())
+            }
+        };
+        let node = cluster.node(name).start().await;
+        node.subscribe::<Order>().group("billing").each(handle).await.unwrap();
+    }
+    cluster.settle().await;
+    for id in 0..30 {
+        publisher.publish(Order { id }).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+    }
+    for (ids, expected) in [(100..300, 0..5), (1000..1200, 40..100)] {
+        log.lock().unwrap().clear();
+        for id in ids {
+            publisher.publish(Order { id }).await.unwrap();
+        }
+        sleep(Duration::from_secs(20)).await;
+        let log = log.lock().unwrap();
+        let share = log.iter().filter(|(name, _)| *name == "bad").count();
+        assert!(log.len() == 200 && expected.contains(&share), "{share} of {}", log.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn events_go_to_free_workers_when_one_handler_is_slow() {
     let mut cluster = Cluster::new(2);
     let publisher = cluster.node("a").start().await;

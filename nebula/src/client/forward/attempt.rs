@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::replies::{ReplyForm, resembles_error};
 use super::{ForwardedCall, Target};
 use crate::client::reply::NodeRef;
-use crate::client::tracked::{log, take_load_report};
+use crate::client::tracked::{has_timed_out, log, take_load_report};
 use crate::payload::codec::{HEADER, RUN_TIME_HEADER};
 use crate::payload::load_report::WITH_LOAD;
 use crate::routing::health::Ticket;
@@ -120,8 +120,7 @@ impl Drop for ForwardedAttempt<'_> {
         let Self { call, target, ticket, .. } = *self;
         let (deadline, wait) =
             self.expected.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
-        // A caller that times out cancels the call, which may arrive just before the deadline here.
-        let is_late = !self.has_ended && Instant::now() + wait / 20 >= deadline;
+        let is_late = !self.has_ended && has_timed_out(deadline, wait);
         let outcome = if is_late { Outcome::TimedOut } else { *self.outcome.lock() };
         if let Some(change) = call.router.end(&target.node, ticket, deadline, outcome, Instant::now)
         {

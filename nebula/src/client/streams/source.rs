@@ -25,6 +25,7 @@ use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::tracked::{TrackedAttempt, outcome_of};
 use crate::cluster::logic::snapshot::Path;
+use crate::context::OuterCall;
 use crate::payload::codec::CallCodec;
 use crate::payload::dropped_fields::DroppedFieldLog;
 use crate::payload::shape::ShapeOf;
@@ -167,6 +168,9 @@ impl<F: ItemFormat> ReplyStream<F> {
 
     /// Resolves when the idle timeout expires.
     fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
+        if let Some(tracked) = &mut self.origin.tracked {
+            tracked.awaited_until = OuterCall::deadline();
+        }
         let _entered = enter(self.origin.own_node.as_deref());
         // Each item resets the timer.
         self.idle.poll(0, task).map(|()| RpcError::Idle.into())

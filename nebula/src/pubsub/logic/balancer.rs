@@ -6,6 +6,8 @@
 //! [`MAX_WAITING`] events beyond its concurrency, so that fast handlers do not wait for the
 //! network.
 //!
+//! An event waits for a busy worker rather than go to an ejected one, which would fail the backlog.
+//!
 //! Workers of 0.1.0-beta take up to half a second to report that they are busy, so they are probed
 //! before each event, unless they have just finished an event.
 
@@ -31,6 +33,7 @@ pub(crate) struct WorkerBalancer {
     all: BTreeMap<WorkerId, WorkerLoad>,
     /// The number of events dispatched so far.
     given: u64,
+    pub(crate) ejected: Vec<NodeId>,
 }
 
 #[derive(Debug)]
@@ -80,10 +83,12 @@ impl WorkerBalancer {
 
     /// Like `next`, but skips the workers that cannot decode the event.
     pub(crate) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
-        let free = self.all.iter_mut().filter(|(id, worker)| {
-            let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
-            can_read && worker.has_room()
-        });
+        let can_read =
+            |id: &WorkerId| !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
+        let is_healthy = |id: &WorkerId| !self.ejected.contains(&id.node);
+        let has_healthy = self.all.keys().any(|id| can_read(id) && is_healthy(id));
+        let free = (self.all.iter_mut())
+            .filter(|(id, it)| it.has_room() && can_read(id) && (is_healthy(id) || !has_healthy));
         let load = |worker: &WorkerLoad| worker.events / worker.at_once.unwrap_or(1).max(1);
         let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last))?;
         self.given += 1;
@@ -229,6 +234,16 @@ mod tests {
         assert_eq!(workers.next(), Some(id(0)));
         workers.set(&BTreeMap::new());
         assert!(!workers.are_all_among(&[id(0)].into()));
+    }
+
+    #[test]
+    fn ejected_worker_gets_only_events_that_no_other_can_read() {
+        let mut workers = workers(&[Some(1); 2]);
+        workers.ejected = vec![id(0).node];
+        assert_eq!(workers.next(), Some(id(1)));
+        workers.finished(id(1), false);
+        assert_eq!(workers.next(), None);
+        assert_eq!(workers.next_except(&[id(1)].into()), Some(id(0)));
     }
 
     #[test]

@@ -14,18 +14,6 @@ pub(crate) struct KnownFailure {
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
-        fault: "a hung stream counts as a success if it is dropped before its idle timeout",
-        rule: Rule::Avoidance,
-        cells: &["stream/nested/zone_hangs"],
-        sometimes: &["stream/nested/hangs"],
-    },
-    KnownFailure {
-        fault: "a queue group keeps giving events to a worker that fails them all",
-        rule: Rule::Avoidance,
-        cells: &["*group/*/*errors,*panics"],
-        sometimes: &[],
-    },
-    KnownFailure {
         fault: "a gateway without the service's contract treats no method as idempotent",
         rule: Rule::Failover,
         cells: &["idempotent/gateway/*crash,partition"],
