@@ -27,6 +27,8 @@ pub(crate) struct Contract {
     pub(crate) items: &'static [u32],
     /// Whether handlers are cancelled at the deadline of the request.
     pub(crate) cancels_handlers: bool,
+    /// The number of healthy providers that can carry the load.
+    pub(crate) min_providers: usize,
 }
 
 impl Contract {
@@ -36,6 +38,7 @@ impl Contract {
         is_idempotent: false,
         items: &[],
         cancels_handlers: true,
+        min_providers: 1,
     };
 
     pub(crate) fn is_multicast(&self) -> bool {

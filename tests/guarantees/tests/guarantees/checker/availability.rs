@@ -114,8 +114,11 @@ fn has_failed(history: &History, request: &Request) -> bool {
         };
         is_tied && request.executions.iter().any(|it| fault.providers.contains(&it.provider))
     });
-    let required =
-        if history.contract.targets == Targets::Majority { PROVIDERS / 2 + 1 } else { 1 };
+    let required = if history.contract.targets == Targets::Majority {
+        PROVIDERS / 2 + 1
+    } else {
+        history.contract.min_providers
+    };
     // The result of a call to all providers arrives just after the timeout if a provider hangs.
     let limit = request.started + TIMEOUT + LATENCY_OBJECTIVE;
     let is_served = served_at(history, request).is_some_and(|at| at <= limit);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::{Verdict, forbid};
 use crate::history::{
-    Completion, Failure, History, Outcome, PROVIDERS, ProviderId, Request, TIMEOUT, Targets,
+    Completion, Execution, Failure, FaultKind, History, Outcome, PROVIDERS, ProviderId, Request,
+    TIMEOUT, Targets,
 };
 
 /// Allows for the hops of the longest path, and for the items of a stream, which restart its
@@ -73,9 +74,21 @@ pub(super) fn deadlines(history: &History) -> Verdict {
         ended.is_none_or(|ended| ended > started + TIMEOUT + DEADLINE_MARGIN)
     };
     forbid(history, "outlasted their deadline", |request| {
-        let is_caller_late = is_late(request.started, request.returned.as_ref().map(|it| it.0));
+        // A stream's timeout restarts when it opens. From then on, only the caller enforces it.
+        let is_stream = !history.contract.items.is_empty();
+        let opened = request.executions.last().map(|it| it.started);
+        let opened = opened.filter(|at| is_stream && !is_late(request.started, Some(*at)));
+        let is_caller_late =
+            is_late(opened.unwrap_or(request.started), request.returned.as_ref().map(|it| it.0));
+        let misses_cancellation = |handler: &Execution| {
+            let mut partitions = history.faults.iter().filter(|it| it.kind == FaultKind::Partition);
+            is_stream
+                && handler.ended.is_some()
+                && partitions.any(|it| it.providers.contains(&handler.provider))
+        };
         let is_handler_late = history.contract.cancels_handlers
-            && request.executions.iter().any(|it| is_late(it.started, it.ended));
+            && (request.executions.iter())
+                .any(|it| is_late(it.started, it.ended) && !misses_cancellation(it));
         // A future that is not polled can neither return nor drop its local handler.
         !request.is_neglected && (is_caller_late || is_handler_late)
     })

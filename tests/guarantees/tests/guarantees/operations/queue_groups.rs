@@ -9,7 +9,7 @@ use super::Operation;
 use crate::history::{Completion, Contract, Outcome};
 use crate::workload::{Caller, Provider, Ticket};
 
-const CONTRACT: Contract = Contract { cancels_handlers: false, ..Contract::CALL };
+const CONTRACT: Contract = Contract { cancels_handlers: false, min_providers: 2, ..Contract::CALL };
 
 pub(super) const GROUP: Operation = Operation {
     contract: Contract { completion: Completion::Queued, ..CONTRACT },
