@@ -185,9 +185,9 @@ impl Cluster {
     }
 
     /// Simulates a process crash: other nodes are not notified, the node's connections are lost,
-    /// and its handlers are dropped at their next await. Does nothing if the node is not running.
+    /// and its handlers are dropped at their next await. Does nothing if the node has stopped.
     pub fn kill(&self, node: &TestNode) {
-        let running = self.machine(node, |machine| machine.node.take());
+        let running = self.machine(node, |it| it.node.take().or(it.draining.take()));
         if let Some(running) = running {
             // Disconnect before the crash, so that no connection is closed gracefully.
             self.network().unplug(self.addr(node));
@@ -205,15 +205,23 @@ impl Cluster {
     ///
     /// Once the future has been polled, the shutdown continues even if the future is dropped.
     pub async fn shutdown(&self, node: &TestNode) -> Result<()> {
-        let running = self.machine(node, |machine| machine.node.take());
-        let (shared, addr) = (Arc::clone(&self.shared), self.addr(node));
+        let (running, life) = self.machine(node, |machine| {
+            machine.draining = machine.node.take().or(machine.draining.take());
+            (machine.draining.clone(), machine.life)
+        });
+        let shared = Arc::clone(&self.shared);
+        let addr = self.addr(node);
+        let place = node.place;
         let shutdown = async move {
             let stopped = match running {
                 Some(running) => running.shutdown().await,
                 None => Ok(()),
             };
-            // The address can be used again, even if packets are still in transit.
-            shared.network.unplug(addr);
+            // After a kill, the address may belong to a successor.
+            if shared.machine(place, |it| it.draining.take_if(|_| it.life == life)).is_some() {
+                // The address can be used again, even if packets are still in transit.
+                shared.network.unplug(addr);
+            }
             shared.notify();
             stopped
         };

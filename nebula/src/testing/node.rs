@@ -185,6 +185,8 @@ pub(super) struct SimulatedMachine {
     pub(super) addr: SocketAddr,
     /// The node of this machine; it may have stopped by itself.
     pub(super) node: Option<Node>,
+    /// The node during its graceful shutdown, in which it can still be killed.
+    pub(super) draining: Option<Node>,
     /// The settings and services reused on every start.
     pub(super) base: NodeBuilder,
     pub(super) services: Vec<ServiceFactory>,
@@ -195,7 +197,7 @@ pub(super) struct SimulatedMachine {
     /// The offset of its clock, in milliseconds.
     pub(super) clock: i64,
     /// The incarnation of the latest start.
-    life: u64,
+    pub(super) life: u64,
 }
 
 impl SimulatedMachine {
@@ -211,7 +213,19 @@ impl SimulatedMachine {
         let [high, low] = place.to_be_bytes();
         let addr = SocketAddr::from((Ipv4Addr::new(10, 0, high, low), PORT));
         let services = Vec::new();
-        Self { name, addr, node: None, base, services, seeds: None, rng, key, clock: 0, life: 0 }
+        Self {
+            name,
+            addr,
+            node: None,
+            draining: None,
+            base,
+            services,
+            seeds: None,
+            rng,
+            key,
+            clock: 0,
+            life: 0,
+        }
     }
 
     /// The builder for the next start. `running` has the addresses of the running nodes, and `age`

@@ -42,6 +42,24 @@ async fn crash_sends_no_goodbye_and_stops_running_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_kills_a_node_that_is_still_draining() {
+    let mut cluster = Cluster::new(1);
+    let (book, mut told) = Book::reporting();
+    let (db, web) = pair(&mut cluster, book).await;
+    let notes = NotesClient::new(&web);
+    notes.hang().timeout(ms(60_000)).cast().await.unwrap();
+    assert_eq!(told.recv().await, Some("began"));
+    tokio::time::timeout(ms(100), cluster.shutdown(&db)).await.unwrap_err();
+    let killed = Instant::now();
+    cluster.restart(&db).await;
+    assert_eq!(told.recv().await, Some("dropped"));
+    assert!(killed.elapsed() < ms(3000), "{:?}", killed.elapsed());
+    // The end of the old node's grace period must not disconnect the new node.
+    tokio::time::sleep(ms(60_000)).await;
+    assert_eq!(notes.echo(1).await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn tasks_of_a_crashed_node_end() {
     let mut cluster = Cluster::new(1);
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
