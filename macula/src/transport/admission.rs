@@ -36,6 +36,8 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
 #[derive(Debug)]
 pub(crate) struct AdmittedPeer {
     pub(crate) introduction: Introduction,
+    /// The generation with which this node has introduced itself.
+    pub(crate) own_generation: u64,
     /// The negotiated protocol version.
     pub(crate) version: u16,
     /// This node requested the member table of the peer.
@@ -122,6 +124,7 @@ async fn dialler_handshake(
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
+        own_generation: me.member.generation,
         version,
         requested_members: me.joining,
         first,
@@ -166,6 +169,7 @@ async fn listener_handshake(
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
+        own_generation: me.member.generation,
         version,
         requested_members: me.joining,
         first: Vec::new(),

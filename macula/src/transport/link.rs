@@ -60,6 +60,8 @@ const MAX_TRANSFERS: usize = 32;
 #[derive(Debug)]
 pub(crate) struct PeerLink {
     pub(crate) peer: Member,
+    /// The generation with which this node has introduced itself.
+    pub(crate) own_generation: u64,
     /// Whether this node initiated the connection.
     pub(crate) dialled: bool,
     /// A token that is equal at both ends and unique per connection. It is the tie-breaker between
@@ -155,6 +157,7 @@ impl PeerLink {
         let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
+            own_generation: admitted.own_generation,
             dialled,
             token,
             since: Instant::now(),

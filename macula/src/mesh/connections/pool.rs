@@ -255,10 +255,12 @@ impl ConnectionPool {
         peer.not_before = None;
         let preferred = |link: &PeerLink| link.dialled == (me < id);
         let detour = |link: &PeerLink| 2 * u8::from(link.is_relayed) + u8::from(link.is_tunnelled);
+        // Both ends compare both generations, or each would keep another connection.
+        let generations = |link: &PeerLink| (link.peer.generation, link.own_generation);
         let outranks = |old: &Channel| {
             let (is_open, is_silent, old) = (old.is_open(), old.is_silent(), &old.link);
-            if !is_open || old.peer.generation != link.peer.generation {
-                return is_open && old.peer.generation > link.peer.generation;
+            if !is_open || generations(old) != generations(link) {
+                return is_open && generations(old) > generations(link);
             }
             let at_once =
                 link.since.saturating_duration_since(old.since) < SIMULTANEOUS_DIAL_WINDOW;

@@ -72,6 +72,27 @@ async fn call_echo(
 }
 
 #[tokio::test(start_paused = true)]
+async fn healed_partition_leaves_one_connection_per_pair() {
+    for seed in 0..4 {
+        let network = MemoryNetwork::new(seed);
+        network.delay(3 * MS);
+        let mut nodes = vec![node(&network, "n1", 1).start().await.unwrap()];
+        for host in 2..=5 {
+            let node = node(&network, &format!("n{host}"), host).seed(nodes[0].addr().to_string());
+            nodes.push(node.start().await.unwrap());
+        }
+        for near in &nodes[..2] {
+            nodes[2..].iter().for_each(|far| network.partition(near.addr(), far.addr()));
+        }
+        tokio::time::sleep(20_000 * MS).await;
+        network.heal();
+        tokio::time::sleep(60_000 * MS).await;
+        let counts = Vec::from_iter(nodes.iter().map(|node| node.0.pool().all().count()));
+        assert_eq!(counts, [4; 5], "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn live_node_declared_dead_learns_which_calls_did_not_run() {
     let network = MemoryNetwork::new(1);
     let echo = Arc::new(Echo::default());
