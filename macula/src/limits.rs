@@ -45,7 +45,7 @@ pub struct Limits {
     /// connection to a wrongly suspected node closes before that node can be pinged on it.
     pub unused_connection_time: Duration,
     /// Maximum number of running or queued calls from one peer: 8192. The last sixteenth is
-    /// reserved for methods that have fewer calls than that, or a fixed limit of at least this size.
+    /// reserved for methods that have fewer calls than that.
     pub max_calls_per_peer: usize,
     /// Maximum number of nodes in a cluster: 16 384. It can only be lowered. Further nodes are
     /// rejected, with a warning.

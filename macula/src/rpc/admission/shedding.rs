@@ -61,15 +61,12 @@ impl Gate {
     #[inline]
     pub(crate) fn admits_peer(&self, calls: usize, max: usize) -> bool {
         let reserve = max / PEER_RESERVE;
-        calls < max - reserve || (calls < max && self.may_use_reserve(reserve, max))
+        calls < max - reserve || (calls < max && self.may_use_reserve(reserve))
     }
 
     #[cold]
-    fn may_use_reserve(&self, reserve: usize, max: usize) -> bool {
-        // A fixed limit of that size is meant to be reached.
-        let is_meant_for_all =
-            self.limits.is_none() && self.max_concurrent.saturating_add(self.max_queued) >= max;
-        self.running() + self.queued() < reserve || is_meant_for_all || self.is_static()
+    fn may_use_reserve(&self, reserve: usize) -> bool {
+        self.running() + self.queued() < reserve || self.is_static()
     }
 
     /// Takes a slot if one is free, or joins the queue if the call can meet its deadline. `inner`

@@ -7,7 +7,7 @@
 //!
 //! Guarantee: a limit stays only while goodput is higher than it was without the limit, and rejects
 //! no call before that is measured, unless the queue overflows. It starts by pacing calls, however
-//! many are parked. While any call completes, pacing delays none by more than a third of its timeout.
+//! many are parked. While any call completes, pacing delays none by half of its timeout.
 //!
 //! The queue serves the newest call first (adaptive LIFO), within the highest priority and the
 //! lightest flow, because the newest call has the most time left.
@@ -187,7 +187,11 @@ impl<T> Limiter<T> {
     pub(super) fn next_tick(&self, now: Duration, number: u64) -> Duration {
         match (&self.state, self.queue.get(number)) {
             (State::Testing(pause), Some(call)) => pause.release_time(call.arrived),
-            (State::Limited(controller), Some(_)) => now + controller.patience() / 8,
+            (State::Limited(controller), Some(call)) => {
+                let due = controller.max_delay(call.timeout).map(|delay| call.arrived + delay);
+                let tick = now + controller.patience() / 8;
+                due.filter(|due| *due > now).map_or(tick, |due| due.min(tick))
+            }
             // The decision is on its way.
             _ => now + MAX_TIMEOUT,
         }
@@ -379,9 +383,10 @@ impl<T> Limiter<T> {
 }
 
 /// How long an experiment may delay a call. A call with a short timeout is not delayed, because it
-/// either bypasses the hidden queue or expires there without using the bottleneck.
+/// either bypasses the hidden queue or expires there without using the bottleneck. All others get
+/// the same delay, so they become due in the order of their arrival.
 fn max_delay(timeout: Duration, patience: Duration) -> Duration {
-    if timeout < patience / 2 { Duration::ZERO } else { timeout.min(patience) / 3 }
+    if timeout < patience * 3 / 4 { Duration::ZERO } else { patience / 3 }
 }
 
 /// The time between experiments. The more calls complete, the more an experiment can cost.

@@ -3,7 +3,7 @@
 //! Both lose nearly every call. But a queue shrinks during a pause, so the first calls after the
 //! pause complete, and later calls are lost again. A stall either continues or ends for all calls.
 //!
-//! Guarantee: a pause rejects no call, and delays none by more than a third of its timeout.
+//! Guarantee: a pause rejects no call, and delays none by half of its timeout.
 
 use std::ops::Range;
 use std::time::Duration;

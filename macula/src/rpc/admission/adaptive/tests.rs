@@ -55,3 +55,30 @@ fn trial_keeps_starting_calls_although_none_ends_and_then_expires() {
     }
     assert_eq!((limiter.limit(), limiter.queued()), (None, 0));
 }
+
+#[test]
+fn pacing_starts_each_call_within_half_of_its_timeout() {
+    let just_limited = || after_ends((1200..2400).step_by(20));
+    let patience = just_limited().controller().unwrap().patience();
+    for timeout in [5, 6, 8, 10].map(|tenths| patience * tenths / 10) {
+        let mut limiter = just_limited();
+        let mut now = at(2400);
+        for _ in 0..9 {
+            limiter.arrive(now, Flow::default(), MAX_TIMEOUT, || ());
+        }
+        let number = match limiter.arrive(now, Flow::default(), timeout, || ()) {
+            Arrival::Start(_) => continue,
+            Arrival::Queued(number) => number,
+            Arrival::Rejected { .. } => panic!("a trial must reject no call"),
+        };
+        // Newer calls take the paced starts.
+        for _ in 0..20 {
+            limiter.arrive(now, Flow::default(), MAX_TIMEOUT, || ());
+        }
+        while limiter.queue.get(number).is_some() {
+            now = limiter.next_tick(now, number);
+            while limiter.decided(now).is_some() {}
+        }
+        assert!(now - at(2400) < timeout / 2, "{timeout:?}: started at {now:?}");
+    }
+}
