@@ -62,13 +62,15 @@ fn overload_is_recognised_when_callers_cancel() {
 #[ignore = "nightly"]
 fn nightly_goodput_holds_with_one_bottleneck() {
     isolate!();
+    let mut misses = 0;
     for (cancels, target) in [(false, 0.9), (true, 0.8)] {
         for spread in [Spread::Fixed, Spread::Uniform, Spread::Exponential] {
             let goodput = [1.1, 2.0, 10.0].map(|load| pool_goodput(load, 20.0, spread, cancels));
             println!("{spread:?}, cancels: {cancels}: {goodput:.2?}");
-            assert!(goodput.iter().all(|it| *it >= target));
+            misses += goodput.iter().filter(|it| **it < target).count();
         }
     }
+    assert_eq!(misses, 0);
 }
 
 #[test]
