@@ -139,7 +139,9 @@ pub(super) fn check_topology(survey: &Survey) -> Vec<Finding> {
         0 | 1 => passed("topology", "no nodes have conflicting topologies"),
         count => problem(
             FindingId::TopologyConflict,
-            format!("the nodes have {count} different topologies, so majority calls may be rejected"),
+            format!(
+                "the nodes have {count} different topologies, so majority calls may be rejected"
+            ),
             "give all nodes the same topology; `Node::reload_topology` changes it at \
              runtime",
         ),

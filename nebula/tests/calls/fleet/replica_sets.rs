@@ -136,7 +136,7 @@ fn each_straggler_has_one_late_result() {
         let admin = fleet.admin.with(|options| options.straggler_budget(0));
         let late = async |stragglers| {
             let votes = admin.value().stragglers(stragglers).quorum(at_least(1)).await.unwrap();
-            votes.stragglers().map(|entry| entry.result).collect::<Vec<_>>()
+            votes.stragglers().map(|entry| entry.result)
         };
         let assert_cancelled = |results: Vec<Result<u64, CallError<String>>>, outcome: Outcome| {
             let outcomes =
@@ -146,17 +146,17 @@ fn each_straggler_has_one_late_result() {
         // The second round shows that the budget is released.
         for _ in 0..2 {
             let admitted = late(Finish).await;
-            assert_cancelled(late(Finish).await.await, Outcome::OverBudget);
-            let results = admitted.await;
+            assert_cancelled(late(Finish).await.collect().await, Outcome::OverBudget);
+            let results: Vec<_> = admitted.collect().await;
             assert!(
                 matches!(results[..], [Ok(2), Err(CallError::App(_)), Err(CallError::Deadline(_))]),
                 "{results:?}"
             );
         }
         let cancelled = late(Cancel).await;
-        assert_cancelled(cancelled.await, Outcome::Cancelled);
+        assert_cancelled(cancelled.collect().await, Outcome::Cancelled);
         let orphaned = late(Finish).await;
         cluster.kill(&fleet.web);
-        assert_eq!(orphaned.await.iter().filter(|it| it.is_err()).count(), 3);
+        assert_eq!(orphaned.collect::<Vec<_>>().await.iter().filter(|it| it.is_err()).count(), 3);
     });
 }

@@ -118,7 +118,7 @@ struct Waiting<T> {
 
 enum State {
     Unlimited,
-    Testing(Pause),
+    Testing(Box<Pause>),
     Limited(Box<Controller>),
 }
 
@@ -302,7 +302,7 @@ impl<T> Limiter<T> {
         // Long polls may stay idle for ever, so pauses become rarer.
         let backoff = patience * self.pauses.saturating_sub(7).saturating_pow(2).min(MAX_COOLDOWN);
         self.next_pause = now + backoff.max(cooldown(&collapse.baseline) / 2);
-        self.state = State::Testing(Pause::new(now, collapse));
+        self.state = State::Testing(Box::new(Pause::new(now, collapse)));
     }
 
     /// Ends a test or a limit whose time has come.

@@ -52,7 +52,7 @@ impl Run {
             Part::Lock => hold(&self.lock, time).await,
             Part::Worker => sleep_until(self.send_to_worker(time)).await,
             Part::Hang => pending().await,
-            Part::Rendezvous(size) => drop(self.meeting((class, number / size), size).wait().await),
+            Part::Rendezvous(size) => _ = self.meeting((class, number / size), size).wait().await,
             Part::LongPoll => {
                 let period = self.class(call).time;
                 sleep(Duration::from_secs_f64(period - elapsed() % period)).await;
