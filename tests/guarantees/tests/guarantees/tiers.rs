@@ -5,7 +5,7 @@ use std::env;
 use test_support::{env_number, isolate};
 
 use crate::cells::{Cell, select};
-use crate::known_failures::{KNOWN_FAILURES, KnownFailure};
+use crate::known_failures::KNOWN_FAILURES;
 use crate::report::Report;
 
 #[test]
@@ -48,8 +48,11 @@ fn nightly_random_scenarios() {
 /// The pairwise selection, and a cell of each known failure.
 fn ci_runs() -> impl Iterator<Item = Vec<Cell>> {
     let mut cells = Cell::pairwise();
-    let is_missing = |known: &&KnownFailure| !cells.iter().any(|it| known.is_expected_in(*it));
-    cells.extend(Vec::from_iter(KNOWN_FAILURES.iter().filter(is_missing).map(|it| it.witness())));
+    for known in KNOWN_FAILURES {
+        if !cells.iter().any(|cell| known.is_expected_in(*cell)) {
+            cells.push(known.witness());
+        }
+    }
     share_clusters(cells).into_iter()
 }
 
