@@ -1,7 +1,9 @@
 //! Small helpers for macula, nebula and its other internal crates. Not a public API.
 
+pub mod backoff;
 pub mod cancel;
 pub mod fnv;
+pub mod log_throttle;
 pub mod panics;
 pub mod probing;
 pub mod sync;
