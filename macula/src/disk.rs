@@ -1,14 +1,113 @@
-//! Platform differences in durable renames: renaming a file and syncing its directory to survive a
-//! power failure.
+//! Atomic, durable file replacement, and the platform differences in renaming a file and syncing
+//! its directory.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Maximum number of retries of a rename, and the delay before each.
 const RETRIES: usize = 50;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// A temporary file of this age is left over from a crash. A newer one may belong to a concurrent
+/// writer.
+const STALE_TEMPORARY_AGE: Duration = Duration::from_secs(60);
+
+/// Atomically creates or replaces a file: a crash leaves either the old or the new content, and the
+/// new content is durable once this returns. The file gets the default permissions.
+///
+/// Of concurrent writers, the last one wins. Temporary files that crashes left more than a minute
+/// ago are removed.
+///
+/// # Errors
+///
+/// The old file is unchanged, unless only the final sync of the directory failed.
+pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    write_and_rename(path, content, OpenOptions::new(), |_| Ok(())).map(drop)
+}
+
+/// Like [`replace`], but with mode 0600. `prepare` runs after the write and before the rename, for
+/// example to lock the file or to change its owner.
+///
+/// Returns the new file, open for reading and writing and positioned at its end.
+pub fn replace_with(
+    path: &Path,
+    content: &[u8],
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<File> {
+    write_and_rename(path, content, private_options(), prepare)
+}
+
+fn write_and_rename(
+    path: &Path,
+    content: &[u8],
+    mut options: OpenOptions,
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<File> {
+    remove_stale_temporaries(path);
+    let temporary = temporary_path(path);
+    let mut file = options.read(true).write(true).create_new(true).open(&temporary)?;
+    let renamed = file
+        .write_all(content)
+        .and_then(|()| prepare(&file))
+        .and_then(|()| file.sync_all())
+        .and_then(|()| rename(&temporary, path));
+    if let Err(error) = renamed {
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
+    sync_directory(parent_directory(path))?;
+    Ok(file)
+}
+
+/// Options that create a new file for writing, with mode 0600.
+pub(crate) fn private_options() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+/// The directory that contains `path`.
+pub(crate) fn parent_directory(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// A unique path in the same directory: `.NAME.RANDOM.tmp`.
+pub(crate) fn temporary_path(path: &Path) -> PathBuf {
+    let mut name = temporary_prefix(path);
+    name.push(format!("{:016x}.tmp", rand::random::<u64>()));
+    parent_directory(path).join(name)
+}
+
+fn temporary_prefix(path: &Path) -> OsString {
+    let mut prefix = OsString::from(".");
+    prefix.push(path.file_name().unwrap_or_default());
+    prefix.push(".");
+    prefix
+}
+
+/// Ignores errors, because a leftover file only wastes space.
+fn remove_stale_temporaries(path: &Path) {
+    let Ok(entries) = fs::read_dir(parent_directory(path)) else { return };
+    let prefix = temporary_prefix(path);
+    for entry in entries.flatten() {
+        let name = entry.file_name();
+        let is_temporary = name
+            .as_encoded_bytes()
+            .strip_prefix(prefix.as_encoded_bytes())
+            .and_then(|rest| rest.strip_suffix(b".tmp"))
+            .is_some_and(|random| random.len() == 16 && random.iter().all(u8::is_ascii_hexdigit));
+        if is_temporary
+            && let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
+            && modified.elapsed().is_ok_and(|age| age >= STALE_TEMPORARY_AGE)
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
 
 /// Renames a file, replacing the destination if it exists.
 ///
@@ -26,12 +125,12 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 fn retry(
     mut action: impl FnMut() -> io::Result<()>,
-    is_temporary: impl Fn(&io::Error) -> bool,
-    pause: impl Fn(),
+    is_transient: impl Fn(&io::Error) -> bool,
+    sleep: impl Fn(),
 ) -> io::Result<()> {
     for _ in 0..RETRIES {
         match action() {
-            Err(error) if is_temporary(&error) => pause(),
+            Err(error) if is_transient(&error) => sleep(),
             result => return result,
         }
     }
@@ -75,7 +174,57 @@ fn is_unsupported(error: &io::Error, system: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::SystemTime;
+
     use super::*;
+
+    #[test]
+    fn failed_replace_keeps_the_old_content_and_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        replace(&path, b"old").unwrap();
+        let error = replace_with(&path, b"new", |_| Err(ErrorKind::WouldBlock.into())).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::WouldBlock);
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn replace_with_returns_the_open_private_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        replace(&path, b"old").unwrap();
+        let mut file = replace_with(&path, b"new", |_| Ok(())).unwrap();
+        file.write_all(b"er").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"newer");
+        #[cfg(unix)]
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
+    }
+
+    #[test]
+    fn overlapping_replacements_both_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        replace_with(&path, b"outer", |_| replace(&path, b"inner")).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"outer");
+    }
+
+    #[test]
+    fn replace_removes_only_the_stale_temporary_files_of_its_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        let leftovers = [
+            temporary_path(&path),
+            temporary_path(&path.with_extension("other")),
+            dir.path().join(".state.backup.tmp"),
+        ];
+        for leftover in &leftovers {
+            let modified = SystemTime::now() - 2 * STALE_TEMPORARY_AGE;
+            File::create(leftover).unwrap().set_modified(modified).unwrap();
+        }
+        replace(&path, b"new").unwrap();
+        assert_eq!(leftovers.map(|leftover| leftover.exists()), [false, true, true]);
+    }
 
     #[test]
     fn retries_are_bounded_and_only_follow_transient_errors() {

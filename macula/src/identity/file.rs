@@ -2,7 +2,7 @@
 // twice would produce two nodes with the same key. The trade-off is that a node without a stored
 // identity restarts as a different node, and the cluster must detect that the old node is gone.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -131,34 +131,21 @@ impl<'a> PrivateFile<'a> {
     /// Atomically replaces the content: after a crash the file has either the old or the new
     /// content.
     pub(crate) fn replace(self, content: &[u8]) -> Result<(), FileError> {
-        let temporary = self.write_temporary(content)?;
-        if let Err(error) = disk::rename(&temporary, self.path) {
-            let _ = fs::remove_file(&temporary);
-            return Err(failed("replace", self.path, error));
-        }
-        self.sync_directory()
+        disk::replace_with(self.path, content, |_| Ok(()))
+            .map(drop)
+            .map_err(|error| failed("replace", self.path, error))
     }
 
     /// Returns the directory that contains the file.
     pub(crate) fn directory(self) -> &'a Path {
-        match self.path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        }
+        disk::parent_directory(self.path)
     }
 
     fn write_temporary(self, content: &[u8]) -> Result<PathBuf, FileError> {
-        let mut name = std::ffi::OsString::from(".");
-        name.push(self.path.file_name().unwrap_or_default());
-        name.push(format!(".{:016x}.tmp", rand::random::<u64>()));
-        let temporary = self.directory().join(name);
-
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file =
-            options.open(&temporary).map_err(|error| failed("create", &temporary, error))?;
+        let temporary = disk::temporary_path(self.path);
+        let mut file = disk::private_options()
+            .open(&temporary)
+            .map_err(|error| failed("create", &temporary, error))?;
         if let Err(error) = file.write_all(content).and_then(|()| file.sync_all()) {
             let _ = fs::remove_file(&temporary);
             return Err(failed("write", &temporary, error));
