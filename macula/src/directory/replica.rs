@@ -88,8 +88,7 @@ impl DirectoryReplica {
         match self.rows.entry(node) {
             Entry::Occupied(mut row) => {
                 let row = row.get_mut();
-                let older = sealed.record().stamp() <= row.sealed.record().stamp();
-                if older && !cfg!(mutant = "old_record_accepted") {
+                if sealed.record().stamp() <= row.sealed.record().stamp() {
                     return RecordInsertResult::Stale;
                 }
                 (row.sealed, row.was_member) = (sealed, false);
@@ -99,7 +98,6 @@ impl DirectoryReplica {
             Entry::Vacant(row) => {
                 self.tombstones.purge(now);
                 let buried = self.tombstones.get(&node);
-                let buried = buried.filter(|_| !cfg!(mutant = "buried_record_returns"));
                 if buried.is_some_and(|at| sealed.record().stamp() <= at) {
                     return RecordInsertResult::Stale;
                 }

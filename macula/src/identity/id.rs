@@ -98,7 +98,7 @@ impl foca::Identity for Member {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.generation > adversary.generation || cfg!(mutant = "former_life_wins")
+        self.generation > adversary.generation
     }
 }
 

@@ -318,7 +318,7 @@ impl SentRequest {
 
     /// Cancels the request on the peer, if the peer may have received it.
     fn cancel(&self) {
-        if self.handed_over && !cfg!(mutant = "cancel_forgotten") {
+        if self.handed_over {
             // On a closed link there is nothing left to cancel.
             let _ = self.channel.link.lane.push(&Message::Cancel { id: self.id });
         }

@@ -155,10 +155,7 @@ impl Channel {
             return reject(ReplyStatus::UnknownMethod);
         };
         let reject = |status| self.reject(id, Some(method), status, Answer::default());
-        if self.link.is_leaf
-            && !service.handler.is_open_to_leaves()
-            && !cfg!(mutant = "leaf_calls_any_service")
-        {
+        if self.link.is_leaf && !service.handler.is_open_to_leaves() {
             let reason = Bytes::from_static(LEAF_DENIAL).into();
             return self.reject(id, Some(method), ReplyStatus::Denied, reason);
         }
@@ -233,8 +230,7 @@ impl Channel {
     /// The rejection status for new requests to this method on this channel, if they are being
     /// rejected.
     fn draining_status(&self, method: u64) -> Option<ReplyStatus> {
-        let drains = self.server.is_draining() && !cfg!(mutant = "draining_node_begins_calls");
-        match drains && !self.outlasts_drain(method) {
+        match self.server.is_draining() && !self.outlasts_drain(method) {
             true => Some(ReplyStatus::Draining),
             false => self.going_away(),
         }
@@ -256,8 +252,7 @@ fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
 /// panics, calls are rejected.
 fn refusal(service: &Service, method: usize) -> Option<HandlerError> {
     let asked = catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)));
-    let fault = asked.unwrap_or(Some(HandlerError::Draining));
-    fault.filter(|_| !cfg!(mutant = "paused_service_begins_calls"))
+    asked.unwrap_or(Some(HandlerError::Draining))
 }
 
 /// All values that [`reason`] returns.

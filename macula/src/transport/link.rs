@@ -265,7 +265,7 @@ impl PeerLink {
     /// Whether the peer supports [long](Headers::is_long) headers. Older peers close the connection
     /// on receiving them.
     pub(crate) fn supports_long_headers(&self) -> bool {
-        self.version >= LONG_HEADERS_VERSION || cfg!(mutant = "long_headers_for_old_nodes")
+        self.version >= LONG_HEADERS_VERSION
     }
 
     /// Whether the peer supports the unknown-outcome status. Older peers close the connection on

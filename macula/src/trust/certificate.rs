@@ -32,7 +32,7 @@ impl Certificate {
     }
 
     pub(crate) fn check_expiry(&self, now: u64) -> Result<(), CertificateError> {
-        if now <= unix_seconds(self.expires) || cfg!(mutant = "expired_certificate_accepted") {
+        if now <= unix_seconds(self.expires) {
             return Ok(());
         }
         let name = self.id.name.clone();
@@ -45,7 +45,7 @@ impl Certificate {
 
     /// Checks that the holder may be a member.
     pub(crate) fn check_role(&self) -> Result<(), CertificateError> {
-        if self.is_leaf() && !cfg!(mutant = "leaf_becomes_member") {
+        if self.is_leaf() {
             return Err(CertificateError::Role { role: Role::Leaf, action: "be a member" });
         }
         Ok(())
@@ -58,11 +58,11 @@ impl Certificate {
         tags: &BTreeSet<String>,
     ) -> Result<(), CertificateError> {
         self.check_role()?;
-        if !self.id.covers(name) && !cfg!(mutant = "uncertified_name_accepted") {
+        if !self.id.covers(name) {
             let certified = self.id.name.clone();
             return Err(CertificateError::Name { certified, node: name.to_owned() });
         }
-        if self.id.tags != *tags && !cfg!(mutant = "uncertified_tags_accepted") {
+        if self.id.tags != *tags {
             let certified = self.id.tags.clone();
             return Err(CertificateError::Tags { certified, node: tags.clone() });
         }

@@ -176,9 +176,7 @@ impl TrustPolicy {
     fn verify(&self, peer: &mut PeerProofs, now: u64) {
         let is_proved =
             |cookie| peer.cookie_proofs.iter().any(|proof| peer.session.verify(cookie, proof));
-        if peer.cookie.is_none() || !cfg!(mutant = "dropped_cookie_stays_accepted") {
-            peer.cookie = self.cookies.iter().position(is_proved);
-        }
+        peer.cookie = self.cookies.iter().position(is_proved);
         peer.verified_under = self.version;
         peer.error = None;
         if self.certs.is_some() && !peer.credential.is_empty() {
@@ -214,7 +212,7 @@ impl TrustPolicy {
     /// Whether a directory record whose certificate has this error is accepted as unproved.
     pub(crate) fn tolerates(&self, error: &CertificateError) -> bool {
         let is_revoked = matches!(error, CertificateError::Revoked { .. });
-        (!self.requires_certificates() && !is_revoked) || cfg!(mutant = "unproved_record_accepted")
+        !self.requires_certificates() && !is_revoked
     }
 
     /// The markers of the realm on the LAN on `day`. The first is announced, and all are accepted.

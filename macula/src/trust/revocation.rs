@@ -93,7 +93,7 @@ impl Entry {
         let statement = Statement::Revocation { name, issued_until };
         let signer = verifier.verify(signed, statement, issued_until)?;
         let role = signer.id.role;
-        if role != Role::Admin && !cfg!(mutant = "any_role_revokes") {
+        if role != Role::Admin {
             let action = "revoke; use a certificate with the role `admin`";
             return Err(CertificateError::Role { role, action }.into());
         }
@@ -143,12 +143,10 @@ impl RevocationSet {
     pub(crate) fn check(&self, certificate: &Certificate) -> Result<(), CertificateError> {
         let revocation = self.entries.get(&certificate.id.name).map(|entry| &entry.revocation);
         match revocation.filter(|it| certificate.issued <= it.issued_until) {
-            Some(Revocation { name, issued_until, .. })
-                if !cfg!(mutant = "revoked_certificate_accepted") =>
-            {
+            Some(Revocation { name, issued_until, .. }) => {
                 Err(CertificateError::Revoked { name: name.clone(), issued_until: *issued_until })
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 

@@ -45,7 +45,6 @@ impl Statement<'_> {
     fn message(self, realm: &str) -> Vec<u8> {
         let tag = crate::identity::realm::tag(realm);
         match self {
-            Self::NodeKey(_) if cfg!(mutant = "credential_of_any_node") => Vec::new(),
             Self::NodeKey(node) => [&b"macula node key v1\0"[..], &tag, node.as_bytes()].concat(),
             Self::Revocation { name, issued_until } => {
                 let time = issued_until.to_le_bytes();
@@ -132,10 +131,10 @@ impl Verifier {
         let holder = EndEntityCert::try_from(first).map_err(invalid)?;
         let certificate = self.verify_chain(&holder, intermediates, now)?;
         let id = &certificate.id;
-        if id.trust_domain != self.trust_domain && !cfg!(mutant = "any_trust_domain_accepted") {
+        if id.trust_domain != self.trust_domain {
             return Err(CertificateError::OtherDomain(certificate.id.trust_domain));
         }
-        if id.realm != self.realm && !cfg!(mutant = "certificate_of_any_realm") {
+        if id.realm != self.realm {
             return Err(CertificateError::OtherRealm(certificate.id.realm));
         }
         let scheme = SignatureScheme::from(signed.scheme);
@@ -144,9 +143,7 @@ impl Verifier {
         let algorithm = algorithms.and_then(|(_, algorithms)| algorithms.first());
         let algorithm = algorithm.ok_or_else(unsupported_algorithm)?;
         let message = statement.message(&self.realm);
-        if holder.verify_signature(*algorithm, &message, signed.signature).is_err()
-            && !cfg!(mutant = "unsigned_statement_accepted")
-        {
+        if holder.verify_signature(*algorithm, &message, signed.signature).is_err() {
             return Err(CertificateError::Signature);
         }
         certificate.check_expiry(now)?;
@@ -188,9 +185,7 @@ impl Verifier {
         certificate: &Certificate,
         now: u64,
     ) -> Result<(), CertificateError> {
-        if !self.authorities.contains(&certificate.authority)
-            && !cfg!(mutant = "removed_ca_stays_trusted")
-        {
+        if !self.authorities.contains(&certificate.authority) {
             return Err(CertificateError::UnknownIssuer);
         }
         certificate.check_expiry(now)
@@ -205,7 +200,6 @@ pub(super) fn unverified_id(der: &CertificateDer<'_>) -> Result<SpiffeId, Certif
 fn id_in(certificate: &EndEntityCert<'_>) -> Result<SpiffeId, CertificateError> {
     match Vec::from_iter(certificate.valid_uri_names())[..] {
         [uri] => Ok(uri.parse()?),
-        [uri, ..] if cfg!(mutant = "first_of_several_uris") => Ok(uri.parse()?),
         ref uris => Err(CertificateError::UriCount(uris.len())),
     }
 }

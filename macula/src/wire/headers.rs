@@ -240,7 +240,7 @@ fn put(block: &mut String, key: &str, value: &str) {
 
 /// Whether `key` sorts strictly after `last`, which also rules out duplicates.
 fn follows(key: &str, last: &str) -> bool {
-    key > last || cfg!(mutant = "headers_in_any_order")
+    key > last
 }
 
 fn check(key: &str, value: &str) -> Result<(), HeaderError> {

@@ -127,9 +127,7 @@ impl QueuedCall {
 
 impl Drop for QueuedCall {
     fn drop(&mut self) {
-        if !cfg!(mutant = "queue_seat_kept") {
-            self.gate.slots.leave(self.number);
-        }
+        self.gate.slots.leave(self.number);
     }
 }
 
@@ -159,7 +157,7 @@ impl ReservedSlot {
 
 impl Drop for ReservedSlot {
     fn drop(&mut self) {
-        if !self.kept && !cfg!(mutant = "permit_leaked") {
+        if !self.kept {
             self.gate.release_slot();
         }
     }

@@ -141,8 +141,7 @@ impl Gate {
         let beyond = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
         let turn = hold_time::turn(held.saturating_add(beyond), ahead, self.max_concurrent);
         let held = inner.and_then(|inner| inner.held.reliable_mean()).unwrap_or(held);
-        let fits = left.is_zero() || hold_time::fits(turn.saturating_add(beyond), held, left);
-        Some(fits || cfg!(mutant = "all_wait"))
+        Some(left.is_zero() || hold_time::fits(turn.saturating_add(beyond), held, left))
     }
 
     fn queued_here(&self) -> usize {

@@ -58,10 +58,6 @@ impl<W, E> CallTable<W, E> {
     /// Completes the call with the result of `end`. Returns the caller's waker, to be woken after
     /// the table is unlocked, or `None` if no call with this id is pending.
     pub(crate) fn complete(&mut self, id: u64, end: impl FnOnce(W) -> E) -> Option<Waker> {
-        let mut id = id;
-        if cfg!(mutant = "late_reply_to_another") && self.find_waiting(id).is_none() {
-            id = self.waiting_ids(|_| true).first().copied().unwrap_or(id);
-        }
         let waker = self.end(id, end);
         if waker.is_none() {
             self.unclaimed += 1;

@@ -136,10 +136,8 @@ impl Channel {
         }
         for (id, waker) in late {
             // The caller may never poll again, and on the peer the deadline may have been extended.
-            if !cfg!(mutant = "late_call_not_cancelled") {
-                // On a closed link there is nothing left to cancel.
-                let _ = self.link.lane.push(&Message::Cancel { id });
-            }
+            // On a closed link there is nothing left to cancel.
+            let _ = self.link.lane.push(&Message::Cancel { id });
             waker.wake();
         }
         // The peer may have become unresponsive.

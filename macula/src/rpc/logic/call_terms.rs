@@ -114,7 +114,7 @@ impl DeadlineBudget {
             return Err(NotExtended::Latest);
         }
         self.left -= 1;
-        self.room -= if cfg!(mutant = "extended_beyond_the_cap") { 0 } else { granted };
+        self.room -= granted;
         let granted = Duration::from_micros(granted);
         self.deadline += granted;
         Ok(granted)
@@ -173,9 +173,7 @@ impl ReplyHeaderCollector {
     /// Abandons the body: its headers are removed, and further ones are ignored.
     pub(crate) fn give_up_body(&mut self) {
         self.given_up = true;
-        if let Some(others) = self.others.take()
-            && !cfg!(mutant = "given_up_body_is_heard")
-        {
+        if let Some(others) = self.others.take() {
             self.all = others;
         }
     }

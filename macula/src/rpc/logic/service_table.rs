@@ -73,9 +73,7 @@ impl ServiceTable {
     /// The records of the advertised services. Additional signature hashes of their methods are
     /// included only if they fit, because they must not prevent a node from starting.
     pub(crate) fn records(&self) -> Vec<ServiceRecord> {
-        let told =
-            |service: &&Arc<Service>| service.advertised || cfg!(mutant = "hidden_service_is_told");
-        let advertised = || self.services.iter().filter(told);
+        let advertised = || self.services.iter().filter(|service| service.advertised);
         let whole: Vec<_> = advertised().map(|service| service.record_with_more_keys()).collect();
         match postcard::to_stdvec(&whole) {
             Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => whole,

@@ -12,9 +12,7 @@ pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
         HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
         HandlerError::Panicked(text) => (ReplyStatus::Panicked, text.into()),
         HandlerError::Unwritable(text) => (ReplyStatus::ReplyUnwritable, text.into()),
-        HandlerError::Denied(why)
-            if why.len() > MAX_DENIED_BYTES || cfg!(mutant = "denial_without_its_reason") =>
-        {
+        HandlerError::Denied(why) if why.len() > MAX_DENIED_BYTES => {
             (ReplyStatus::Denied, Bytes::new())
         }
         HandlerError::Denied(why) => (ReplyStatus::Denied, why),

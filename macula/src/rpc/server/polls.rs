@@ -145,7 +145,7 @@ pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, g
     if took < LOG_THRESHOLD {
         return;
     }
-    let is_internal = service.handler.is_internal() && !cfg!(mutant = "warns_of_internal_services");
+    let is_internal = service.handler.is_internal();
     if !is_internal && !gave_way {
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         method.polls.longest_hold.fetch_max(millis, Relaxed);

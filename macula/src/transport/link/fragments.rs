@@ -72,9 +72,7 @@ impl PartialFrames {
     pub(super) fn cancel_direct_read(&mut self) {
         if let Some(read) = self.direct.take() {
             let DirectRead { frame, mut content, range } = *read;
-            if !cfg!(mutant = "partial_fragment_kept") {
-                content.truncate(range.start);
-            }
+            content.truncate(range.start);
             self.frames.push(PartialFrame { content: Some(content), ..frame });
         }
     }

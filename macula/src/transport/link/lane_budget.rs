@@ -29,7 +29,7 @@ impl LaneBudget {
             * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));
         let take = |sent_after: u64| {
             let waiting = sent_after.saturating_sub(sent) + length as u64;
-            let fits = waiting as f64 <= budget || cfg!(mutant = "lane_without_budget");
+            let fits = waiting as f64 <= budget;
             fits.then_some(sent + waiting)
         };
         self.sent_after.fetch_update(Relaxed, Relaxed, take).is_ok()

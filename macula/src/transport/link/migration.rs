@@ -248,7 +248,7 @@ impl PeerLink {
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let bad_offset = ProtocolViolation::Unexpected("lane resumes at an invalid offset");
-        if lane.duplicate_bytes > 0 && !cfg!(mutant = "retransmitted_bytes_handled_twice") {
+        if lane.duplicate_bytes > 0 {
             let rest = lane.duplicate_bytes.checked_sub(4 + frame.len() as u64);
             lane.duplicate_bytes = rest.ok_or(bad_offset)?;
             return Ok(());

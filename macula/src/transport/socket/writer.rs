@@ -149,9 +149,6 @@ impl SocketWriter {
 
     /// Returns what continues the lane on QUIC: `Resume`, and the unacknowledged bytes.
     pub(crate) fn into_retransmission(mut self) -> VecDeque<Bytes> {
-        if cfg!(mutant = "socket_bytes_not_retransmitted") {
-            self.retained.clear();
-        }
         self.retained.push_front(LinkMessage::Resume { offset: self.acked }.frame(0));
         self.retained
     }
@@ -235,7 +232,7 @@ impl SocketWriter {
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
             self.stalled_ticks += u32::from(self.sent > self.acked);
-            if self.stalled_ticks > STALL_TICKS && !cfg!(mutant = "stalled_socket_kept") {
+            if self.stalled_ticks > STALL_TICKS {
                 return Err(SocketEnd::Stalled);
             }
             if now >= self.next_heartbeat {

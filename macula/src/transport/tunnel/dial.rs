@@ -284,7 +284,7 @@ impl OpenTunnel {
                 %error,
                 "TCP connection to relay closed"
             );
-            if !self.tunnel.is_admitted() || cfg!(mutant = "tunnel_ends_with_its_connection") {
+            if !self.tunnel.is_admitted() {
                 return;
             }
             sleep_until(next).await;

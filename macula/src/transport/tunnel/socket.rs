@@ -144,8 +144,7 @@ impl Tunnel {
 
     /// Queues datagrams. A full queue drops them, like a router, so that QUIC slows down.
     fn send(&self, transmit: &Transmit<'_>) {
-        let is_congested =
-            self.is_congested.load(Relaxed) && !cfg!(mutant = "long_queue_for_slow_tcp");
+        let is_congested = self.is_congested.load(Relaxed);
         let room =
             if self.is_admitted() && !is_congested { TUNNEL_QUEUE } else { SHORT_TUNNEL_QUEUE };
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);

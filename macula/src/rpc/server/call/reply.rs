@@ -75,7 +75,7 @@ impl IncomingCall {
     /// is sent, and the caller reports "may have run" at its deadline. A call that is already
     /// streaming has no deadline, but streaming proves that the method started.
     fn end_unknown_for_old_release(self) -> ReplyStatus {
-        if self.control.has_no_deadline() || cfg!(mutant = "unknown_outcome_told_as_run") {
+        if self.control.has_no_deadline() {
             self.reply(ReplyStatus::Aborted, Answer::default());
         } else {
             self.channel.leave_unanswered(self.control.deadline());
