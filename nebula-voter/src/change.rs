@@ -49,7 +49,7 @@ pub(crate) async fn change_voters(
         }
     });
     let changed = change.await.unwrap_or(Err(ChangeRefused::NotLeading));
-    if changed == Err(ChangeRefused::NotLeading) && !cfg!(mutant = "begun_change_is_refused") {
+    if changed == Err(ChangeRefused::NotLeading) {
         // Delay the rejection, so that the caller treats the outcome as unknown: the change may
         // still take effect under the next leader.
         sleep_until(began + EARLY_REJECTION_WINDOW).await;
@@ -74,7 +74,7 @@ impl VoterEngine {
         if new.keys().eq(now.keys()) {
             return Ok(());
         }
-        let is_leaving = !new.contains_key(&self.id) && !cfg!(mutant = "leader_replaces_itself");
+        let is_leaving = !new.contains_key(&self.id);
         if is_leaving && self.transfer_leadership(|id| new.contains_key(&id)).await {
             return Err(ChangeRefused::NotLeading);
         }
@@ -126,7 +126,7 @@ impl VoterEngine {
                     let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
                     matched.is_some_and(|last| *last >= Some(entry.log_id))
                 };
-                added.keys().all(has_log) || cfg!(mutant = "voter_without_log")
+                added.keys().all(has_log)
             };
             if timeout(LIVENESS_WINDOW, metrics.wait_for(have_log)).await.is_ok() {
                 break;

@@ -230,7 +230,7 @@ impl VoterEngine {
 
     /// Adopts another voter's membership if it reflects a later change.
     pub(crate) fn learn_voters(&self, other: &VoterInfo) {
-        if self.may_belong(other) && !cfg!(mutant = "removed_voter_knows_nothing") {
+        if self.may_belong(other) {
             let mut last = self.last_change.lock();
             if last.as_ref().is_none_or(|last| last.changed < other.changed) {
                 *last = Some(other.clone());
@@ -257,9 +257,8 @@ impl VoterEngine {
         // This voter may not be listed yet.
         let knows =
             |id: &u64| *id == self.id || listed.get(id).map_or(have_known, supports_new_commands);
-        let all_know = membership.nodes().all(|(id, _)| knows(id))
-            && (have_known || listed.values().all(supports_new_commands));
-        all_know || cfg!(mutant = "old_voter_gets_new_command")
+        membership.nodes().all(|(id, _)| knows(id))
+            && (have_known || listed.values().all(supports_new_commands))
     }
 
     /// Returns this voter's `VoterInfo`, without the bootstrap voter list.

@@ -167,7 +167,7 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
     | RaftRequest::Snapshot(vote, ..)) = &request;
     let is_expelled = engine.state.borrow().table.expelled().contains(&vote.leader_id.node_id);
     // After a failure, `openraft` would log an error for each message.
-    if is_expelled && !cfg!(mutant = "expelled_voter_is_heard") || engine.failure.get().is_some() {
+    if is_expelled || engine.failure.get().is_some() {
         return None;
     }
     let answer = match request {

@@ -92,9 +92,7 @@ impl<D: JournalDisk> Journal<D> {
         let mut journal =
             Self { disk, length: bytes.len(), compact_at: MIN_COMPACTION_BYTES, content };
         // This also drops a torn tail, and syncs what a killed process may have left unsynced.
-        if !cfg!(mutant = "unsynced_journal_counts") {
-            journal.compact()?;
-        }
+        journal.compact()?;
         Ok(journal)
     }
 

@@ -27,9 +27,6 @@ impl VoterEngine {
     /// If this voter is the leader, transfers leadership to a voter for which `may_lead` is true.
     /// Returns whether a successor was asked to take over.
     pub(crate) async fn transfer_leadership(&self, may_lead: impl Fn(u64) -> bool) -> bool {
-        if cfg!(mutant = "leader_leaves_without_successor") {
-            return false;
-        }
         let listed = listed_voters(&self.node);
         let is_suitable = |id| listed.get(&id).is_some_and(supports_new_commands) && may_lead(id);
         // Finds the most up-to-date follower and its last log index. There are no followers unless

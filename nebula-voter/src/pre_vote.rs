@@ -50,7 +50,7 @@ impl VoterEngine {
     pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
         let own = self.raft.data_metrics().borrow().last_log;
         let may_vote = self.failure.get().is_none() && !self.hears_leader();
-        may_vote && (own <= last_entry || cfg!(mutant = "shorter_log_stands"))
+        may_vote && own <= last_entry
     }
 
     /// Starts an election whenever this voter has no contact with a leader and wins the pre-vote.

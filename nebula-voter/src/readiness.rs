@@ -62,9 +62,6 @@ impl Plugin for ReadinessGate {
                 return Ok(());
             }
         }
-        match cfg!(mutant = "node_is_ready_before_its_voter") {
-            true => Ok(()),
-            false => Err("the local voter is not voting yet".to_owned()),
-        }
+        Err("the local voter is not voting yet".to_owned())
     }
 }

@@ -29,7 +29,7 @@ impl KeptRun {
     /// or zero if unknown. `was_new` is whether the entry was applied just after it was written.
     fn at(&self, time_of_day: u64, voter: u64, since: Duration, was_new: bool) -> JobRun {
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let passed = match was_new && self.by != voter && !cfg!(mutant = "clock_of_another_voter") {
+        let passed = match was_new && self.by != voter {
             // Use only the monotonic clock, because wall clocks may be skewed between voters.
             true => since,
             // This voter received the entry late, or its timers were paused while the machine was
@@ -90,7 +90,7 @@ impl RunTimes {
         let last = self.up_to_date.replace((entry, now));
         let was_there =
             last.is_some_and(|(_, last)| now.saturating_duration_since(last) <= MAX_LAG);
-        if was_there || cfg!(mutant = "late_run_is_new") {
+        if was_there {
             return;
         }
         let known = last.map_or(0, |(entry, _)| entry);

@@ -42,9 +42,8 @@ impl SessionTimes {
         limit: Duration,
     ) -> Vec<SessionId> {
         self.heard.retain(|session, _| open.binary_search(session).is_ok());
-        let first = if cfg!(mutant = "new_leader_ends_sessions") { Duration::ZERO } else { now };
         let mut is_expired =
-            |session: &SessionId| now >= *self.heard.entry(*session).or_insert(first) + limit;
+            |session: &SessionId| now >= *self.heard.entry(*session).or_insert(now) + limit;
         open.iter().filter(|session| is_expired(session)).copied().collect()
     }
 }

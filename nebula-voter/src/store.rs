@@ -121,7 +121,7 @@ pub(crate) fn read<D: JournalDisk>(
     if let Some(vote) = vote.as_mut().filter(|vote| vote.leader_id().voted_for() == Some(id)) {
         // `openraft` would resume leadership in the same term, which [`UnsyncedEntries`] forbids.
         // Force a new election instead.
-        vote.committed = cfg!(mutant = "restarted_leader_leads") && vote.committed;
+        vote.committed = false;
     }
     let purged = value("purged").map(|purged| decode(purged)).transpose()?;
     let mut entries = BTreeMap::new();
@@ -302,7 +302,7 @@ impl TableStore {
             let mut last = self.snapshot.lock();
             let is_older =
                 last.as_ref().is_some_and(|last| last.meta.last_log_id > snapshot.meta.last_log_id);
-            if is_older && !cfg!(mutant = "older_snapshot_is_stored") {
+            if is_older {
                 return Ok(());
             }
             *last = Some(snapshot);

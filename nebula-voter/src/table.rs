@@ -204,9 +204,7 @@ impl LockTable {
             }
             Command::RaiseToken { above } => {
                 self.has_new_commands = true;
-                if !cfg!(mutant = "tokens_fall_after_damage") {
-                    self.token = self.token.max(*above);
-                }
+                self.token = self.token.max(*above);
             }
         }
         Outcome::Done
@@ -242,7 +240,7 @@ impl LockTable {
 
     fn keep_run(&mut self, claim: Claim, name: &str, run: KeptRun) -> Outcome {
         let holds = self.lock(name).is_some_and(|lock| lock.holder == claim);
-        if !holds && !cfg!(mutant = "run_of_a_lost_job_is_kept") {
+        if !holds {
             return Outcome::Taken;
         }
         if self.runs.len() >= MAX_COUNT && !self.runs.contains_key(name) {

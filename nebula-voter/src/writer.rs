@@ -203,7 +203,6 @@ impl UnsyncedEntries {
     pub(crate) async fn wait_for(&self, entry: u64) -> io::Result<()> {
         let is_written = |unsynced: &UnsyncedBatches| {
             unsynced.batches.front().is_none_or(|batch| entry < batch.first)
-                || cfg!(mutant = "unwritten_entry_is_applied")
         };
         let mut batches = self.0.subscribe();
         let decided =
@@ -218,10 +217,7 @@ impl UnsyncedEntries {
     /// as committed.
     pub(crate) fn limit(&self, agreed: Option<LogId<u64>>) -> Option<LogId<u64>> {
         match self.0.borrow().batches.front() {
-            Some(batch)
-                if agreed.is_some_and(|agreed| agreed.index >= batch.first)
-                    && !cfg!(mutant = "unwritten_entry_is_agreed") =>
-            {
+            Some(batch) if agreed.is_some_and(|agreed| agreed.index >= batch.first) => {
                 batch.previous
             }
             _ => agreed,

@@ -101,11 +101,8 @@ pub(crate) enum Mode {
 }
 
 pub(crate) fn step(mode: Mode) -> String {
-    let mut format_1 =
+    let format_1 =
         include_str!("../format-1.sql").replace("create function", "create or replace function");
-    if cfg!(mutant = "newest_job_of_a_key_is_first") {
-        format_1 = format_1.replace("order by key, id", "order by key, id desc");
-    }
     format!(
         include_str!("step.sql"),
         mode = match mode {

@@ -135,7 +135,7 @@ impl Claimer {
             quotas,
             quota_bytes: bytes / quotas.len(),
             spare_weight,
-            seed: if cfg!(mutant = "token_used_again") { 0 } else { rand::random() },
+            seed: rand::random(),
             runner: queue.node.name(),
             lease: queue.settings.lease,
             first_backoff: queue.settings.first_pause,

@@ -13,7 +13,6 @@ pub(crate) const BUDGET: u32 = 16;
 /// The weight of a job after this many losses in a row.
 pub(crate) fn weight(losses: u32) -> u32 {
     match losses {
-        _ if cfg!(mutant = "suspect_jobs_run_together") => 0,
         ..2 => 0,
         2 => 1,
         3.. => BUDGET,

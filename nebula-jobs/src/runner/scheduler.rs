@@ -202,7 +202,6 @@ impl Scheduler {
         let Settings { concurrency, method_limits, .. } = &self.settings;
         let state = &self.methods[&head.method];
         let is_exempt = method_limits.get(&*head.method).is_some_and(|limit| limit >= concurrency);
-        let is_exempt = is_exempt || cfg!(mutant = "one_method_takes_all_job_slots");
         let reserve = if is_exempt || *concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
         let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
         let open = free.saturating_sub(reserve);

@@ -87,7 +87,6 @@ pub(super) fn recover(file: &[u8]) -> Result<JournalContent, Corruption> {
         return Err(Corruption::Record(MAGIC.len()));
     };
     let synced = first.strip_prefix(HEADER_TAG).and_then(|synced| synced.try_into().ok());
-    let synced = synced.filter(|_| !cfg!(mutant = "synced_length_is_ignored"));
     let synced = synced.map_or(0, u64::from_le_bytes);
     if (file.len() as u64) < synced {
         return Err(Corruption::Truncated(file.len()));

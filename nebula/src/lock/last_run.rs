@@ -102,7 +102,6 @@ impl LastRunStore {
 /// milliseconds. `now` is used only if the voters have no record, since this node's clock may be
 /// wrong.
 fn latest(kept: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u64, u64)> {
-    let kept = kept.filter(|_| !cfg!(mutant = "clock_of_another_node"));
     let Some(JobRun { began, ago }) = kept else {
         return shared.map(|began| (began, now.saturating_sub(began)));
     };

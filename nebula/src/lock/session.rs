@@ -69,11 +69,8 @@ fn same_name(
     ticket: u64,
 ) -> Option<(&LocalClaim, &LocalClaim)> {
     let waiting = claims.get(&ticket)?;
-    let is_same = |other: &&LocalClaim| {
-        other.name == waiting.name
-            && other.purpose != LockPurpose::Lock
-            && !cfg!(mutant = "second_job_waits_silently")
-    };
+    let is_same =
+        |other: &&LocalClaim| other.name == waiting.name && other.purpose != LockPurpose::Lock;
     Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(is_same)?))
 }
 

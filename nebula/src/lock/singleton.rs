@@ -149,7 +149,7 @@ fn set_standby(service: &ServiceHandle, stands_by: bool) {
 /// See [`ServiceHandle::stands_by`].
 pub(crate) fn stands_by(service: &ServiceHandle) -> bool {
     let waits = service.extensions().get::<StandbyMarker>().is_some();
-    waits && service.is_live() && !cfg!(mutant = "standby_is_not_ready")
+    waits && service.is_live()
 }
 
 /// Puts the service on standby until this node is elected. Errors mean that it was stopped

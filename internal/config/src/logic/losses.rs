@@ -82,9 +82,7 @@ impl<'a> LossCheck<'a> {
     ) -> Self {
         let mut check =
             Self { merged, remaining: BTreeMap::new(), round_trip, again: round_trip(merged) };
-        if !cfg!(mutant = "unwritten_settings_are_lost") {
-            check.add_remaining(source, merged, layer, OwnedKeyPath::new());
-        }
+        check.add_remaining(source, merged, layer, OwnedKeyPath::new());
         check
     }
 
