@@ -17,6 +17,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use macula::sync::Mutex;
 use nebula::{Node, event};
+use nebula_util::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -33,14 +34,15 @@ const FULL_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of open transactions to watch. Beyond this limit, runners discover new jobs only
 /// by polling.
 const MAX_WATCHED: usize = 4096;
-/// Initial and maximum interval for polling open transactions.
+/// Initial and maximum interval for polling open transactions. It grows by only a quarter each
+/// time, because it adds to the latency of the job.
 const COMMIT_POLL_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(1), Duration::from_millis(50));
 /// How long an insert is retried while an open transaction holds its unique key.
 const UNIQUE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Initial and maximum backoff of those retries.
-const UNIQUE_KEY_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(10), Duration::from_millis(250));
+/// The backoff of those retries.
+const UNIQUE_KEY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 
 /// Notifies the runners that a job of this queue may be due earlier than they expect.
 #[event(name = "nebula.jobs", key = queue)]
@@ -117,7 +119,7 @@ impl Writer {
         let bytes: usize = jobs.iter().map(|job| job.call.len()).sum();
         let is_bulk = jobs.len() > MAX_BATCH || bytes > FULL_BATCH_BYTES;
         let mut kind = if is_bulk { InsertKind::Bulk } else { InsertKind::Batch };
-        let (mut backoff, max_backoff) = UNIQUE_KEY_BACKOFF;
+        let mut backoff = UNIQUE_KEY_BACKOFF;
         let mut polling = None;
         loop {
             if polling.is_none()
@@ -137,8 +139,7 @@ impl Writer {
                 }
             } else {
                 kind = if is_bulk { InsertKind::Bulk } else { InsertKind::Retry };
-                sleep(backoff).await;
-                backoff = max_backoff.min(2 * backoff);
+                sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -11,6 +11,7 @@ use macula::disk;
 
 /// How long to wait for the previous lock holder to close the file.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The lock is polled, because a blocking file lock has no timeout.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file operations that a journal needs. Until [`sync`](Self::sync) returns, a crash may lose

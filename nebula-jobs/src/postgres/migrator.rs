@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::sync::Mutex;
+use nebula_util::backoff::{Backoff, jitter};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
@@ -107,7 +108,7 @@ impl Migrator {
     /// Returns once this or another session has completed the migration.
     pub(super) async fn finish(&self) {
         let own = self.connection.dedicated();
-        let mut backoff = POLL_INTERVAL;
+        let mut backoff = Backoff::new(2 * POLL_INTERVAL, MAX_BACKOFF);
         while self.status.lock().is_some() {
             let mut advancing = pin!(self.advance(&own));
             let result = loop {
@@ -122,10 +123,9 @@ impl Migrator {
             };
             let delay = result.unwrap_or_else(|error| {
                 self.report(Some(Err(error)));
-                backoff = MAX_BACKOFF.min(backoff * 2);
-                backoff
+                backoff.next_delay()
             });
-            sleep(delay.mul_f64(rand::random_range(0.5..1.0))).await;
+            sleep(jitter(delay, 0.5, rand::random())).await;
         }
     }
 

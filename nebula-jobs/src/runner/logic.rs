@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nebula::call::Outcome as CallOutcome;
 use nebula::{CallError, Executed};
+use nebula_util::backoff::{Backoff, jitter};
 
 use super::isolation;
 use crate::add::storable;
@@ -58,7 +59,7 @@ pub(crate) fn lease_for(timeout: Duration, longest: Duration) -> Duration {
 
 /// The backoff after the `nth` failure.
 pub(crate) fn exponential_backoff(first: Duration, nth: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(nth.saturating_sub(1))).min(MAX_BACKOFF)
+    Backoff::new(first, MAX_BACKOFF).delay(nth.saturating_sub(1))
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -205,7 +206,7 @@ impl History {
             Snoozed(_) | Refused | Busy(_) | Released | Interrupted => false,
         };
         let attempts = self.attempts.saturating_sub(u32::from(!uses_attempt));
-        let jitter = |backoff: Duration| Some(backoff.mul_f64(1.0 - random / 4.0));
+        let jittered = |backoff: Duration| Some(jitter(backoff, 0.25, 1.0 - random));
         let backoff = match outcome {
             Done | Discarded => None,
             _ if attempts >= self.max_attempts => None,
@@ -213,8 +214,12 @@ impl History {
             Released | Interrupted => Some(Duration::ZERO),
             Busy(delay) => Some(delay.clamp(MIN_BUSY_BACKOFF, MAX_REJECTED_BACKOFF)),
             Refused if self.refused_for >= settings.give_up_after => None,
-            Refused => jitter(self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF)),
-            Failed | TimedOut | Lost => jitter(exponential_backoff(settings.first_pause, attempts)),
+            Refused => {
+                jittered(self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF))
+            }
+            Failed | TimedOut | Lost => {
+                jittered(exponential_backoff(settings.first_pause, attempts))
+            }
         };
         let failures = match outcome {
             Done => 0,

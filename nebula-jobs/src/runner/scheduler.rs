@@ -22,6 +22,7 @@ use crate::add::Priority;
 use crate::store::{ClaimedJob, Head, Quota};
 
 /// Delay when a due job could not be claimed, usually because another runner is claiming it.
+/// Postgres has no notification for the release of a row lock.
 pub(super) const CONTENDED_DELAY: Duration = Duration::from_millis(10);
 /// Polling interval while other runners use up a cluster-wide limit.
 const CLUSTER_LIMIT_DELAY: Duration = Duration::from_millis(200);

@@ -54,6 +54,7 @@ use crate::store::{Inserted, NewJob, TransactionId};
 use crate::transaction::{Driver, Transaction};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// A job also changes its state as time passes, which no event reports.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A job table in memory. Clones share the table, so it outlives the nodes that use it.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use macula::sync::Mutex;
 use macula::text::Safe;
+use nebula_util::log_throttle::LogThrottle;
 use tokio::time::{Instant, timeout};
 
 use super::contract::{HeldLockInfo, MAX_COUNT, MAX_WAITING};
@@ -56,19 +57,17 @@ impl fmt::Display for LockLimit<'_> {
     }
 }
 
-/// When a rejection was last logged.
-#[derive(Default)]
-pub(super) struct RejectionLog(Mutex<Option<Instant>>);
+/// Logs rejections, with a rate limit.
+pub(super) struct RejectionLog(Mutex<LogThrottle>);
 
 impl RejectionLog {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(LogThrottle::new(1, LOG_INTERVAL)))
+    }
+
     /// Whether the rate limit allows logging a rejection now.
     pub(super) fn is_due(&self) -> bool {
-        let mut last = self.0.lock();
-        let is_due = last.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
-        if is_due {
-            *last = Some(Instant::now());
-        }
-        is_due
+        self.0.lock().may_log(Instant::now()).is_some()
     }
 
     /// Logs which limit rejected a request, subject to the rate limit.

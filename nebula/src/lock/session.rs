@@ -121,7 +121,7 @@ impl LockHub {
             Self {
                 voters: VoterClient::new(node),
                 standby: Standby::new(),
-                refusals: RejectionLog::default(),
+                refusals: RejectionLog::new(),
                 clock: LeaseClock::new(),
                 next_ticket: AtomicU64::new(0),
                 claims: watch::Sender::default(),

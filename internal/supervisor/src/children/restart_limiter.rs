@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 
 /// The delay of the second restart in the window. It doubles with each further restart.
@@ -46,11 +47,8 @@ impl RestartLimiter {
             return None;
         }
         self.restarts.push_back(now);
-        let doubled = match before.checked_sub(1) {
-            None => Duration::ZERO,
-            Some(doublings) => INITIAL_BACKOFF.saturating_mul(2_u32.saturating_pow(doublings)),
-        };
-        let wait = doubled.min(self.within / self.most.saturating_mul(2));
+        let backoff = Backoff::new(INITIAL_BACKOFF, self.within / self.most.saturating_mul(2));
+        let wait = before.checked_sub(1).map_or(Duration::ZERO, |retries| backoff.delay(retries));
         Some(Duration::from_millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)))
     }
 

@@ -40,6 +40,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::backoff::Backoff;
 use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
@@ -396,8 +397,7 @@ pub(crate) const JITTER: u32 = 100;
 /// Returns the exponential backoff after `attempt` consecutive failures, counted from 1: doubles
 /// from one second, is capped at one minute, and varies by ± 10 %. `jitter` comes from [`jitter`].
 pub(crate) fn backoff(attempt: u32, jitter: u32) -> Duration {
-    let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
-    let wait = INITIAL_BACKOFF.saturating_mul(doubled).min(MAX_BACKOFF);
+    let wait = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(attempt.saturating_sub(1));
     wait * (1000 - JITTER + jitter.min(2 * JITTER)) / 1000
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use nebula_util::backoff::Backoff;
 use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, sleep_until};
 
@@ -100,8 +101,8 @@ impl HookRunner {
 pub(crate) const READY_HOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval while the service is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The initial polling interval while the service is not ready. Doubles up to the normal interval.
-const INITIAL_READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The polling interval while the service is not ready.
+const NOT_READY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), READY_POLL_INTERVAL);
 
 /// The readiness checks of a running service.
 pub(super) struct ReadinessPoller {
@@ -109,7 +110,7 @@ pub(super) struct ReadinessPoller {
     asking: BoxFuture<'static, Vec<NotReady>>,
     /// The components that were not ready at the last check.
     last: Option<Vec<NotReady>>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl ReadinessPoller {
@@ -118,17 +119,13 @@ impl ReadinessPoller {
         Self {
             asking: check_readiness_at(hooks, Instant::now()),
             last: None,
-            pause: INITIAL_READY_POLL_INTERVAL,
+            backoff: NOT_READY_BACKOFF,
         }
     }
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self {
-            asking: Box::pin(pending()),
-            last: Some(Vec::new()),
-            pause: INITIAL_READY_POLL_INTERVAL,
-        }
+        Self { asking: Box::pin(pending()), last: Some(Vec::new()), backoff: NOT_READY_BACKOFF }
     }
 
     /// Returns whether the hooks have returned at least once.
@@ -140,10 +137,13 @@ impl ReadinessPoller {
     pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
         let waiting = (&mut self.asking).await;
         let is_ready = waiting.is_empty();
-        let pause =
-            if is_ready { READY_POLL_INTERVAL } else { self.pause.min(READY_POLL_INTERVAL) };
-        self.pause = if is_ready { INITIAL_READY_POLL_INTERVAL } else { pause * 2 };
-        self.asking = check_readiness_at(hooks, Instant::now() + pause);
+        let delay = if is_ready {
+            self.backoff.reset();
+            READY_POLL_INTERVAL
+        } else {
+            self.backoff.next_delay()
+        };
+        self.asking = check_readiness_at(hooks, Instant::now() + delay);
         if self.last.as_ref() != Some(&waiting) {
             match waiting.as_slice() {
                 [] => tracing::info!(
@@ -172,9 +172,8 @@ fn check_readiness_at(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec
     })
 }
 
-/// The initial and the maximum polling interval of the drain hooks.
-const INITIAL_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The polling interval of the drain hooks, which have no way to signal a change.
+const DRAIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Waits for in-flight calls and then polls the drain hooks, because a call may leave background
 /// work running. After `within`, returns the components that are still busy.
@@ -191,7 +190,7 @@ pub(crate) async fn drained(
         return Err(vec![NotReady::new("calls", left)]);
     }
     let mut waiting: Vec<NotReady> = Vec::new();
-    let mut pause = INITIAL_DRAIN_POLL_INTERVAL;
+    let mut backoff = DRAIN_BACKOFF;
     loop {
         let mut still = managed.drained(left()).await;
         if still.is_empty() {
@@ -206,23 +205,14 @@ pub(crate) async fn drained(
             return Err(still);
         }
         waiting = still;
-        sleep_until(until.min(Instant::now() + pause)).await;
-        pause = (pause * 2).min(MAX_DRAIN_POLL_INTERVAL);
+        sleep_until(until.min(Instant::now() + backoff.next_delay())).await;
     }
 }
 
 /// Formats the number of calls, like `2 running and 1 queued`. Returns `None` if there are none.
 fn calls((running, waiting): (usize, usize)) -> Option<String> {
-    let running = match running {
-        0 => None,
-        1 => Some("1 running".to_owned()),
-        more => Some(format!("{more} running")),
-    };
-    let waiting = match waiting {
-        0 => None,
-        1 => Some("1 queued".to_owned()),
-        more => Some(format!("{more} queued")),
-    };
+    let running = (running > 0).then(|| format!("{running} running"));
+    let waiting = (waiting > 0).then(|| format!("{waiting} queued"));
     match (running, waiting) {
         (Some(running), Some(waiting)) => Some(format!("{running} and {waiting}")),
         (running, waiting) => running.or(waiting),
