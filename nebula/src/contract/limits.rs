@@ -57,7 +57,7 @@ impl CallTimeLimits {
     pub(crate) fn term(&self, started: Instant, outer: Option<Instant>) -> DeadlineBudget {
         let Self { timeout, extensions, room } = *self;
         let deadline = started + timeout;
-        match outer.filter(|_| !cfg!(mutant = "deadline_not_inherited")) {
+        match outer {
             None => DeadlineBudget::new(deadline, room, extensions),
             Some(outer) => {
                 let latest = outer.min(deadline + room);

@@ -143,12 +143,10 @@ impl Instance {
         if let Some(reporter) = reporter {
             for entry in new.iter().rev() {
                 if let Err(message) = self.start_plugin(entry, &reporter).await {
-                    for entry in new.iter().filter(|_| !cfg!(mutant = "refused_plugins_stay_up")) {
+                    for entry in &new {
                         entry.stop(self.hook_scope(), HOOK_TIMEOUT).await;
                     }
-                    if !cfg!(mutant = "refused_plugin_is_configured") {
-                        self.config.roll_back(committed)?;
-                    }
+                    self.config.roll_back(committed)?;
                     cancel_removal();
                     return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
                 }

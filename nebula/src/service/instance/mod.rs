@@ -109,7 +109,7 @@ impl Instance {
     async fn remove_from_node(&self) {
         let _guard = self.change_lock.lock().await;
         // Remove only once, because another service may reuse the name afterwards.
-        if self.removed.swap(true, SeqCst) && !cfg!(mutant = "service_leaves_twice") {
+        if self.removed.swap(true, SeqCst) {
             return;
         }
         self.unregister();
@@ -259,9 +259,7 @@ impl ManagedService for Instance {
     }
 
     fn withdraw(&self) {
-        if !cfg!(mutant = "paused_service_takes_calls") {
-            self.core().close();
-        }
+        self.core().close();
         self.set_advertised(false);
         self.notify_node();
     }

@@ -140,9 +140,7 @@ impl AroundCall {
         let has_returned = self.values.reply().is_some();
         let ended = match refusal {
             None => Ok(()),
-            Some(refusal @ Refusal::Unavailable(_))
-                if executed && !has_returned && !cfg!(mutant = "stopped_method_has_panicked") =>
-            {
+            Some(refusal @ Refusal::Unavailable(_)) if executed && !has_returned => {
                 self.end.report(Ended::Refused(&refusal), None);
                 // A remote caller receives the stop reason instead of the handler error.
                 self.end.cx.control().set_stop_reason(StopReason::Closing);
