@@ -54,7 +54,7 @@ fn two_choices(level: &mut [Candidate], rng: &mut impl Rng) {
     for open in (2..=level.len()).rev() {
         let first = rng.random_range(0..open);
         let other = (first + rng.random_range(1..open)) % open;
-        let other_wins = beats(&level[other], &level[first]) != cfg!(mutant = "heavier_of_two");
+        let other_wins = beats(&level[other], &level[first]);
         level.swap(if other_wins { other } else { first }, open - 1);
     }
     level.reverse();

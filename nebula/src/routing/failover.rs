@@ -137,7 +137,7 @@ impl FailoverMachine {
 
     /// Whether the call stops retrying because it may be crashing the nodes that run it.
     pub(crate) fn has_lost_too_many(&self) -> bool {
-        self.lost >= MAX_LOST && !cfg!(mutant = "call_ends_all_nodes")
+        self.lost >= MAX_LOST
     }
 
     /// Whether the call would continue if the node of its current attempt were lost now.
@@ -153,9 +153,8 @@ impl FailoverMachine {
 
     /// Charges a hedged attempt to the budget. Returns false if a limit is reached.
     pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
-        let granted = || budget.withdraw() || cfg!(mutant = "hedge_is_free");
         let may_start = !self.has_lost_too_many() && self.attempts < MAX_ATTEMPTS;
-        let fine = may_start && granted();
+        let fine = may_start && budget.withdraw();
         self.attempts += u32::from(fine);
         fine
     }
@@ -209,9 +208,8 @@ impl FailoverMachine {
             }
             RetryDecision::StartOver { after }
         };
-        let waits = failed.waits && !cfg!(mutant = "waiting_takes_from_the_budget");
         let is_wait = awaits_capacity && failed.executed == Executed::No;
-        let is_free = is_wait || failed.refused && (waits || step == RetryDecision::TryNext);
+        let is_free = is_wait || failed.refused && (failed.waits || step == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
             self.lacks_budget = true;
             return RetryDecision::GiveUp;
@@ -230,7 +228,7 @@ impl FailoverMachine {
 pub(crate) fn may_retry(executed: Executed, idempotent: bool) -> bool {
     match executed {
         Executed::No => true,
-        Executed::Unknown => idempotent || cfg!(mutant = "retries_what_may_have_run"),
+        Executed::Unknown => idempotent,
         Executed::Yes => false,
     }
 }
@@ -289,10 +287,7 @@ impl RetryBudget {
 
     /// Takes one retry. Returns false if the budget is exhausted.
     pub(crate) fn withdraw(&self) -> bool {
-        let take = |tokens: u32| match tokens.checked_sub(TOKEN) {
-            None if cfg!(mutant = "retry_budget_is_endless") => Some(0),
-            left => left,
-        };
+        let take = |tokens: u32| tokens.checked_sub(TOKEN);
         self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }

@@ -76,11 +76,7 @@ impl TargetFilter {
 impl ProviderQuery<'_> {
     /// Returns the eligible nodes.
     pub(crate) fn find(&self, view: &View) -> FoundProviders {
-        let found = self.find_among(&self.plan.targets, view);
-        if cfg!(mutant = "empty_selector_widens") && found.nodes.is_empty() {
-            return self.find_among(&TargetFilter::AnyNode, view);
-        }
-        found
+        self.find_among(&self.plan.targets, view)
     }
 
     /// Returns the nodes that would be eligible if the call had no targets, usually from a cache.

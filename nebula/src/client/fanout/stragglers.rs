@@ -69,7 +69,7 @@ impl FanoutCall {
     /// background. Returns their results if there are any and the caller `reads_results`.
     pub(super) fn decided(mut self, reads_results: bool) -> Option<Arc<LateResults>> {
         let count = self.arrived.len() + self.deadlines.len();
-        let cancels = cfg!(mutant = "straggler_dropped") || self.stragglers == Stragglers::Cancel;
+        let cancels = self.stragglers == Stragglers::Cancel;
         if count == 0 || (cancels && !reads_results) {
             return None;
         }

@@ -78,7 +78,7 @@ impl<T, E> FanoutMachine<T, E> {
         // Providers are usually sorted, which proves them distinct.
         if !targets.is_sorted_by(|a, b| a.id < b.id) {
             let mut known = std::collections::BTreeSet::new();
-            targets.retain(|node| known.insert(node.clone()) || cfg!(mutant = "node_counts_twice"));
+            targets.retain(|node| known.insert(node.clone()));
         }
         Self {
             answered: vec![false; targets.len()],

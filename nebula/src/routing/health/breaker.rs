@@ -47,9 +47,7 @@ impl Ejection {
         // A probe may be a long poll or a stream. Only a node that hangs is worth a long wait.
         let patience =
             if self.cause == Cause::Timeouts { MAX_EJECTION } else { self.until - self.at };
-        now < self.until
-            || self.probe.is_some_and(|began| now < began + patience)
-            || cfg!(mutant = "outlier_never_returns")
+        now < self.until || self.probe.is_some_and(|began| now < began + patience)
     }
 }
 
@@ -61,8 +59,7 @@ impl Breaker {
     /// Records the start of a call, and returns whether it is the probe.
     pub(super) fn begin(&mut self, now: Instant) -> bool {
         let due = self.ejection.as_mut().filter(|ejection| !ejection.is_active(now));
-        let probe = (!cfg!(mutant = "all_try_the_ejected")).then_some(now);
-        due.map(|ejection| ejection.probe = probe).is_some()
+        due.map(|ejection| ejection.probe = Some(now)).is_some()
     }
 
     /// Records the end of the probe that started at `began`, whatever its result.
