@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::exchange::Message;
 use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
@@ -81,11 +81,9 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
 
     /// Queries one peer until it agrees or is lost.
     async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
-        let (began, mut pause) = (Instant::now(), BACKOFF_RANGE.0);
-        let is_lost = |contact| {
-            self.objects
-                .with_table(|table| table.unanswered(self.id, peer, contact, began.elapsed()))
-        };
+        let mut pause = BACKOFF_RANGE.0;
+        let is_lost =
+            |contact| self.objects.with_table(|table| table.unanswered(self.id, peer, contact));
         let watch = async || {
             loop {
                 if self.is_refused() {

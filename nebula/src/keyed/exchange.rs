@@ -133,6 +133,6 @@ impl<T: Send + 'static> rpc::Handler for ClaimHandler<T> {
     }
 
     fn outlasts_drain(&self) -> bool {
-        !cfg!(mutant = "keys_are_free_when_a_node_drains")
+        true
     }
 }

@@ -127,8 +127,7 @@ impl<T: Send + 'static> Turn<T> {
 impl<T: Send + 'static> Drop for Turn<T> {
     fn drop(&mut self) {
         let Some(objects) = self.objects.take() else { return };
-        let is_kept = cfg!(mutant = "object_outlasts_its_panic") && std::thread::panicking();
-        if (self.is_mutating && !is_kept) || !self.is_ready() {
+        if self.is_mutating || !self.is_ready() {
             self.drop_actor();
         }
         match objects.with_table(|table| self.finish(table)) {

@@ -266,10 +266,7 @@ async fn dispatch(
             Err(UnansweredJob::NotRun)
         }
     };
-    let has_room = match &answer {
-        Ok(HandleReply::Busy) => cfg!(mutant = "busy_worker_is_asked_again"),
-        answer => answer.is_ok(),
-    };
+    let has_room = !matches!(answer, Ok(HandleReply::Busy) | Err(_));
     let job = job.answered(worker, answer, info.idempotent);
     if let (None, Some(error)) = (&job, lost) {
         tracing::warn!(

@@ -148,11 +148,9 @@ pub(super) async fn start_publishing(
         spawn(&node, follow_directory(Arc::clone(&hub), node.clone()));
     }
     drop(is_publishing);
-    if !cfg!(mutant = "first_event_trusts_the_directory") {
-        // A subscriber may be ready before its record has arrived. The first events of several
-        // types share one refresh.
-        node.cluster().refresh(DIRECTORY_TIMEOUT).await;
-    }
+    // A subscriber may be ready before its record has arrived. The first events of several
+    // types share one refresh.
+    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     // Loaded twice, because changes are not tracked until the topic is marked as published.
     load_subscribing_nodes(&topic, &node);
     topic.is_published.store(true, Ordering::Release);

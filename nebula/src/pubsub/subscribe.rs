@@ -222,11 +222,10 @@ pub(super) fn register(
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
         hub.follow_publishers(node);
         // A node that starts publishing later discovers this node and notifies it.
-        match has_started {
-            true if !cfg!(mutant = "first_event_trusts_the_directory") => {
-                drop(node.cluster().refresh(DIRECTORY_TIMEOUT).await);
-            }
-            _ => wait_for_directory(node).await,
+        if has_started {
+            node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+        } else {
+            wait_for_directory(node).await;
         }
         // Announcements to slower publishers finish in the background.
         if keep_last {

@@ -189,7 +189,7 @@ impl Topic {
     /// `from`.
     fn decode_wanted<'b>(&self, batch: &'b EventBatch, from: u64) -> Vec<DecodedEvent<'b>> {
         let frames = frames::read(&batch.events).unwrap_or_default().into_iter();
-        let has_same_keys = batch.head.type_key.is_some() || cfg!(mutant = "keys_of_other_types");
+        let has_same_keys = batch.head.type_key.is_some();
         // A publisher whose version of the event type has no key sends an empty key.
         let sent_key = |frame: &EventFrame<'b>| {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)

@@ -113,7 +113,7 @@ impl KeyForms {
         let is_read = values.iter().any(|value| (reader.reads)(value, name));
         match (reader.own_form)(&key, name).filter(|_| is_read) {
             None => drop(self.hidden.insert(key)),
-            Some(own) if own != key && !cfg!(mutant = "older_key_is_another_one") => {
+            Some(own) if own != key => {
                 self.other_forms.entry(own.clone()).or_default().insert(key.clone());
                 self.own_forms.insert(key, own);
             }
@@ -134,8 +134,7 @@ impl KeyForms {
 
     /// The forms of this key that this program can decode.
     pub(super) fn readable<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
-        let equal = self.equal(key);
-        equal.filter(move |key| !self.hidden.contains(*key) || cfg!(mutant = "hidden_key_hides"))
+        self.equal(key).filter(move |key| !self.hidden.contains(*key))
     }
 
     /// Whether `key` is the first stored and decodable form among its equal forms. Used to list

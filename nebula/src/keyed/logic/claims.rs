@@ -99,11 +99,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         });
         let open: Vec<_> = open.map(|peer| peer.id).collect();
         // The lock of a kept shard excludes the other nodes.
-        let must_ask = !open.is_empty() && !self.kept_shards().contains(&entry.place);
-        if must_ask && !cfg!(mutant = "object_is_made_without_asking") {
+        if !open.is_empty() && !self.kept_shards().contains(&entry.place) {
             return Claim::Ask(open, Question { life, epoch, digest: self.digest() });
         }
-        if self.settings.is_exclusive && !has_lock && !cfg!(mutant = "exclusive_takes_no_lock") {
+        if self.settings.is_exclusive && !has_lock {
             // The holder hands a lock over only to a node that serves.
             return if self.serves() { Claim::Lock } else { Claim::Refuse };
         }
@@ -143,7 +142,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             }
         };
         let cedes = self.peers.get(from).is_some_and(|peer| peer.keys_ahead == 0);
-        let tells = question.digest != self.digest() && !cfg!(mutant = "answer_names_no_nodes");
+        let tells = question.digest != self.digest();
         let peers = self.peers.vouched(self.now).filter(|_| tells).collect();
         Answer { verdict, cedes, peers }
     }
@@ -164,16 +163,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Handles a peer that has not answered for this long. Returns whether the claim skips that
-    /// peer.
-    pub(crate) fn unanswered(
-        &mut self,
-        id: u32,
-        by: N,
-        contact: PeerLiveness,
-        waited: Duration,
-    ) -> bool {
-        let is_lost = self.peers.is_lost(by, contact, waited, self.now);
+    /// Handles a peer that has not answered yet. Returns whether the claim skips that peer.
+    pub(crate) fn unanswered(&mut self, id: u32, by: N, contact: PeerLiveness) -> bool {
+        let is_lost = self.peers.is_lost(by, contact, self.now);
         if is_lost {
             self.bypass(id, by);
             self.pass_over(id, by);

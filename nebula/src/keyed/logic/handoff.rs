@@ -58,7 +58,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             peer.has_ceded = false;
         }
         self.epoch += 1;
-        for key in keys.iter().filter(|_| !cfg!(mutant = "second_object_outlasts_a_cut")) {
+        for key in keys {
             match key.as_ref() {
                 ALL_KEYS => self.end_active(0..self.slots.len() as u32),
                 key => self.end_active(self.find(key)),

@@ -162,22 +162,14 @@ impl<N: Member> Peers<N> {
             .map(|peer| (peer.id, peer.life))
     }
 
-    /// Whether a peer that has not answered for this long is presumed to have no actor.
+    /// Whether a peer that has not answered is presumed to have no actor.
     ///
     /// A live peer is awaited indefinitely, since the first connection to it may take arbitrarily
     /// long. A dead peer costs only the time until its connection is found unresponsive.
-    pub(super) fn is_lost(
-        &mut self,
-        id: N,
-        contact: PeerLiveness,
-        waited: Duration,
-        now: Duration,
-    ) -> bool {
+    pub(super) fn is_lost(&mut self, id: N, contact: PeerLiveness, now: Duration) -> bool {
         match contact {
-            PeerLiveness::Alive => {
-                cfg!(mutant = "question_for_key_has_a_time_limit") && waited.as_millis() >= 300
-            }
-            PeerLiveness::Silent => !cfg!(mutant = "silent_node_is_asked_for_key"),
+            PeerLiveness::Alive => false,
+            PeerLiveness::Silent => true,
             PeerLiveness::NoMember => self
                 .get(id)
                 .is_none_or(|peer| peer.was_listed || now >= peer.since + UNKNOWN_PEER_TIMEOUT),

@@ -168,7 +168,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let (did_serve, before) =
             (self.serves(), std::mem::replace(&mut self.availability, availability));
         // Other nodes take over this node's keys while it is not serving.
-        if did_serve != self.serves() && !cfg!(mutant = "ceded_keys_outlast_a_pause") {
+        if did_serve != self.serves() {
             self.epoch += 1;
             self.peers.0.iter_mut().for_each(|peer| peer.has_ceded = false);
         }

@@ -83,8 +83,7 @@ impl WorkerBalancer {
 
     /// Like `next`, but skips the workers that cannot decode the event.
     pub(crate) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
-        let can_read =
-            |id: &WorkerId| !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
+        let can_read = |id: &WorkerId| !unable.contains(id);
         let is_healthy = |id: &WorkerId| !self.ejected.contains(&id.node);
         let has_healthy = self.all.keys().any(|id| can_read(id) && is_healthy(id));
         let free = (self.all.iter_mut())

@@ -27,7 +27,7 @@ impl NewestEventTimes {
         }
         if let Some(known) = self.times.get_mut(key) {
             if time < *known {
-                return cfg!(mutant = "kept_event_replaces_a_newer_one");
+                return false;
             }
             let Some((_, key)) = self.keys.take(&(*known, Bytes::copy_from_slice(key))) else {
                 return true;

@@ -81,8 +81,7 @@ impl GroupJob {
             Err(UnansweredJob::MayHaveRun { is_over }) => {
                 self.may_have_run = true;
                 self.failures += 1;
-                let may_repeat = is_idempotent || cfg!(mutant = "lost_event_is_handled_twice");
-                let ends = is_over || !may_repeat || self.failures >= MAX_FAILURES;
+                let ends = is_over || !is_idempotent || self.failures >= MAX_FAILURES;
                 ends.then_some(DeliveryOutcome::Unknown)
             }
         };
@@ -108,8 +107,7 @@ impl GroupJob {
     }
 
     fn end(self, delivery: DeliveryOutcome) {
-        let may_have_run = self.may_have_run && !cfg!(mutant = "lost_event_was_not_delivered");
-        settle(self.receipt, if may_have_run { DeliveryOutcome::Unknown } else { delivery });
+        settle(self.receipt, if self.may_have_run { DeliveryOutcome::Unknown } else { delivery });
     }
 
     pub(crate) fn is_withdrawn(&self) -> bool {
@@ -147,8 +145,7 @@ impl JobQueue {
 
     /// Whether all jobs are finished.
     pub(crate) fn is_idle(&self) -> bool {
-        let is_finished = self.in_flight == 0 || cfg!(mutant = "node_stops_before_its_workers");
-        self.jobs.is_empty() && is_finished
+        self.jobs.is_empty() && self.in_flight == 0
     }
 
     /// Appends a job. Returns how many older ones were dropped to make room.
@@ -201,9 +198,7 @@ impl JobQueue {
         workers: &mut WorkerBalancer,
     ) -> Option<(GroupJob, Option<WorkerId>)> {
         let (number, worker) = self.unreadable.iter().find_map(|(number, job)| {
-            let has_ended = workers.are_all_among(&job.unable)
-                || job.is_withdrawn()
-                || cfg!(mutant = "few_old_workers_end_an_event") && job.unable.len() > 2;
+            let has_ended = workers.are_all_among(&job.unable) || job.is_withdrawn();
             let worker = if has_ended { None } else { workers.next_except(&job.unable) };
             (has_ended || worker.is_some()).then_some((*number, worker))
         })?;

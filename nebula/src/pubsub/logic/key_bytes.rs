@@ -29,7 +29,7 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     codec::encode_into(key, Format::Postcard, out)?;
     // The trailing bytes of `-0.0` in postcard. Other values may cause false positives.
     let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
-    if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
+    if out.get(start..).is_some_and(begins) {
         let mut named = encode_with_field_names(key)?;
         if clear_negative_zeros(&mut named) {
             out.truncate(start);

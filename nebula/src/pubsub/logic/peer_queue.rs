@@ -269,7 +269,6 @@ impl PeerQueue {
     pub(crate) fn confirm(&mut self, batch: EventBatch, next: u64) {
         self.in_flight -= 1;
         self.is_open = true;
-        let next = if cfg!(mutant = "early_event_is_confirmed") { batch.head.end } else { next };
         if batch.head.end > next {
             self.early.insert(batch.head.first, batch);
         }
@@ -330,7 +329,7 @@ impl PeerQueue {
             let Some(sent) = self.events.pop_front() else { break };
             self.bytes -= sent.event.len();
             if let Some(receipt) = sent.receipt {
-                if !receipt.begin() && !cfg!(mutant = "withdrawn_event_is_sent") {
+                if !receipt.begin() {
                     // The event was already reported to the publisher as not delivered.
                     continue;
                 }

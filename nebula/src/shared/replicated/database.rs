@@ -135,8 +135,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     drop(options.open(path)?);
     macula::disk::sync_directory(&dir.join("."))?;
     // Check explicitly, because the database does not verify a file that was closed cleanly.
-    let checks = !cfg!(mutant = "damaged_copy_is_loaded");
-    Database::builder().set_check_integrity_on_open(checks).create(path).map_err(
+    Database::builder().set_check_integrity_on_open(true).create(path).map_err(
         |error| match error {
             DatabaseError::DatabaseAlreadyOpen => {
                 "in use by another node; give each node its own directory".into()

@@ -190,7 +190,6 @@ impl DiskCopy {
                         );
                     }
                 }
-                Err(_) if cfg!(mutant = "full_disk_ends_the_copy") => return,
                 Err(error) => {
                     pause = (2 * pause).min(MAX_BACKOFF);
                     if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {

@@ -75,10 +75,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> 
     if !has_values && !only_sends {
         return Vec::new();
     }
-    let silent = match cfg!(mutant = "shutdown_trusts_the_directory") {
-        true => Vec::new(),
-        false => node.cluster().refresh(DIRECTORY_TIMEOUT).await,
-    };
+    let silent = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     hub.notify_changed();
     let began = Instant::now();
     let (mut before, mut last_progress) = (None, began);

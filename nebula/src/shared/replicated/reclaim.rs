@@ -90,7 +90,7 @@ async fn check_members(node: &Node) -> Result<(), String> {
     let departures = node.cluster().history().await.departures;
     let lost = departures.into_iter().filter(|gone| !gone.has_left && !gone.is_forgotten);
     let names: Vec<_> = lost.take(MAX_NAMES).map(|gone| gone.name).collect();
-    if names.is_empty() || cfg!(mutant = "reclaim_ignores_lost_nodes") {
+    if names.is_empty() {
         return Ok(());
     }
     Err(format!(

@@ -207,8 +207,7 @@ impl ReplicatedState {
             let peer = self.peers.get(to);
             peer.is_some_and(|peer| peer.confirmed >= Some(all.last) && peer.state.has(all))
         };
-        let hand_over = self.hand_over.as_ref();
-        hand_over.filter(|_| !cfg!(mutant = "state_is_not_handed_over")).is_none_or(has)
+        self.hand_over.as_ref().is_none_or(has)
     }
 }
 

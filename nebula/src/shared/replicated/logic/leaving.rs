@@ -126,7 +126,7 @@ impl SyncSources {
     /// Records that this node has everything that `from` has seen. `has_everything` means that
     /// `from` is fully synced, so it also has the state of departed nodes.
     pub(crate) fn fetched_all(&mut self, from: NodeId, has_everything: bool) {
-        if has_everything && !cfg!(mutant = "lost_source_counts_for_ever") {
+        if has_everything {
             self.0.clear();
         } else {
             self.0.remove(&from);

@@ -144,7 +144,7 @@ impl Replica {
             versions.filter(move |it| it.change != own.change && own.wins_over(it))
         });
         let losers = Vec::from_iter(losers.map(|version| version.change));
-        if !losers.is_empty() && !cfg!(mutant = "overwritten_versions_stay") {
+        if !losers.is_empty() {
             let change = self.begin_change();
             self.replace(change, losers);
         }

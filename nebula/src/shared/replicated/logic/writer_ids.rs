@@ -64,9 +64,7 @@ impl ReplicatedState {
         let seen = self.replica.seen();
         let mut usable = self.writer_ids.spare.iter().map(token).filter(|it| is_last(seen, *it));
         let last = usable.next()?;
-        if !cfg!(mutant = "writer_id_is_lent_twice") {
-            self.writer_ids.spare.remove(&last.writer);
-        }
+        self.writer_ids.spare.remove(&last.writer);
         Some(last)
     }
 

@@ -116,7 +116,7 @@ impl World {
         let waited = Duration::from_millis(self.now - asked_at);
         turn.open.retain(|peer| {
             let contact = self.contact(node, *peer, asked_at);
-            !self.nodes[node].table().unanswered(id, *peer as u8, contact, waited)
+            !self.nodes[node].table().unanswered(id, *peer as u8, contact)
         });
         // A query has a timeout, after which it is retried.
         let waits = !turn.open.is_empty() && waited < Duration::from_secs(2);
