@@ -17,6 +17,7 @@ use futures_util::FutureExt as _;
 use macula::rpc::Headers;
 use macula::text::Safe;
 use macula::{IncidentCause, IncidentKind};
+use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
@@ -31,12 +32,12 @@ use crate::service::plugin::refusal::ACTIVATION_FAILED;
 /// The default timeout of an activation, unless a waiting call has more time left.
 const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum interval between two log lines about failed activations of one service.
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum number of concurrent reactivations. A move must not flood the database.
 pub(super) const MAX_REACTIVATIONS: usize = 32;
-/// The delay before each attempt of a reactivation, in seconds.
-const REACTIVATION_BACKOFF: [u64; 7] = [0, 1, 2, 4, 8, 16, 32];
+const REACTIVATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
+const MAX_REACTIVATION_RETRIES: u32 = 6;
 
 /// What an activation takes from the calls that wait for it.
 #[derive(Default)]
@@ -83,8 +84,9 @@ impl<T: Send + 'static> Actors<T> {
         let (objects, key, permits) =
             (Arc::clone(self), key.to_owned(), site.reactivations.clone());
         let reactivate = async move {
-            for delay in REACTIVATION_BACKOFF {
-                sleep(Duration::from_secs(delay)).await;
+            let mut backoff = REACTIVATION_BACKOFF;
+            for retry in 0..=MAX_REACTIVATION_RETRIES {
+                sleep(if retry == 0 { Duration::ZERO } else { backoff.next_delay() }).await;
                 let _permit = permits.acquire().await;
                 let reserve =
                     |table: &mut ObjectTable<T>| table.reserve(&key, place(&key, table.settings()));
@@ -194,11 +196,9 @@ impl<T: Send + 'static> Actors<T> {
         let (Some(site), Some(reason)) = (self.site(), refusal.activation_failure()) else {
             return;
         };
-        let (service, now) = (site.host.service(), Instant::now());
+        let service = site.host.service();
         site.mesh.note_incident_with_cause(IncidentKind::ActivationFailed, cause, service, reason);
-        let mut logged = site.failure_logged.lock();
-        if logged.is_none_or(|at| now >= at + LOG_INTERVAL) {
-            *logged = Some(now);
+        if site.failure_log.lock().may_log(Instant::now()).is_some() {
             let (key, reason) = (Safe(key), Safe(reason));
             tracing::warn!(target: "nebula::keyed::objects", service, %key, %reason, "activation failed");
         }

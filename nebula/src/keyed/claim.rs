@@ -13,6 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
+use nebula_util::backoff::Backoff;
 use tokio::time::{sleep, timeout};
 
 use super::exchange::Message;
@@ -24,10 +25,11 @@ use crate::contract::sticky_key::StickyKey;
 use crate::lock::{Lock, LockError};
 use crate::service::plugin::Refusal;
 
-/// How often a pending claim polls the table and the connections.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Initial and maximum backoff before a peer is queried again.
-const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+/// How often a claim checks a peer that has not answered yet. It polls because the mesh has no event
+/// for a connection that becomes suspect.
+const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The backoff before a peer is queried again.
+const QUERY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// A claim on a key, made by the activation that has exclusive access to the key.
 pub(super) struct KeyClaim<'c, T: Send + 'static> {
@@ -64,11 +66,12 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     /// false if it still needs its lock.
     async fn ask_all(&self, has_lock: bool) -> Result<bool, Refusal> {
         loop {
+            let changed = self.objects.table_changed.notified();
             match self.objects.with_table(|table| table.claim(self.id, has_lock)) {
                 Claim::Make => return Ok(true),
                 Claim::Lock => return Ok(false),
                 Claim::Refuse => return Err(not_hosted_here()),
-                Claim::Wait => sleep(BACKOFF_RANGE.0).await,
+                Claim::Wait => changed.await,
                 Claim::Ask(peers, question) => {
                     let site = self.objects.site().ok_or_else(not_hosted_here)?;
                     let ask = |peer| self.ask(&site, peer, question);
@@ -81,7 +84,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
 
     /// Queries one peer until it agrees or is lost.
     async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
-        let mut pause = BACKOFF_RANGE.0;
+        let mut backoff = QUERY_BACKOFF;
         let is_lost =
             |contact| self.objects.with_table(|table| table.unanswered(self.id, peer, contact));
         let watch = async || {
@@ -92,7 +95,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                 if is_lost(site.contact(peer)) {
                     return Ok(());
                 }
-                sleep(POLL_INTERVAL).await;
+                sleep(LIVENESS_POLL_INTERVAL).await;
             }
         };
         let ask = async {
@@ -119,8 +122,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                     }
                     Err(_) => {}
                 }
-                sleep(pause).await;
-                pause = (2 * pause).min(BACKOFF_RANGE.1);
+                sleep(backoff.next_delay()).await;
             }
         };
         tokio::select! {
@@ -135,8 +137,12 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     }
 
     async fn refused(&self) {
-        while !self.is_refused() {
-            sleep(POLL_INTERVAL).await;
+        loop {
+            let changed = self.objects.table_changed.notified();
+            if self.is_refused() {
+                return;
+            }
+            changed.await;
         }
     }
 

@@ -116,6 +116,8 @@ pub(crate) struct Actors<T: Send + 'static> {
     pub(super) site: Mutex<Option<Arc<Site>>>,
     /// Wakes the service's task when deactivations are pending.
     pub(super) has_endings: Notify,
+    /// Notified on the changes that [`Table::take_wakeup`] reports.
+    pub(super) table_changed: Notify,
     /// A copy of that setting, which calls read without a lock.
     pub(super) cancels_with_caller: AtomicBool,
     /// Whether all keys map to one actor.
@@ -143,6 +145,7 @@ impl<T: Send + 'static> Actors<T> {
             loaders,
             site: Mutex::new(None),
             has_endings: Notify::new(),
+            table_changed: Notify::new(),
             cancels_with_caller: AtomicBool::new(false),
             is_single: false,
         }
@@ -165,14 +168,28 @@ impl<T: Send + 'static> Actors<T> {
         objects
     }
 
-    /// Updates the table, and wakes the deactivation task if it has work.
+    /// Updates the table, and wakes the tasks that wait for this change.
     pub(super) fn with_table<R>(&self, change: impl FnOnce(&mut ObjectTable<T>) -> R) -> R {
         let mut table = self.table.lock();
         let result = change(&mut table);
         if table.has_endings() {
             self.has_endings.notify_one();
         }
+        if table.take_wakeup() {
+            self.table_changed.notify_waiters();
+        }
         result
+    }
+
+    /// Waits until all actors are deactivated.
+    pub(super) async fn all_deactivated(&self) {
+        loop {
+            let changed = self.table_changed.notified();
+            if self.with_table(|table| table.len()) == 0 {
+                return;
+            }
+            changed.await;
+        }
     }
 
     pub(super) fn site(&self) -> Option<Arc<Site>> {

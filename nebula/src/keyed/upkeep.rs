@@ -16,13 +16,14 @@ use macula::text::Safe;
 use macula_macros::plugin;
 use nebula_supervisor::children::{Children, Restart};
 use nebula_supervisor::lifecycle::{DesiredState, ServiceState, ServiceStatus};
+use nebula_util::log_throttle::LogThrottle;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::LeaveReason;
-use super::activation::MAX_REACTIVATIONS;
+use super::activation::{FAILURE_LOG_INTERVAL, MAX_REACTIVATIONS};
 use super::exchange::{self, Message, PREFIX};
 use super::logic::peers::Listing;
 use super::logic::table::{Availability, Settings, TICK};
@@ -44,8 +45,6 @@ const ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_DEACTIVATIONS: usize = 256;
 /// How long a starting service waits for the current records of the other nodes.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a stopping service polls whether its actors are deactivated.
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a stopping service waits for running methods before it aborts them. The stop hook times
 /// out after 60 s, and other nodes may then activate the keys.
 const STOP_PATIENCE: Duration = Duration::from_secs(50);
@@ -64,8 +63,8 @@ pub(super) struct Site {
     pub(super) runtime: Handle,
     /// Aborts the code of all actors.
     pub(super) stopped: CancellationToken,
-    /// When a failed activation was last logged.
-    pub(super) failure_logged: Mutex<Option<Instant>>,
+    /// Throttles the log lines about failed activations.
+    pub(super) failure_log: Mutex<LogThrottle>,
     pub(super) reactivations: Arc<Semaphore>,
     is_global: bool,
     /// One per shard, if the service is exclusive.
@@ -132,12 +131,11 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
 
     async fn stop(&self, _: &Host) -> crate::error::Result<()> {
         self.objects.with_table(|table| table.set_availability(Availability::Stopped));
-        let began = Instant::now();
-        while self.objects.with_table(|table| table.len()) > 0 {
-            if let Some(site) = self.objects.site().filter(|_| began.elapsed() >= STOP_PATIENCE) {
+        if timeout(STOP_PATIENCE, self.objects.all_deactivated()).await.is_err() {
+            if let Some(site) = self.objects.site() {
                 site.stopped.cancel();
             }
-            sleep(STOP_POLL_INTERVAL).await;
+            self.objects.all_deactivated().await;
         }
         Ok(())
     }
@@ -171,7 +169,7 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             info: node.served(name).map_or(self.objects.info, |served| served.info()),
             runtime: node.runtime().clone(),
             stopped: CancellationToken::new(),
-            failure_logged: Mutex::default(),
+            failure_log: Mutex::new(LogThrottle::new(1, FAILURE_LOG_INTERVAL)),
             reactivations: Arc::new(Semaphore::new(MAX_REACTIVATIONS)),
             is_global: self.objects.info.is_global(),
             locks: (0..parts).map(|_| ShardLock::default()).collect(),

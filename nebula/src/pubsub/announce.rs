@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
+use nebula_util::backoff::Backoff;
 use tokio::time::timeout;
 
 use super::contract::EventSourceClient;
@@ -24,9 +25,8 @@ use crate::service::instance::ServiceHandle;
 /// The name of the service that every publishing node runs.
 pub(crate) const PUBLISHER: &str = "nebula.publisher";
 
-/// Initial backoff before retrying an announcement that got no reply. Doubles after each failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// The backoff before retrying an announcement that got no reply.
+const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Announces this node's interests to all publishers and waits for their acknowledgements. Dropping
 /// the future does not cancel the announcement.
@@ -40,7 +40,7 @@ pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
 pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId) {
     let link = topic.link(publisher);
     let client = EventSourceClient::new(&node);
-    let mut pause = INITIAL_BACKOFF;
+    let mut backoff = ANNOUNCE_BACKOFF;
     let mut announced = link.announced.lock().await;
     loop {
         let sessions = link.sessions.load(Ordering::SeqCst);
@@ -74,8 +74,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
                     "cannot announce subscriptions to publisher; retrying"
                 );
                 *announced = None;
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(MAX_BACKOFF);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -30,9 +30,6 @@ use crate::service::instance::{Service, ServiceError};
 /// How long node shutdown waits for queued events to be sent.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Polling interval while a new subscriber waits for its queue to be created.
-const DIRECTORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 /// The pub/sub state of a node.
 #[derive(Default)]
 pub(super) struct EventHub {
@@ -222,25 +219,36 @@ impl EventSource for PublisherService {
     async fn subscribe(&self, cx: &Context, event: String, update: FilterUpdate) -> bool {
         let Some(caller) = cx.caller() else { return false };
         let mut versions = self.node.mesh().watch_view();
-        loop {
+        // Without a topic, the reply depends on the caller's record, which may not have arrived.
+        let (topic, group) = loop {
             versions.mark_unchanged();
             if let Some((event, group)) = group_of(&event)
                 && let Some(topic) = self.topic(event)
             {
+                break (topic, Some(group));
+            }
+            if let Some(topic) = self.topic(&event) {
+                break (topic, None);
+            }
+            if is_listed(&self.node, caller.id, &event, update.since)
+                || versions.changed().await.is_err()
+            {
+                return false;
+            }
+        };
+        // Waits until the queues reflect the caller's record.
+        loop {
+            let changed = topic.changed.notified();
+            if let Some(group) = group {
                 // A new worker is checking whether this node dispatches events to its group.
                 if topic.outbox.lock().groups.get(group).is_some_and(|group| group.has_workers) {
                     return true;
                 }
-            } else if let Some(topic) = self.topic(&event) {
-                if topic.set_filter(caller.id, &update) {
-                    topic.notify_changed();
-                    return true;
-                }
-            } else if is_listed(&self.node, caller.id, &event, update.since) {
-                return false;
+            } else if topic.set_filter(caller.id, &update) {
+                topic.notify_changed();
+                return true;
             }
-            // The caller's record has not arrived yet, or the queues do not reflect it yet.
-            let _ = timeout(DIRECTORY_POLL_INTERVAL, versions.changed()).await;
+            changed.await;
         }
     }
 
@@ -309,10 +317,9 @@ impl Topic {
         let mut filter = KeyFilter::default();
         filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
         let outbox = self.outbox.lock();
-        let (events, forgotten) = outbox.last_events(|key| filter.passes(key));
+        let (mut events, forgotten) = outbox.last_events(|key| filter.passes(key));
         let (run, next) = (outbox.run(), outbox.next());
         drop(outbox);
-        let mut events = events;
         if !knows_origins {
             events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());
         }

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::backoff::Backoff;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::SharedError;
@@ -29,7 +30,6 @@ use crate::service::instance::Service;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long [`ObjectHub::synced`] waits.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The key forms of objects, by object id and by the Rust types used to read them.
 type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
@@ -103,6 +103,10 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         self.progress.send_replace(());
     }
 
+    pub(super) fn watch_progress(&self, node: &Node) -> ProgressWatch {
+        ProgressWatch { progress: self.progress.subscribe(), view: node.mesh().watch_view() }
+    }
+
     /// Waits until `is_done` returns `true`, or the node has stopped.
     pub(super) async fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<(), SharedError> {
         let mut progress = self.progress.subscribe();
@@ -148,17 +152,15 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     ) -> Result<(), SharedError> {
         let owned = node.clone();
         let wait = async move {
-            let over = Instant::now() + SYNC_TIMEOUT;
-            let mut progress = self.progress.subscribe();
+            let deadline = Instant::now() + SYNC_TIMEOUT;
+            let mut progress = self.watch_progress(&owned);
             loop {
-                progress.mark_unchanged();
                 self.check_open()?;
                 let Some(missing) = missing(&owned, &self) else { return Ok(()) };
-                if over <= Instant::now() {
+                if deadline <= Instant::now() {
                     return Err(SharedError::NotSynced(missing));
                 }
-                // Poll as well, because a node's departure is not signalled by a message.
-                let _ = timeout(SYNC_POLL_INTERVAL, progress.changed()).await;
+                let _ = timeout_at(deadline, progress.changed()).await;
             }
         };
         run_in_task(node, wait).await
@@ -174,6 +176,22 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     }
 }
 
+/// Watches replication progress and the directory, since no message signals a node's departure.
+pub(super) struct ProgressWatch {
+    progress: watch::Receiver<()>,
+    view: watch::Receiver<u64>,
+}
+
+impl ProgressWatch {
+    /// Waits for a change since the last call.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            _ = self.progress.changed() => {}
+            Ok(()) = self.view.changed() => {}
+        }
+    }
+}
+
 /// The service metadata key for the node's run id, in hexadecimal.
 const RUN_METADATA: &str = "run";
 
@@ -182,9 +200,8 @@ const RUN_METADATA: &str = "run";
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 const MANY_NODES: usize = 32;
 
-/// Initial backoff after a failed send. Doubles after each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// The backoff after a failed send.
+const SEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
 /// Sends messages to other nodes.
 pub(super) trait PeerClient<S: ExchangeProtocol>: Send + Sync + 'static {
@@ -251,7 +268,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     /// Sends all changes to another node until it leaves.
     async fn send(self: Arc<Self>, peer: Arc<NodeRef>, client: Arc<impl PeerClient<S>>) {
         let mut changed = self.changed.subscribe();
-        let mut pause = INITIAL_BACKOFF;
+        let mut backoff = SEND_BACKOFF;
         loop {
             changed.mark_unchanged();
             if self.check_open().is_err() {
@@ -286,13 +303,13 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 let confirmed = state.peers().get(peer.id).and_then(|peer| peer.confirmed);
                 (is_progress, confirmed >= Some(last), state.peers().len())
             });
+            // A reply that acknowledges nothing new may still complete a handover.
+            self.notify_progress();
             if !is_progress {
-                sleep(pause).await;
-                pause = (pause * 2).min(MAX_BACKOFF);
+                sleep(backoff.next_delay()).await;
                 continue;
             }
-            self.notify_progress();
-            pause = INITIAL_BACKOFF;
+            backoff.reset();
             if has_all {
                 sleep(BATCH_INTERVAL * (peers / MANY_NODES).max(1) as u32).await;
             }

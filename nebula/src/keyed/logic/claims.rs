@@ -81,6 +81,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// directory.
     pub(crate) fn peers_are_known(&mut self) {
         self.knows_peers = true;
+        self.needs_wakeup = true;
     }
 
     /// Returns the next step for the call that has exclusive access to this entry.

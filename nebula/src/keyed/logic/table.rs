@@ -115,6 +115,8 @@ pub(crate) struct Table<N: Member, O, W> {
     availability: Availability,
     /// Whether the peers that existed at startup have been discovered.
     pub(super) knows_peers: bool,
+    /// See [`take_wakeup`](Self::take_wakeup).
+    pub(super) needs_wakeup: bool,
     /// Incremented when other nodes may have taken keys from this node. A peer's `cedes` flag is
     /// ignored in responses to claim requests from an earlier epoch.
     pub(super) epoch: u64,
@@ -144,6 +146,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             now: Duration::ZERO,
             availability: Availability::Stopped,
             knows_peers: false,
+            needs_wakeup: false,
             epoch: 0,
             peers: Peers(Vec::new()),
             ids: KeyIndex::new(),
@@ -324,6 +327,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if reason.gives_up_key() {
             entry.mailbox = None;
         }
+        let is_claiming = entry.agreed.is_some();
+        self.needs_wakeup |= is_claiming;
         if earlier.is_none() {
             self.leaving += 1;
             if is_free {
@@ -352,6 +357,12 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
                 self.end(id, LeaveReason::Moved);
             }
         }
+    }
+
+    /// Whether, since the last call, the peers were discovered, a pending claim was rejected or the
+    /// table became empty.
+    pub(crate) fn take_wakeup(&mut self) -> bool {
+        std::mem::take(&mut self.needs_wakeup)
     }
 
     pub(crate) fn has_endings(&self) -> bool {
@@ -424,6 +435,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.set_idle(id, false);
         let Some(entry) = self.slots.get_mut(id as usize).and_then(Option::take) else { return };
         self.ids.remove(&entry.key);
+        self.needs_wakeup |= self.ids.is_empty();
         self.vacant.push(id);
         self.leaving -= usize::from(entry.leaving.is_some());
         self.count_ahead(entry.place, -1);

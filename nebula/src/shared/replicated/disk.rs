@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::backoff::Backoff;
+use nebula_util::log_throttle::LogThrottle;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -28,8 +30,6 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// How often a persistent failure is logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Loads the state stored in a directory, and saves all further changes there.
 pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), SharedError> {
@@ -177,33 +177,35 @@ impl DiskCopy {
 
     async fn keep_saving(self: Arc<Self>) {
         let _ = timeout(HOLD_TIMEOUT, self.hub.hold_ended()).await;
-        let (mut pause, mut logged) = (SAVE_INTERVAL, None::<Instant>);
+        let mut backoff = Backoff::new(2 * SAVE_INTERVAL, MAX_BACKOFF);
+        // Set while saves fail.
+        let mut failure_log: Option<LogThrottle> = None;
         loop {
             let began = Instant::now();
-            match self.save().await {
+            let delay = match self.save().await {
                 Ok(()) => {
-                    pause = SAVE_INTERVAL;
-                    if logged.take().is_some() {
+                    backoff.reset();
+                    if failure_log.take().is_some() {
                         tracing::info!(
                             target: "nebula::shared::replicated::disk",
                             "resumed persisting shared state"
                         );
                     }
+                    SAVE_INTERVAL
                 }
                 Err(error) => {
-                    pause = (2 * pause).min(MAX_BACKOFF);
-                    if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
-                        logged = Some(began);
+                    if failure_log.get_or_insert_default().may_log(Instant::now()).is_some() {
                         tracing::error!(
                             target: "nebula::shared::replicated::disk",
                             %error,
                             "cannot persist shared state; retrying"
                         );
                     }
+                    backoff.next_delay()
                 }
-            }
+            };
             tokio::select! {
-                () = sleep_until(began + pause) => {}
+                () = sleep_until(began + delay) => {}
                 () = self.hub.closed() => break,
             }
         }

@@ -201,6 +201,7 @@ pub(super) async fn fetch(
     }
     if length == 0 {
         hub.with(|state| state.sources.fetched_all(from, is_synced));
+        hub.notify_progress();
         return Ok(is_synced);
     }
     let mut all = Vec::from(bytes);

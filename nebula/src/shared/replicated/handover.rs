@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use super::custody::retire_ids;
 use super::service::{ReplicatedHub, SERVICE};
@@ -20,8 +20,8 @@ use crate::shared::protocol::ExchangeProtocol as _;
 
 /// A node that started this recently may be about to join replication.
 const RECENT_START_WINDOW: Duration = Duration::from_secs(1);
-/// How often the other nodes are checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a waiting handover checks its timeouts and [`RECENT_START_WINDOW`].
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A handover is abandoned after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each of the two handover phases.
@@ -77,6 +77,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> 
     }
     let silent = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     hub.notify_changed();
+    let mut progress = hub.watch_progress(node);
     let began = Instant::now();
     let (mut before, mut last_progress) = (None, began);
     loop {
@@ -99,7 +100,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> 
             lagging_peers.extend(silent);
             return lagging_peers;
         }
-        sleep(POLL_INTERVAL).await;
+        let _ = timeout(TIMEOUT_CHECK_INTERVAL, progress.changed()).await;
     }
 }
 
