@@ -313,7 +313,8 @@ pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
 
 /// Checks that a client can implement the method. The compiler checks its error type.
 pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
-    let (name, reply) = (&method.ident, &method.reply);
+    let name = &method.ident;
+    let reply = &method.reply;
     let spelling = syntax::readable(&reply.spelling);
     if reply.copy.is_some() {
         errors.with_cause(

@@ -30,7 +30,8 @@ pub(crate) fn expand() -> TokenStream {
 fn modules(root: &Path) -> io::Result<TokenStream> {
     let documented = |page: &str| -> io::Result<TokenStream> {
         let file = root.join(page);
-        let (text, file) = (for_rustdoc(page, &fs::read_to_string(&file)?), file.to_string_lossy());
+        let text = for_rustdoc(page, &fs::read_to_string(&file)?);
+        let file = file.to_string_lossy();
         // The constant makes Cargo rebuild the documentation when the page changes.
         Ok(quote!(#![doc = #text] const _: &str = include_str!(#file);))
     };
@@ -43,7 +44,8 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
     let mut guide = documented(INDEX)?;
     for page in pages {
         if let Some(name) = module_name(&page) {
-            let (name, content) = (format_ident!("{name}"), documented(&page)?);
+            let name = format_ident!("{name}");
+            let content = documented(&page)?;
             guide.extend(quote!(pub mod #name { #content }));
         }
     }

@@ -94,8 +94,8 @@ pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
         return None;
     }
     let future = quote!(::core::future::Future<Output = ()> + ::core::marker::Send);
-    let (reason, ready) =
-        (quote!(reason: #krate::keyed::LeaveReason), quote!(::core::future::ready(())));
+    let reason = quote!(reason: #krate::keyed::LeaveReason);
+    let ready = quote!(::core::future::ready(()));
     // An `#[async_trait]` impl needs exactly the signature that `async_trait` generates.
     let (signature, body) = if uses_async_trait(service) {
         let signature = quote! {
@@ -127,7 +127,9 @@ fn uses_async_trait(service: &ServiceTrait) -> bool {
 /// Generates the client's built-in methods, followed by the service's `methods`. The type parameter
 /// `__K` is a typestate that tracks whether the client has a key.
 pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStream {
-    let (krate, client, contract) = (&service.krate, &service.client, service.bound());
+    let krate = &service.krate;
+    let client = &service.client;
+    let contract = service.bound();
     let vis = service.visibility();
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let named = free("named").then(|| {

@@ -68,7 +68,8 @@ fn add_hooks_constant(item: &mut ItemImpl, krate: &TokenStream, errors: &mut Com
     if !names_plugin {
         return errors.at_span(item.impl_token.span, NOT_AN_IMPL);
     }
-    let (mut steps, before) = (Vec::new(), errors.count());
+    let mut steps = Vec::new();
+    let before = errors.count();
     for member in &item.items {
         match member {
             ImplItem::Const(constant) if constant.ident == "HOOKS" => errors.at(

@@ -22,7 +22,9 @@ pub(crate) fn read_service(
     let concrete = Concrete::read(&item, std::mem::take(&mut args.types), errors);
     let usable = check::check_trait(&item, errors) && concrete.is_some();
     let concrete = concrete.unwrap_or_default();
-    let (mut methods, mut rejected, mut api_paths) = (Vec::new(), Vec::new(), Vec::new());
+    let mut methods = Vec::new();
+    let mut rejected = Vec::new();
+    let mut api_paths = Vec::new();
     let mut marked = 0;
     for member in &mut item.items {
         let apis = take_api(member, args.krate.as_ref(), &mut api_paths, errors);

@@ -32,7 +32,8 @@ pub(crate) fn from_tokens(tokens: TokenStream) -> syn::Result<SpannedSelector> {
     let source = SourceText::new(&flat(tokens))?;
     let mut names = Vec::new();
     let parsed = parse_with_names(&source.text, &mut |clause, bytes| {
-        let (sigil, last) = (source.span_at(bytes.start), source.span_at(bytes.end - 1));
+        let sigil = source.span_at(bytes.start);
+        let last = source.span_at(bytes.end - 1);
         names.push(SpannedName { clause: clause.clone(), sigil, last });
     });
     let selector = parsed.map_err(|error| Error::new(source.span_at(error.offset()), error))?;
@@ -175,8 +176,10 @@ fn are_adjacent(left: &TokenTree, right: &TokenTree) -> bool {
         TokenTree::Group(group) => group.span_open().unwrap(),
         token => token.span().unwrap(),
     };
-    let (left, right) = (place(left), place(right));
-    let (end, start) = (left.end(), right.start());
+    let left = place(left);
+    let right = place(right);
+    let end = left.end();
+    let start = right.start();
     let apart = end.line() == start.line() && end.column() < start.column();
     !apart || left.file() != right.file()
 }

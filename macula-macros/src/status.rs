@@ -117,7 +117,8 @@ fn status_source(
              code for every withheld status; choose another `name`",
         );
     }
-    let (http, public) = (options.http.unwrap_or(500), options.public.is_some());
+    let http = options.http.unwrap_or(500);
+    let public = options.public.is_some();
     StatusSource::Own { code, http, public, message: options.message, data }
 }
 
@@ -268,7 +269,8 @@ fn clauses(
             StatusSource::Field(_, ty) => needs.push(syn::parse_quote!(#ty: __nebula::IntoStatus)),
         }
     }
-    let (name, (_, params, _)) = (&input.ident, generics.split_for_impl());
+    let name = &input.ident;
+    let (_, params, _) = generics.split_for_impl();
     let has_status = [syn::parse_quote!(#name #params: __nebula::IntoStatus)];
     let with = |more: &[WherePredicate]| {
         let mut generics = generics.clone();

@@ -103,22 +103,18 @@ impl Parse for TopologyInput {
         const FORM: &str = "expected `topology!(mod cluster = \"nebula.toml\")`, or only the path";
         let attrs = input.call(Attribute::parse_outer)?;
         let vis: Visibility = input.parse()?;
-        let name = match input.peek(Token![mod]) {
-            true => {
-                input.parse::<Token![mod]>()?;
-                let name = input.parse()?;
-                input.parse::<Token![=]>().map_err(|error| Error::new(error.span(), FORM))?;
-                name
-            }
-            false => format_ident!("topology"),
+        let name = if input.peek(Token![mod]) {
+            input.parse::<Token![mod]>()?;
+            let name = input.parse()?;
+            input.parse::<Token![=]>().map_err(|error| Error::new(error.span(), FORM))?;
+            name
+        } else {
+            format_ident!("topology")
         };
         let path = input.parse().map_err(|error: Error| Error::new(error.span(), FORM))?;
         // Accept a trailing `;` inside the macro call, as well as after it.
         input.parse::<Option<Token![;]>>()?;
-        match input.is_empty() {
-            true => Ok(Self { attrs, vis, name, path }),
-            false => Err(input.error(FORM)),
-        }
+        if input.is_empty() { Ok(Self { attrs, vis, name, path }) } else { Err(input.error(FORM)) }
     }
 }
 
@@ -279,9 +275,12 @@ pub(crate) fn constants<'a>(
 
 /// The constant for a name: in upper case, with `_` for invalid characters.
 fn constant(name: &str) -> String {
-    let fits = |c: char| match c.is_ascii() {
-        true => c.is_ascii_alphanumeric() || c == '_',
-        false => is_ident(&format!("a{c}")),
+    let fits = |c: char| {
+        if c.is_ascii() {
+            c.is_ascii_alphanumeric() || c == '_'
+        } else {
+            is_ident(&format!("a{c}"))
+        }
     };
     let upper = name.to_uppercase();
     let mut constant: String = upper.chars().map(|c| if fits(c) { c } else { '_' }).collect();

@@ -269,9 +269,10 @@ pub fn quoted(name: &str) -> String {
 }
 
 fn write_name(f: &mut fmt::Formatter<'_>, sigil: char, name: &str) -> fmt::Result {
-    match !name.is_empty() && name.chars().all(is_bare) {
-        true => write!(f, "{sigil}{name}"),
-        false => write!(f, "{sigil}{}", quoted(name)),
+    if !name.is_empty() && name.chars().all(is_bare) {
+        write!(f, "{sigil}{name}")
+    } else {
+        write!(f, "{sigil}{}", quoted(name))
     }
 }
 
@@ -285,9 +286,10 @@ fn write_joined(
         if i > 0 {
             f.write_str(separator)?;
         }
-        match parentheses(&clause.0) {
-            true => write!(f, "({clause})")?,
-            false => write!(f, "{clause}")?,
+        if parentheses(&clause.0) {
+            write!(f, "({clause})")?;
+        } else {
+            write!(f, "{clause}")?;
         }
     }
     Ok(())

@@ -44,9 +44,10 @@ pub fn from_toml(text: &str) -> Result<NodeTags, TopologyError> {
     let document = DeTable::parse(text).map_err(|error| {
         let span = error.span().unwrap_or_default();
         let place = text.get(span.clone()).unwrap_or_default().trim();
-        let reason = match place.is_empty() {
-            true => error.message().to_owned(),
-            false => format!("{} at `{:.80}`", error.message(), place),
+        let reason = if place.is_empty() {
+            error.message().to_owned()
+        } else {
+            format!("{} at `{:.80}`", error.message(), place)
         };
         at(span.start, TopologyError::Syntax { reason })
     })?;
@@ -271,9 +272,10 @@ fn word_fault(word: &str) -> Option<&'static str> {
 pub(crate) fn safe(text: &str) -> String {
     let mut safe = String::new();
     for c in text.chars() {
-        match is_hidden(c) {
-            true => safe.extend(c.escape_default()),
-            false => safe.push(c),
+        if is_hidden(c) {
+            safe.extend(c.escape_default());
+        } else {
+            safe.push(c);
         }
     }
     safe

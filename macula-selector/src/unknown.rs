@@ -61,10 +61,7 @@ fn hint(close: &Option<String>, kind: &str, known: &[String]) -> String {
     if known.len() > MAX_LISTED_NAMES {
         list.push(format!("{} more", known.len() - MAX_LISTED_NAMES));
     }
-    let list = match list.is_empty() {
-        true => "none are configured".to_owned(),
-        false => list.join(", "),
-    };
+    let list = if list.is_empty() { "none are configured".to_owned() } else { list.join(", ") };
     format!("{} ({kind}: {list})", close.unwrap_or_default())
 }
 

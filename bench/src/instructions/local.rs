@@ -137,9 +137,10 @@ struct WaitsOnce;
 impl Waiter for WaitsOnce {
     async fn next(&self, after: u64) -> u64 {
         let mut has_waited = false;
-        poll_fn(|task| match std::mem::replace(&mut has_waited, true) {
-            true => Poll::Ready(after + 1),
-            false => {
+        poll_fn(|task| {
+            if std::mem::replace(&mut has_waited, true) {
+                Poll::Ready(after + 1)
+            } else {
                 task.waker().wake_by_ref();
                 Poll::Pending
             }

@@ -103,7 +103,8 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
 #[inline(always)]
 pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
     let first = take_array::<1>(bytes)?[0];
-    let (kind, short) = (first >> 5, first & 31);
+    let kind = first >> 5;
+    let short = first & 31;
     if kind == SIMPLE_OR_FLOAT {
         return Ok(match first {
             FALSE => CborToken::Bool(false),

@@ -133,7 +133,8 @@ impl<'b> Comparison<'b> {
 
     fn maps(&mut self, sent: &'b [u8], kept: &'b [u8]) -> Option<DroppedField> {
         // The usual change: one type has more fields at its end.
-        let (sent_content, kept_content) = (map_content(sent)?, map_content(kept)?);
+        let sent_content = map_content(sent)?;
+        let kept_content = map_content(kept)?;
         if kept_content.starts_with(sent_content) || sent_content.starts_with(kept_content) {
             return None;
         }

@@ -98,7 +98,9 @@ impl TypeProbe {
         self.graph.close_all();
         self.frames.clear();
         self.frames.push(ProbeFrame { next: TypePosition::default(), is_empty: false });
-        (self.last, self.is_stuck, self.newly_read) = (None, false, 0);
+        self.last = None;
+        self.is_stuck = false;
+        self.newly_read = 0;
     }
 
     /// Finishes a pass. Once the outcome is known, returns the shape hash or the reason why the
@@ -299,7 +301,8 @@ impl TypeProbe {
             && !exists
         {
             let alternative = self.graph.alternative(frame.next);
-            (alternative.form, alternative.is_done) = (ALIAS, true);
+            alternative.form = ALIAS;
+            alternative.is_done = true;
             self.newly_read += 1;
         }
     }
@@ -309,7 +312,8 @@ impl TypeProbe {
     pub(super) fn set_form(&mut self, form: &'static str, names: MemberNames) {
         if let Some(frame) = self.frames.last() {
             let alternative = self.graph.alternative(frame.next);
-            (alternative.form, alternative.names) = (form, names);
+            alternative.form = form;
+            alternative.names = names;
         }
     }
 }

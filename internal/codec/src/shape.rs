@@ -88,7 +88,8 @@ enum RoundTripResult {
 }
 
 fn check<T: Wire>(value: &T) -> RoundTripResult {
-    let (mut first, mut second) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut second = Vec::new();
     match write(value, Format::Postcard, &mut first) {
         Ok(()) => {}
         Err(WriteError::NeedsNames(_)) => return RoundTripResult::NeedsNames,

@@ -31,7 +31,8 @@ pub fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
 /// body, and as a copy otherwise.
 pub(crate) fn share_or_copy(bytes: &[u8]) -> Bytes {
     let shared = |body: &Bytes| {
-        let (from, to) = (body.as_ptr_range(), bytes.as_ptr_range());
+        let from = body.as_ptr_range();
+        let to = bytes.as_ptr_range();
         let within = from.start <= to.start && to.end <= from.end;
         (within && bytes.len() >= body.len() / 2).then(|| body.slice_ref(bytes))
     };

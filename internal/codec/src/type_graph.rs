@@ -73,7 +73,8 @@ impl TypeGraph {
         alternatives: usize,
     ) {
         let alternatives = (0..alternatives).map(|_| TypeForm::default()).collect();
-        let (first_done, distance) = (None, 0);
+        let first_done = None;
+        let distance = 0;
         self.types.push(TypeNode { kind, name, names, alternatives, first_done, distance });
     }
 
@@ -135,7 +136,8 @@ impl TypeGraph {
                 let near = self.types[at].alternatives.iter().map(|one| self.distance(one)).min();
                 let near = near.unwrap_or(usize::MAX);
                 if near < self.types[at].distance {
-                    (self.types[at].distance, changed) = (near, true);
+                    self.types[at].distance = near;
+                    changed = true;
                 }
             }
         }
@@ -181,10 +183,7 @@ impl TypeGraph {
         let mut walk =
             TypeGraphHasher { graph: self, above: Vec::new(), hashes: BTreeMap::new(), steps: 0 };
         let (hash, _) = walk.hash(0);
-        match walk.steps > MAX_STEPS {
-            true => Err("type has too many fields".to_owned()),
-            false => Ok(hash),
-        }
+        if walk.steps > MAX_STEPS { Err("type has too many fields".to_owned()) } else { Ok(hash) }
     }
 }
 
@@ -223,7 +222,8 @@ impl TypeGraphHasher<'_> {
             hash = names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
             for child in children {
                 let (inner, again) = self.hash(*child);
-                (hash, outermost) = (fnv1a(hash, &inner.to_le_bytes()), outermost.min(again));
+                hash = fnv1a(hash, &inner.to_le_bytes());
+                outermost = outermost.min(again);
             }
         }
         self.above.pop();

@@ -193,7 +193,8 @@ fn has_matching_tag(schema: &Value, value: &Value) -> bool {
 
 /// The first required field that an object lacks.
 fn missing_field(schema: &Value, value: &Value) -> Option<String> {
-    let (required, fields) = (schema.get("required")?.as_array()?, value.as_object()?);
+    let required = schema.get("required")?.as_array()?;
+    let fields = value.as_object()?;
     required.iter().filter_map(Value::as_str).find(|it| !fields.contains_key(*it)).map(Into::into)
 }
 

@@ -46,7 +46,8 @@ impl Explorer<'_, '_> {
     }
 
     pub(super) fn tuple(&mut self, place: &Place, length: Option<usize>) -> Inferred {
-        let (mut parts, mut before) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut before = Vec::new();
         let is_complete = loop {
             let is_complete = match length {
                 Some(length) => parts.len() == length,

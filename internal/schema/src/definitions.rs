@@ -56,7 +56,8 @@ impl SchemaDefinitions {
     /// validator.
     pub fn standalone(&self, schema: &Value) -> Value {
         let needed = self.needed(schema).map(|(name, schema)| (name.to_owned(), schema.clone()));
-        let (needed, mut schema) = (needed.collect::<Map<_, _>>(), schema.clone());
+        let needed = needed.collect::<Map<_, _>>();
+        let mut schema = schema.clone();
         if let Some(keywords) = schema.as_object_mut().filter(|_| !needed.is_empty()) {
             keywords.insert(DEFINITIONS.to_owned(), needed.into());
         }
@@ -95,9 +96,11 @@ impl SchemaDefinitions {
     /// Like `add`, for definitions whose keys may have a `#` suffix after the name.
     pub(super) fn take_from(&mut self, mut others: Self, mut schema: Value) -> Value {
         // `names` maps each key in `others` to its name in `self`; `added` maps new names to keys.
-        let (mut names, mut added) = (BTreeMap::new(), BTreeMap::<String, String>::new());
+        let mut names = BTreeMap::new();
+        let mut added = BTreeMap::<String, String>::new();
         let mut numbers = BTreeMap::new();
-        let (mut same_there, mut same_here) = (BTreeSet::new(), BTreeSet::new());
+        let mut same_there = BTreeSet::new();
+        let mut same_here = BTreeSet::new();
         for (key, _) in others.needed(&schema) {
             let stem = key.split('#').next().unwrap_or(key);
             // If very many types share a name, compare only the most recent ones.
@@ -135,7 +138,8 @@ impl SchemaDefinitions {
 
     /// The definitions that a schema references transitively, breadth first.
     fn needed<'d>(&'d self, schema: &'d Value) -> impl Iterator<Item = (&'d str, &'d Value)> {
-        let (mut needed, mut seen) = (vec![("", schema)], BTreeSet::new());
+        let mut needed = vec![("", schema)];
+        let mut seen = BTreeSet::new();
         let mut at = 0;
         while let Some(&(_, schema)) = needed.get(at) {
             each_object(schema, &mut |keywords| {

@@ -108,7 +108,8 @@ fn split_nullable(keywords: &mut Map<String, Value>) {
 /// Client generators make a class of each documented variant otherwise.
 fn merge_unit_variants(keywords: &mut Map<String, Value>) {
     let Some(Value::Array(variants)) = keywords.get_mut("oneOf") else { return };
-    let (mut names, mut docs) = (Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut docs = String::new();
     variants.retain(|variant| {
         match (variant.get("const"), variant.get("enum")) {
             _ if variant.get("type") != Some(&json!("string")) => return true,

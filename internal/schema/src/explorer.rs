@@ -220,7 +220,9 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     /// Explores a type that gave no type hint: it deserializes any value, or reads from a buffer.
     fn explore_unhinted(&mut self, place: &mut Place, probed: &Observations) -> Inferred {
-        let (mut all, mut stated, mut untagged) = (Vec::new(), Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut stated = Vec::new();
+        let mut untagged = Vec::new();
         for note in &probed.notes {
             match note {
                 Note::Expected(text) => all.push(ExpectedType::expected(text)),
@@ -237,15 +239,17 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let has_null = all.iter().any(|wanted| wanted.kind == Kind::Null);
         let mut union = ExpectedType::plain(Kind::Unknown);
         if let Some(name) = own.last() {
-            (union.name, union.identity) = (pascal_case(name), format!("untagged enum {name}"));
+            union.name = pascal_case(name);
+            union.identity = format!("untagged enum {name}");
         }
         let found = self.once(place, &union, &mut |explorer, place| {
             let mut found = explorer.alternatives(place, &all);
             found.extend(stated.iter().map(|schema| explorer.stated(place, schema)));
             let is_unknown = all.iter().any(|wanted| wanted.kind == Kind::Unknown);
-            match found.is_empty() || is_unknown || !own.is_empty() || probed.is_accepted {
-                true => explorer.by_trial(place, &all, found),
-                false => Inferred::union("anyOf", found),
+            if found.is_empty() || is_unknown || !own.is_empty() || probed.is_accepted {
+                explorer.by_trial(place, &all, found)
+            } else {
+                Inferred::union("anyOf", found)
             }
         });
         if takes_null && !has_null { found.or_null() } else { found }
@@ -305,7 +309,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
             return known;
         }
         let place = place.named(if wanted.name.is_empty() { &place.name } else { &wanted.name });
-        let (identity, key) = (wanted.identity.clone(), self.new_key(&place.name));
+        let identity = wanted.identity.clone();
+        let key = self.new_key(&place.name);
         self.open.push(OpenType { identity, key, has_name, contains_itself: false });
         let cycles = self.cycles;
         let mut found = find(self, &place);

@@ -79,7 +79,8 @@ pub fn find(
     direction: Direction,
     all: &mut SchemaDefinitions,
 ) -> Value {
-    let (root, mut learned) = (Place::default().named(name), Learned::default());
+    let root = Place::default().named(name);
+    let mut learned = Learned::default();
     let (mut schema, mut definitions) = Default::default();
     let mut written = Vec::new();
     for walk in 0..MAX_WALKS {
@@ -96,7 +97,8 @@ pub fn find(
         if has_unlisted {
             written.iter().for_each(|value| collect_keys(value, &mut learned.written));
         }
-        (schema, definitions) = (found.schema, SchemaDefinitions(found_definitions));
+        schema = found.schema;
+        definitions = SchemaDefinitions(found_definitions);
         let has_names = has_unlisted && known != (learned.written.len(), learned.missed.len());
         let has_values = lacking.iter().any(|identity| learned.least.contains_key(identity));
         if is_exhausted || !(has_names || has_values) {
@@ -120,7 +122,9 @@ fn write_samples(
     found: &Inferred,
     missed: &mut BTreeSet<&'static str>,
 ) -> Vec<Value> {
-    let (mut values, mut json, mut steps) = (Vec::new(), Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut json = Vec::new();
+    let mut steps = 0;
     for sample in &found.samples {
         json.clear();
         let watch = Place::default().offer(sample.clone(), read, Some(&mut json));

@@ -96,7 +96,8 @@ impl Explorer<'_, '_> {
         // Errors do not identify their variant, so if forms overlap, a field that one form requires
         // is never added to another form as optional.
         let taken = forms.iter().filter(|_| !is_exclusive).flat_map(Form::names).collect();
-        let (has_names, count) = (forms.len() > 1, forms.len());
+        let has_names = forms.len() > 1;
+        let count = forms.len();
         let mut all = Vec::new();
         for mut form in forms {
             if has_names && form.tags.is_empty() {
@@ -121,7 +122,8 @@ impl Explorer<'_, '_> {
     /// Finds the forms with their required fields, and whether that list of forms is complete.
     fn forms(&mut self, place: &Place, listed: FieldNames, is_union: bool) -> (Vec<Form>, bool) {
         let first = Form { name: place.name.clone(), ..Form::default() };
-        let (mut open, mut forms) = (vec![(first, Vec::new())], Vec::<Form>::new());
+        let mut open = vec![(first, Vec::new())];
+        let mut forms = Vec::<Form>::new();
         let mut seen = BTreeSet::new();
         while let Some((mut form, missed_before)) = open.pop() {
             if forms.len() >= MAX_FORMS || self.is_exhausted() {
@@ -199,8 +201,8 @@ impl Explorer<'_, '_> {
         if listed.is_none() && self.is_tag(place, (&field, &probed), form, name) {
             let variants = self.variants(&field);
             let with_tag = |variant: &&'static str| {
-                let (value, schema) =
-                    (Sample::text(variant), json!({ "type": "string", "const": variant }));
+                let value = Sample::text(variant);
+                let schema = json!({ "type": "string", "const": variant });
                 let tag = Rc::new(Inferred::new(schema, Some(value.clone())));
                 let tagged = form.with_required(name, &tag, Some(&value));
                 Form {

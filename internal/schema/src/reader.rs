@@ -231,10 +231,10 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     }
 
     fn deserialize_unit<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
-        match matches!(self.sample, Sample::Null) || self.asks(&|| ExpectedType::plain(Kind::Null))
-        {
-            true => visitor.visit_unit(),
-            false => Err(self.refuse(&visitor)),
+        if matches!(self.sample, Sample::Null) || self.asks(&|| ExpectedType::plain(Kind::Null)) {
+            visitor.visit_unit()
+        } else {
+            Err(self.refuse(&visitor))
         }
     }
 

@@ -75,7 +75,8 @@ impl Explorer<'_, '_> {
         }
         let has = |is: fn(Kind) -> bool| known.iter().any(|wanted| is(wanted.kind));
         let mut only = |sample: Sample| self.accepts(place, &sample).then_some(sample);
-        let (boolean, fraction) = (only(Sample::Bool(true)), only(Sample::Float(1.5)));
+        let boolean = only(Sample::Bool(true));
+        let fraction = only(Sample::Float(1.5));
         let list = only(Sample::list([])).filter(|_| !has(|kind| kind == Kind::List));
         let object = self.offer(place, Sample::map([]));
         let text = self.text(place);
@@ -120,9 +121,10 @@ impl Explorer<'_, '_> {
             let object = self.object(place, None, 1);
             found.extend(Some(object).filter(|object| object.least.is_some()));
         }
-        match found.is_empty() {
-            true => Inferred::gap("the type rejects all sample values"),
-            false => Inferred::union("anyOf", found),
+        if found.is_empty() {
+            Inferred::gap("the type rejects all sample values")
+        } else {
+            Inferred::union("anyOf", found)
         }
     }
 }

@@ -167,7 +167,8 @@ impl Explorer<'_, '_> {
             return inferred(json!({ "type": "string" }), samples);
         }
         let mut others = trial.accepted(&OTHER_STRINGS);
-        let (mut parsed, mut spellings) = (Vec::new(), Vec::new());
+        let mut parsed = Vec::new();
+        let mut spellings = Vec::new();
         for syntax in &SYNTAXES {
             if !trial.accepts(syntax.sample) {
                 continue;

@@ -85,7 +85,8 @@ impl ExpectedType {
             _ if starts(&["tuple struct ", "tuple variant"]) => Kind::Tuple(None),
             _ if starts(&["struct ", "internally tagged enum ", ADJACENT]) => {
                 let name = if starts(&["struct variant"]) { "" } else { last };
-                let (name, identity) = (pascal_case(name), text.to_owned());
+                let name = pascal_case(name);
+                let identity = text.to_owned();
                 return Self { kind: Kind::Object(None), name, identity, is_unique: false };
             }
             _ => number(text.strip_prefix("a nonzero ").unwrap_or(text)).unwrap_or(Kind::Unknown),

@@ -15,8 +15,11 @@ use crate::signature::streams;
 use crate::syntax::{is_context, parameters};
 
 pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream {
-    let (krate, ident, client) = (&service.krate, &service.item.ident, &service.client);
-    let (vis, span) = (service.visibility(), at(client.span()));
+    let krate = &service.krate;
+    let ident = &service.item.ident;
+    let client = &service.client;
+    let vis = service.visibility();
+    let span = at(client.span());
     let hidden = service.item.attrs.iter().filter(|attr| is_doc_hidden(attr));
     let deprecated = attributes::select(&service.item.attrs, "deprecated");
     let about = [
@@ -45,8 +48,11 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
 /// The methods of the client and their markers, for a block where `__nebula` is nebula's private
 /// module.
 pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
-    let (krate, client, vis) = (&service.krate, &service.client, service.visibility());
-    let (module, inner_vis) = (&service.module, marker_visibility(&service.item.vis));
+    let krate = &service.krate;
+    let client = &service.client;
+    let vis = service.visibility();
+    let module = &service.module;
+    let inner_vis = marker_visibility(&service.item.vis);
     let markers = service.methods.iter().map(|ApiMethod { cfgs, marker, .. }| {
         let marker = moved_to(marker.span(), quote!(#inner_vis struct #marker;));
         quote!(#(#cfgs)* #marker)
@@ -102,7 +108,8 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
 /// Generates the client methods `named` and `version`, unless the service has methods with these
 /// names.
 fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>) {
-    let (krate, vis) = (&service.krate, service.visibility());
+    let krate = &service.krate;
+    let vis = service.visibility();
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let version = free("version").then(|| {
         quote! {
@@ -159,7 +166,8 @@ fn marker_visibility(vis: &Visibility) -> TokenStream {
 
 /// The expressions for the sent arguments of a call: the tuple of its values, and then its stream.
 pub(super) fn sent_arguments(service: &ServiceTrait, method: &ApiMethod) -> Vec<TokenStream> {
-    let (krate, values) = (&service.krate, method.values().map(|argument| &argument.send));
+    let krate = &service.krate;
+    let values = method.values().map(|argument| &argument.send);
     let input = method.input().map(|input| &input.name);
     let input = input.map(|input| quote!(#krate::Incoming::new(#input)));
     [quote!((#(#values,)*))].into_iter().chain(input).collect()
@@ -174,10 +182,14 @@ pub(super) fn call_function(method: &ApiMethod) -> TokenStream {
 }
 
 fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
-    let (krate, module, vis) = (&service.krate, &service.module, service.visibility());
+    let krate = &service.krate;
+    let module = &service.module;
+    let vis = service.visibility();
     let ApiMethod { ident, marker, client_attrs, .. } = method;
     let params = method.args.iter().map(|argument| {
-        let (name, declared, item) = (&argument.name, &argument.declared, &argument.sent);
+        let name = &argument.name;
+        let declared = &argument.declared;
+        let item = &argument.sent;
         if !argument.is_stream {
             return quote!(#name: #declared);
         }
@@ -186,7 +198,8 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
             #name: impl #krate::stream::InputStream<Item = impl #krate::stream::InputItem<#item>>
         }
     });
-    let (function, args) = (call_function(method), sent_arguments(service, method));
+    let function = call_function(method);
+    let args = sent_arguments(service, method);
     let call = quote!(#function(&self.0, #(#args),*));
     let gap = method.documented.then(|| quote!(#[doc = ""]));
     let returns = format!(" Returns `{}`.", streams::as_called(&method.reply.spelling));
@@ -213,7 +226,9 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
 /// follow-up errors at its call sites.
 fn stub(service: &ServiceTrait, method: &RejectedMethod) -> Option<TokenStream> {
     let RejectedMethod { sig, cfgs } = method;
-    let (vis, name, body) = (service.visibility(), &sig.ident, error_body());
+    let vis = service.visibility();
+    let name = &sig.ident;
+    let body = error_body();
     let is_taken = |other: &&str| name.unraw() == other;
     if RESERVED.iter().chain(&["key", "named", "version"]).any(is_taken) {
         return None;

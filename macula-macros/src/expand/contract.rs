@@ -15,8 +15,11 @@ use crate::syntax::{bare, reply_type};
 pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     let item = &service.item;
     let (outer, inner) = split(&item.attrs);
-    let (vis, unsafety, auto) = (&item.vis, item.unsafety, item.modifiers.auto_token);
-    let (trait_token, ident) = (item.trait_token, &item.ident);
+    let vis = &item.vis;
+    let unsafety = item.unsafety;
+    let auto = item.modifiers.auto_token;
+    let trait_token = item.trait_token;
+    let ident = &item.ident;
     let generics = &item.generics;
     let clause = &generics.where_clause;
     let bounds =
@@ -121,7 +124,8 @@ fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream
     let kept = sig.inputs.iter_mut().filter_map(|input| {
         let FnArg::Typed(typed) = input else { return None };
         let Pat::Ident(pat) = &mut *typed.pat else { return None };
-        let (attrs, name) = (&typed.attrs, &pat.ident);
+        let attrs = &typed.attrs;
+        let name = &pat.ident;
         let attrs = attrs.iter().filter(|attr| !attr.path().is_ident("expect"));
         pat.by_ref.is_none().then(|| {
             let mutability = pat.mutability.take();

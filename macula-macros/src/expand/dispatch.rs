@@ -11,7 +11,8 @@ use crate::signature::reply::{Reply, Style};
 use crate::{check, keyed};
 
 pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
-    let (bound, client) = (service.bound(), &service.client);
+    let bound = service.bound();
+    let client = &service.client;
     let arms = service.methods.iter().map(|method| arm(service, method));
     if service.args.keyed.is_some() {
         return keyed_impl(service, quote!(#(#arms)*));
@@ -50,12 +51,16 @@ fn turn() -> Ident {
 }
 
 fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
-    let (krate, client, turn) = (&service.krate, &service.client, turn());
-    let (path, bound) = (service.path(), service.bound());
-    let leave = match keyed::declares_on_leave(&service.item) {
+    let krate = &service.krate;
+    let client = &service.client;
+    let turn = turn();
+    let path = service.path();
+    let bound = service.bound();
+    let leave = if keyed::declares_on_leave(&service.item) {
         // This case is already reported as an error; avoid follow-up errors.
-        true => quote!(::core::future::ready(::core::mem::drop((object, reason)))),
-        false => quote!(<__T as #path>::on_leave(object, reason)),
+        quote!(::core::future::ready(::core::mem::drop((object, reason))))
+    } else {
+        quote!(<__T as #path>::on_leave(object, reason))
     };
     quote! {
         #[automatically_derived]
@@ -82,8 +87,10 @@ fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
 }
 
 fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
-    let (module, ApiMethod { cfgs, index, marker, .. }) = (&service.module, method);
-    let (index, marker) = (Literal::u16_unsuffixed(*index), quote!(#module::#marker));
+    let module = &service.module;
+    let ApiMethod { cfgs, index, marker, .. } = method;
+    let index = Literal::u16_unsuffixed(*index);
+    let marker = quote!(#module::#marker);
     // Hygienic, since a user's argument may also be named `cx`.
     let cx = Ident::new("cx", Span::mixed_site());
     let values = method.values().map(|argument| &argument.name);
@@ -115,7 +122,9 @@ fn handler(
     cx: &Ident,
     form: Option<TokenStream>,
 ) -> TokenStream {
-    let (path, ident, reply) = (service.path(), &method.ident, Reply::variable());
+    let path = service.path();
+    let ident = &method.ident;
+    let reply = Reply::variable();
     let turn = service.args.keyed.as_ref().map(|_| turn());
     let receiver = match &turn {
         Some(turn) if check::takes_shared_ref(&method.sig) => quote!(#turn.begin_shared()),

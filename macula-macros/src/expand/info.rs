@@ -10,11 +10,14 @@ use crate::syntax;
 use crate::syntax::last_segment;
 
 pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
-    let (service_name, name, index) = (&service.wire_name, &method.wire_name, method.index);
+    let service_name = &service.wire_name;
+    let name = &method.wire_name;
+    let index = method.index;
     let index = Literal::u16_unsuffixed(index);
     let signature =
         syntax::signature(method.args.iter().map(|it| &it.spelling), &method.reply.spelling);
-    let (options, calls) = (&method.options, &method.options.calls);
+    let options = &method.options;
+    let calls = &method.options.calls;
     let mut chain = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
     };
@@ -44,14 +47,17 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
 /// The method's source-level description, for people and tools that do not have its code.
 fn source(method: &ApiMethod) -> TokenStream {
     let arguments = method.args.iter().map(|argument| {
-        let (name, ty) = (argument.name.unraw().to_string(), syntax::readable(&argument.spelling));
+        let name = argument.name.unraw().to_string();
+        let ty = syntax::readable(&argument.spelling);
         quote!((#name, #ty))
     });
     let returns = syntax::readable(&method.reply.spelling);
     let error = method.reply.error().map(syntax::readable);
-    let (error, docs) = (setter("fails_with", error), documented(&method.client_attrs));
+    let error = setter("fails_with", error);
+    let docs = documented(&method.client_attrs);
     let argument_docs = method.args.iter().filter_map(|argument| {
-        let (name, docs) = (argument.name.unraw().to_string(), doc_text(&argument.docs)?);
+        let name = argument.name.unraw().to_string();
+        let docs = doc_text(&argument.docs)?;
         Some(quote!((#name, #docs)))
     });
     let argument_docs: Vec<_> = argument_docs.collect();
@@ -90,11 +96,13 @@ fn shorter_signatures(method: &ApiMethod) -> Vec<String> {
 }
 
 pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
-    let (module, name) = (&service.module, &service.wire_name);
+    let module = &service.module;
+    let name = &service.wire_name;
     let methods = service.methods.iter().map(|ApiMethod { cfgs, marker, .. }| {
         quote!(#(#cfgs)* <#module::#marker as __nebula::Method>::INFO)
     });
-    let (args, calls) = (&service.args, &service.args.calls);
+    let args = &service.args;
+    let calls = &service.args.calls;
     let mut chain = quote!(__nebula::ServiceInfo::new(#name, &[#(#methods),*]));
     chain.extend(documented(&service.item.attrs));
     chain.extend(args.global.then(|| quote!(.global_in(::core::module_path!()))));

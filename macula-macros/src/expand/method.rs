@@ -30,7 +30,9 @@ fn method_impl(
     method: &ApiMethod,
     checks: &mut BoundChecks,
 ) -> TokenStream {
-    let (krate, client, module) = (&service.krate, &service.client, &service.module);
+    let krate = &service.krate;
+    let client = &service.client;
+    let module = &service.module;
     let ApiMethod { marker, cfgs, .. } = method;
     let args = arguments(method, checks);
     let info = method_info(service, method);
@@ -68,7 +70,8 @@ fn method_impl(
 fn reply(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let sent = &method.reply.sent;
     let (first, last) = ends(&method.reply.declared);
-    let (first, last) = (at(first), at(last));
+    let first = at(first);
+    let last = at(last);
     let Some(form) = method.form() else {
         let sent = checked_value(method, &method.reply.spelling, sent, checks);
         let close = quote_spanned!(last=> >);
@@ -84,8 +87,10 @@ fn reply(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
 /// Lets the compiler infer whether the reply is a `Result` or a stream, and how its errors are
 /// sent.
 fn form(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
-    let (form, ApiMethod { cfgs, reply, .. }) = (method.form()?, method);
-    let (sent, is_result) = (&reply.sent, reply.is_result());
+    let form = method.form()?;
+    let ApiMethod { cfgs, reply, .. } = method;
+    let sent = &reply.sent;
+    let is_result = reply.is_result();
     let code = quote!({ __nebula::code(|| <__nebula::Probe<#sent>>::NEW.nebula_code()) });
     let items = (reply.is_stream() != Some(false)).then(|| {
         quote!({ __nebula::code(|| <__nebula::ItemProbe<#sent>>::NEW.nebula_items().nebula_code()) })

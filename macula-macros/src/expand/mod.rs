@@ -33,7 +33,8 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     let service = read_service(item_trait, args, &mut errors);
     let contract = contract::expand(&service);
     let generated = service.usable.then(|| {
-        let (krate, lints) = (&service.krate, allowed_lints(&service));
+        let krate = &service.krate;
+        let lints = allowed_lints(&service);
         let client = client::expand(&service, &lints);
         let methods = client::methods(&service);
         let mut checks = BoundChecks::default();
@@ -58,7 +59,8 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
         }
     });
     let warning = check::warn_if_too_many_methods(&service.methods).filter(|_| service.args.global);
-    let (imports, errors) = (use_imports(&service.api_paths), errors.into_tokens());
+    let imports = use_imports(&service.api_paths);
+    let errors = errors.into_tokens();
     quote!(#contract #generated #imports #warning #errors)
 }
 

@@ -17,13 +17,16 @@ use crate::signature::streams::{reply_item, with_send};
 use crate::syntax::readable;
 
 pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenStream {
-    let (path, client, async_trait) = (service.path(), &service.client, &service.async_trait);
+    let path = service.path();
+    let client = &service.client;
+    let async_trait = &service.async_trait;
     let types = service.concrete.associated.iter().filter(|it| it.is_declared_in(&service.item));
     let types = types.map(|Binding { name, ty, .. }| quote!(type #name = #ty;));
     let methods = service.methods.iter().map(|method| forward(service, method, checks));
     let missing = service.item.items.iter().filter_map(|member| missing(service, member));
     let rejected = service.rejected.iter().map(|RejectedMethod { sig, cfgs }| {
-        let (sig, body) = (signature(sig), error_body());
+        let sig = signature(sig);
+        let body = error_body();
         quote!(#(#cfgs)* #sig #body)
     });
     quote! {
@@ -54,12 +57,14 @@ fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
             (&it.attrs, quote!(#sig { #error }))
         }
         TraitItem::Const(it) if it.default.is_none() => {
-            let (name, ty, error) =
-                (&it.ident, &it.ty, error(&it.ident, "give it a default value", &[]));
+            let name = &it.ident;
+            let ty = &it.ty;
+            let error = error(&it.ident, "give it a default value", &[]);
             (&it.attrs, quote!(const #name: #ty = #error;))
         }
         TraitItem::Type(it) if !is_fixed(&it.ident) => {
-            let (name, generics) = (&it.ident, &it.generics);
+            let name = &it.ident;
+            let generics = &it.generics;
             let error = error(name, &format!("specify it with `types = \"{name} = ()\"`"), &[]);
             (&it.attrs, quote!(type #name #generics = [(); #error];))
         }
@@ -92,8 +97,11 @@ fn required_like(service: &ServiceTrait, function: &TraitItemFn) -> Vec<Ident> {
 }
 
 fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
-    let (module, ApiMethod { cfgs, marker, reply, .. }) = (&service.module, method);
-    let (sig, function, sent) = (signature(&method.sig), call_function(method), &reply.sent);
+    let module = &service.module;
+    let ApiMethod { cfgs, marker, reply, .. } = method;
+    let sig = signature(&method.sig);
+    let function = call_function(method);
+    let sent = &reply.sent;
     let [handle, values, input] =
         ["handle", "values", "input"].map(|name| Ident::new(name, Span::mixed_site()));
     let args = sent_arguments(service, method);

@@ -50,7 +50,8 @@ impl Argument {
         } else if let Some(item) = streams::item(&declared) {
             argument.read_foreign_stream(item, errors);
         } else if let Some(target) = converts("Into") {
-            (argument.spelling, argument.sent) = (target.clone(), target.clone());
+            argument.spelling = target.clone();
+            argument.sent = target.clone();
             argument.send = quote!(::core::convert::Into::into(#name));
             sendable::check(target, WHAT, true, errors);
         } else if let Some(target) = converts("AsRef") {
@@ -68,13 +69,15 @@ impl Argument {
     }
 
     fn set_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
-        (self.is_stream, self.sent) = (true, item.clone());
+        self.is_stream = true;
+        self.sent = item.clone();
         sendable::check(item, "an item", true, errors);
     }
 
     /// A boxed or opaque stream is sent like an `Incoming`. An `Err` item terminates the call.
     fn read_foreign_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
-        let (name, value) = (self.name.clone(), result_arguments(item).map(|(value, _)| value));
+        let name = self.name.clone();
+        let value = result_arguments(item).map(|(value, _)| value);
         let sent = value.unwrap_or(item);
         self.set_stream(sent, errors);
         self.spelling = parse_quote!(Incoming<#sent>);
@@ -88,7 +91,8 @@ impl Argument {
     }
 
     fn read_borrowed(&mut self, errors: &mut CompileErrors) {
-        let (name, declared) = (&self.name, &self.declared);
+        let name = &self.name;
+        let declared = &self.declared;
         self.spelling = borrowed::spelling(declared);
         self.sent = borrowed::sent(declared);
         if rejects_mutable(declared, errors) {
@@ -100,7 +104,8 @@ impl Argument {
         };
         match (borrowed::copy(declared, name), borrowed::lend(declared, name)) {
             (Some(send), Some(receive)) if !any(declared, is_static) => {
-                (self.send, self.receive) = (send, receive);
+                self.send = send;
+                self.receive = receive;
                 sendable::check(&self.spelling, WHAT, true, errors);
             }
             _ => sendable::must_be_owned(declared, WHAT, errors),

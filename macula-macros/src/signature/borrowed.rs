@@ -128,7 +128,8 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
         return Some(quote!(::core::clone::Clone::clone(#value)));
     }
     if let Some(target) = target(ty) {
-        let (borrowed, is_cow) = (as_borrowed(target), last_segment(ty).is_some());
+        let borrowed = as_borrowed(target);
+        let is_cow = last_segment(ty).is_some();
         let span = at(target.span());
         return match direction {
             Direction::Copy if borrows(target) => convert(target, &quote!(&**#value), direction),
@@ -180,7 +181,8 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
                     Some(collect(quote!(#collection<_>), quote!(|#item| #each)))
                 }
                 [key_type, inner] if is_collection => {
-                    let (each_key, each) = (each(key_type, &key)?, each(inner, &item)?);
+                    let each_key = each(key_type, &key)?;
+                    let each = each(inner, &item)?;
                     let closure = quote!(|(#key, #item)| (#each_key, #each));
                     Some(collect(quote!(#collection<_, _>), closure))
                 }

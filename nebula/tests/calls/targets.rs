@@ -211,9 +211,10 @@ impl Outlive for Outliving {
         let (work, ended) = (self.work.within(cx), self.ended.clone());
         tokio::spawn(async move {
             let long = Duration::from_secs(100);
-            let made = match hedge {
-                true => work.never().hedge().timeout(long).await,
-                false => work.never().timeout(long).await,
+            let made = if hedge {
+                work.never().hedge().timeout(long).await
+            } else {
+                work.never().timeout(long).await
             };
             ended.send(made.unwrap_err()).unwrap();
         });

@@ -111,9 +111,10 @@ async fn interceptors_see_each_call_once() {
         seen("all", "run 1", "ok");
         for streamed in [false, true] {
             let late = echo.waits().timeout(SECOND).all();
-            let failed = match streamed {
-                false => late.await.unwrap().failures().count(),
-                true => late.stream().filter(|entry| ready(entry.result.is_err())).count().await,
+            let failed = if streamed {
+                late.stream().filter(|entry| ready(entry.result.is_err())).count().await
+            } else {
+                late.await.unwrap().failures().count()
             };
             assert_eq!(failed, 1);
             let told = notes.take();

@@ -253,9 +253,10 @@ async fn reader_that_blocks_a_thread_ends_when_its_caller_has_gone() {
             });
             let uploads = uploads.clone();
             let call = tokio::spawn(async move {
-                match in_place {
-                    true => uploads.block_in_place(numbers).await,
-                    false => uploads.block(numbers).await,
+                if in_place {
+                    uploads.block_in_place(numbers).await
+                } else {
+                    uploads.block(numbers).await
                 }
             });
             for _ in 0..5 {

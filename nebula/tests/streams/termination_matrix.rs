@@ -237,9 +237,10 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
             is_unanswered && !is_open
         }
     };
-    match is_expected && is_true {
-        true => Ok(()),
-        false => Err(format!("the method has run: {has_run}; the caller got {ended:?}")),
+    if is_expected && is_true {
+        Ok(())
+    } else {
+        Err(format!("the method has run: {has_run}; the caller got {ended:?}"))
     }
 }
 

@@ -70,8 +70,9 @@ fn price(&Line { item, count }: &Line) -> Result<u64, PlaceError> {
         Item::Tea => 450,
         Item::Cup => 1200,
     };
-    match count <= MAX_COUNT {
-        true => Ok(each * u64::from(count)),
-        false => Err(PlaceError::TooMany { item, most: MAX_COUNT }),
+    if count <= MAX_COUNT {
+        Ok(each * u64::from(count))
+    } else {
+        Err(PlaceError::TooMany { item, most: MAX_COUNT })
     }
 }

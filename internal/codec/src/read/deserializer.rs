@@ -155,13 +155,12 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             self.begin::<V>(TypeKind::Option, &[], 0)?;
             self.option_tag()?
         };
-        let value = match is_some {
-            true => {
-                let value = visitor.visit_some(self.descend()?)?;
-                self.ascend();
-                value
-            }
-            false => visitor.visit_none()?,
+        let value = if is_some {
+            let value = visitor.visit_some(self.descend()?)?;
+            self.ascend();
+            value
+        } else {
+            visitor.visit_none()?
         };
         Ok(self.end(value))
     }

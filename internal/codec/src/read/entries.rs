@@ -136,9 +136,10 @@ impl<'r, 'de> de::EnumAccess<'de> for VariantReader<'r, 'de> {
 impl VariantReader<'_, '_> {
     #[inline]
     fn check_content(&self, expected: &str) -> Result<()> {
-        match self.has_content {
-            true => Ok(()),
-            false => Err(ReadError::invalid_type(Unexpected::UnitVariant, &expected)),
+        if self.has_content {
+            Ok(())
+        } else {
+            Err(ReadError::invalid_type(Unexpected::UnitVariant, &expected))
         }
     }
 
@@ -157,9 +158,10 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
     #[inline]
     fn unit_variant(mut self) -> Result<()> {
         self.set_form("unit", &[]);
-        match self.has_content && !self.reader.is_postcard() {
-            true => de::Deserialize::deserialize(self.reader),
-            false => Ok(()),
+        if self.has_content && !self.reader.is_postcard() {
+            de::Deserialize::deserialize(self.reader)
+        } else {
+            Ok(())
         }
     }
 

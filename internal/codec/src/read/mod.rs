@@ -134,7 +134,8 @@ impl<'de> ValueReader<'de> {
         length: usize,
     ) -> Result<()> {
         if let Some(probe) = &mut self.probe {
-            let (visitor, value) = (type_name::<V>(), type_name::<V::Value>());
+            let visitor = type_name::<V>();
+            let value = type_name::<V::Value>();
             self.bytes = probe.enter(kind, (visitor, value), names, length)?;
         }
         Ok(())

@@ -192,9 +192,10 @@ fn exact_f64(item: CborToken<'_>) -> Result<f64> {
         }
         item => return Err(ReadError::invalid_type(unexpected(item), &"a number")),
     };
-    match is_exact {
-        true => Ok(number),
-        false => Err(ReadError::new("cannot convert number to `f64` without loss of precision")),
+    if is_exact {
+        Ok(number)
+    } else {
+        Err(ReadError::new("cannot convert number to `f64` without loss of precision"))
     }
 }
 
@@ -205,8 +206,9 @@ fn exact_f32(item: CborToken<'_>) -> Result<f32> {
     }
     let number = exact_f64(item)?;
     let short = number as f32;
-    match f64::from(short) == number || number.is_nan() {
-        true => Ok(short),
-        false => Err(ReadError::new("cannot convert number to `f32` without loss of precision")),
+    if f64::from(short) == number || number.is_nan() {
+        Ok(short)
+    } else {
+        Err(ReadError::new("cannot convert number to `f32` without loss of precision"))
     }
 }

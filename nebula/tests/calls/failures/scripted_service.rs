@@ -158,9 +158,12 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.handler.count.send_modify(|count| match self.ended {
-            true => count.ended += 1,
-            false => count.dropped += 1,
+        self.handler.count.send_modify(|count| {
+            if self.ended {
+                count.ended += 1;
+            } else {
+                count.dropped += 1;
+            }
         });
     }
 }

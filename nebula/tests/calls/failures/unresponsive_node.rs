@@ -41,12 +41,7 @@ fn call_stays_on_an_unresponsive_node_if_it_is_not_idempotent_or_has_no_other_pr
             let (web, other) = (cluster.node("web").start().await, cluster.node("b").start().await);
             cluster.settle().await;
             let desk = DeskClient::new(&web);
-            let call = async {
-                match is_idempotent {
-                    true => desk.act().await,
-                    false => desk.write().await,
-                }
-            };
+            let call = async { if is_idempotent { desk.act().await } else { desk.write().await } };
             let stalls = async {
                 handler.until("began", |count| count.began == 1).await;
                 cluster.pause(&old);

@@ -90,9 +90,10 @@ impl Store for Database {
         };
         let _connection = self.pool.acquire().await;
         sleep(ms(time)).await;
-        match fault == Some(Fault::HalfErrors) && number % 2 == 0 {
-            true => Err("not found".to_owned()),
-            false => Ok(()),
+        if fault == Some(Fault::HalfErrors) && number % 2 == 0 {
+            Err("not found".to_owned())
+        } else {
+            Ok(())
         }
     }
 

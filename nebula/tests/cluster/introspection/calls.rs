@@ -23,9 +23,10 @@ async fn shop() -> (Node, [Node; 3]) {
     let mut cluster = Cluster::new();
     let mut start = async |name: &str, tags: &[&str]| {
         let builder = cluster.builder(name).tags(tags.iter().copied()).topology(topology());
-        match name.starts_with("web") {
-            true => builder.start().await.unwrap(),
-            false => builder.serve_as::<ShopClient>(Counter).start().await.unwrap(),
+        if name.starts_with("web") {
+            builder.start().await.unwrap()
+        } else {
+            builder.serve_as::<ShopClient>(Counter).start().await.unwrap()
         }
     };
     let serving = [

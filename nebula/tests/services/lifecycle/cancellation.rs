@@ -92,9 +92,10 @@ impl Plugin for HangPoint {
 fn call(node: &Node, by_name: bool, timeout: Duration) -> JoinHandle<bool> {
     let node = node.clone();
     tokio::spawn(async move {
-        match by_name {
-            true => node.call_raw("Errands", "run", json!([])).timeout(timeout).await.is_ok(),
-            false => ErrandsClient::new(&node).run().timeout(timeout).await.is_ok(),
+        if by_name {
+            node.call_raw("Errands", "run", json!([])).timeout(timeout).await.is_ok()
+        } else {
+            ErrandsClient::new(&node).run().timeout(timeout).await.is_ok()
         }
     })
 }

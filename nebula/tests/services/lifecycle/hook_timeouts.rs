@@ -178,9 +178,10 @@ async fn plugin_can_be_removed_while_the_restart_of_another_fails() {
     struct Once(std::sync::atomic::AtomicBool);
     impl Plugin for Once {
         async fn start(&self, _: &Host) -> nebula::Result<Children> {
-            match self.0.swap(true, std::sync::atomic::Ordering::SeqCst) {
-                false => Ok(Children::new()),
-                true => Err(nebula::Error::msg("once is enough")),
+            if self.0.swap(true, std::sync::atomic::Ordering::SeqCst) {
+                Err(nebula::Error::msg("once is enough"))
+            } else {
+                Ok(Children::new())
             }
         }
     }

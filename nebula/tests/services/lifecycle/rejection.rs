@@ -55,10 +55,7 @@ impl Plugin for Closed {
     const HOOKS: Hooks = Hooks::BEFORE.and(Hooks::AROUND);
 
     fn before(&self, _: &mut Inbound<'_>) -> Result<(), Refusal> {
-        match self.0.load(SeqCst) {
-            true => Err(Refusal::Unavailable("closed".into())),
-            false => Ok(()),
-        }
+        if self.0.load(SeqCst) { Err(Refusal::Unavailable("closed".into())) } else { Ok(()) }
     }
 
     async fn around(&self, _: Around<'_>) -> Result<(), Refusal> {

@@ -59,9 +59,8 @@ impl Plugin for RecordingPlugin {
         self.note("starts");
         let notes = self.notes.clone();
         let name = self.name;
-        Ok(match self.child {
-            false => Children::new(),
-            true => Children::new().child("worker", Restart::Always, move |stop| {
+        Ok(if self.child {
+            Children::new().child("worker", Restart::Always, move |stop| {
                 let notes = notes.clone();
                 async move {
                     notes.note(format!("{name} child runs"));
@@ -69,7 +68,9 @@ impl Plugin for RecordingPlugin {
                     notes.note(format!("{name} child ends"));
                     Ok::<(), String>(())
                 }
-            }),
+            })
+        } else {
+            Children::new()
         })
     }
 

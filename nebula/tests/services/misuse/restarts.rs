@@ -170,10 +170,11 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
 
         async fn start(&self, _: &Host) -> nebula::Result<Children> {
             sleep(HOOK_DURATION).await;
-            match self.0.swap(true, SeqCst) {
+            if self.0.swap(true, SeqCst) {
                 // The panic prints no message.
-                true => std::panic::resume_unwind(Box::new("once is enough")),
-                false => Ok(Children::new()),
+                std::panic::resume_unwind(Box::new("once is enough"))
+            } else {
+                Ok(Children::new())
             }
         }
     }

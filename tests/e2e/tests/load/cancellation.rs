@@ -74,9 +74,10 @@ async fn call(node: &Node, call: u64, draw: &mut Draw) -> bool {
 /// Makes a call that occupies a slot on this server for a second.
 async fn hold(client: Node, server: Node, write: bool) -> Result<u64, CallError> {
     let shop = ShopClient::new(&client).with(|o| o.timeout(WAIT_TIMEOUT));
-    match write {
-        true => shop.write(1, 1000 * MS).to(server.id()).await,
-        false => shop.read(1, 1000 * MS).to(server.id()).await,
+    if write {
+        shop.write(1, 1000 * MS).to(server.id()).await
+    } else {
+        shop.read(1, 1000 * MS).to(server.id()).await
     }
 }
 

@@ -74,9 +74,10 @@ async fn run_calls(step: &LinkProfile, calls: u64) -> Vec<Outcome> {
                 let mut outcomes = Vec::new();
                 for call in (caller..calls).step_by(CALLERS as usize) {
                     let start = Instant::now();
-                    let answer = match is_idempotent(call) {
-                        true => shop.look(call, Duration::ZERO).await,
-                        false => shop.write(call, Duration::ZERO).await,
+                    let answer = if is_idempotent(call) {
+                        shop.look(call, Duration::ZERO).await
+                    } else {
+                        shop.write(call, Duration::ZERO).await
                     };
                     outcomes.push((call, answer, start.elapsed()));
                 }

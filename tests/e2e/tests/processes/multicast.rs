@@ -423,9 +423,10 @@ async fn slow_replica_of_a_quorum_is_written_if_stragglers_finish() {
                 (five.replica().with(|o| o.timeout(PATIENCE)), five.site().call());
             let four = Five::others(&[slow]);
             let quorum = tokio::spawn(async move {
-                match finish {
-                    true => replica.put_through(call).quorum(at_least(4)).await,
-                    false => replica.put(call).quorum(at_least(4)).await,
+                if finish {
+                    replica.put_through(call).quorum(at_least(4)).await
+                } else {
+                    replica.put(call).quorum(at_least(4)).await
                 }
             });
             let began = async || five.marks_of_all(Mark::Began, call) == 5;
