@@ -80,7 +80,7 @@ impl Route {
                 let now = Instant::now();
                 // The record of a new bridge may not have arrived yet.
                 let used = self.bridge.with_cluster_of(caller.node, |from| {
-                    if !self.audience.includes(from) && !cfg!(mutant = "service_exported_to_all") {
+                    if !self.audience.includes(from) {
                         return Err(audience::denial(from));
                     }
                     via.enter(from, own).map(|()| self.bridge.usages.for_cluster(from, now))

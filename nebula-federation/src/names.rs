@@ -40,7 +40,6 @@ pub(crate) fn cluster_tag(cluster: &str) -> String {
 
 /// The cluster of a bridge in the outer realm. With `needs_proof`, the bridge must have its tag.
 pub(crate) fn outer_cluster_of(record: &NodeRecord, needs_proof: bool) -> Option<&str> {
-    let needs_proof = needs_proof && !cfg!(mutant = "cluster_name_needs_no_tag");
     cluster_of(record).filter(|cluster| !needs_proof || record.tags.contains(&cluster_tag(cluster)))
 }
 

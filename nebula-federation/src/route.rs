@@ -61,9 +61,8 @@ impl Route {
         cluster: &'a str,
         method: u64,
     ) -> impl Iterator<Item = &'a Provider> {
-        let trusts_all = self.direction == Direction::Export
-            || !self.mesh().requires_certificates()
-            || cfg!(mutant = "import_routed_to_any_provider");
+        let trusts_all =
+            self.direction == Direction::Export || !self.mesh().requires_certificates();
         let cluster_of = |node| self.bridge.cluster_of(view.node(node)?.record.as_deref()?);
         let all = view.providers(method).iter();
         all.filter(move |it| trusts_all || cluster_of(&it.node) == Some(cluster))

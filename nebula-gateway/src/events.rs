@@ -141,7 +141,7 @@ impl FeedCursor {
         };
         drop(log);
         let mut progress = Self { feed, changes, key, next, told: next, ready: VecDeque::new() };
-        if last_id.is_some() && known.is_none() && !cfg!(mutant = "gap_of_events_is_not_told") {
+        if last_id.is_some() && known.is_none() {
             progress.ready.push_back(missed("unknown"));
         }
         for event in last {

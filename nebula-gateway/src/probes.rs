@@ -46,7 +46,7 @@ async fn live(State(node): State<Node>) -> (StatusCode, String) {
 
 fn has_failed_permanently(service: &ServiceHandle) -> bool {
     let is_retried = service.status().error.as_ref().is_some_and(|error| error.retry_at.is_some());
-    !service.is_live() && (!is_retried || cfg!(mutant = "retried_service_ends_the_process"))
+    !service.is_live() && !is_retried
 }
 
 async fn ready(

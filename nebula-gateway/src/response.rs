@@ -203,9 +203,7 @@ pub(crate) async fn respond(
     request: &Parts,
 ) -> Result<Response, CallFailure> {
     let first = match timeout(FIRST_ITEM_TIMEOUT, items.next()).await {
-        Ok(Some(Err(error))) if !cfg!(mutant = "status_before_the_first_item") => {
-            return Err(error.into());
-        }
+        Ok(Some(Err(error))) => return Err(error.into()),
         first => first.ok(),
     };
     let tells_end = request.headers.contains_key(END_HEADER);

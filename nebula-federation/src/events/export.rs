@@ -163,7 +163,7 @@ impl FeedService {
         }
         let cluster = cx.caller().and_then(|it| self.bridge.with_cluster_of(it.id, str::to_owned));
         let cluster = cluster.ok_or("the caller is not a known bridge")?;
-        if !self.audience.includes(&cluster) && !cfg!(mutant = "event_exported_to_all") {
+        if !self.audience.includes(&cluster) {
             return Err(audience::denial(&cluster));
         }
         let usage = self.bridge.usages.for_cluster(&cluster, Instant::now());

@@ -98,7 +98,7 @@ impl McpServer {
     fn check_origin(&self, headers: &HeaderMap) -> Result<(), Status> {
         let is_listed =
             |origin: &HeaderValue| origin.to_str().is_ok_and(|it| self.origins.contains(it));
-        match headers.get_all(ORIGIN).iter().all(is_listed) || cfg!(mutant = "any_page_has_tools") {
+        match headers.get_all(ORIGIN).iter().all(is_listed) {
             true => Ok(()),
             false => Err(Status::forbidden("this origin is not allowed to use the tools")),
         }

@@ -153,7 +153,7 @@ impl ConnectionStream {
 impl Drop for ConnectionStream {
     fn drop(&mut self) {
         let resets = self.connection.resets_on_failure.load(Ordering::Relaxed);
-        if resets && !self.is_shut_down && !cfg!(mutant = "cut_response_ends_well") {
+        if resets && !self.is_shut_down {
             let _ = self.stream.set_zero_linger();
         }
     }
