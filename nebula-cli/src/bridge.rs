@@ -9,7 +9,7 @@ use nebula_federation::{Bridge, BridgeError, Quota};
 
 use crate::cli::{self, ClusterOptions, NodeOptions};
 use crate::connect::{address_for_cluster, member, variable};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, usage};
 use crate::locate::{OwnCertificate, TargetCluster};
 use crate::serve::log_to_stderr;
 
@@ -173,8 +173,4 @@ fn scoped_export(text: &str) -> Result<(String, String), &'static str> {
     let (clusters, name) =
         text.split_once('=').ok_or("expected CLUSTER=NAME, such as `hq=Till`")?;
     Ok((clusters.to_owned(), name.to_owned()))
-}
-
-fn usage(text: impl ToString) -> CommandError {
-    CommandError::Usage(text.to_string())
 }

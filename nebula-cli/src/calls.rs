@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, count_of, join_limited, latency, truncate};
 use crate::rows::{
-    NamedReport, NodeRow, edges, failure_rows, instance_rows, method_rows, node_rows, others,
-    running_rows, wait_for_metrics,
+    NamedReport, NodeRow, edges, failure_rows, instance_rows, method_rows, micros, node_rows,
+    others, running_rows, wait_for_metrics,
 };
 use crate::survey::{query, query_all, reports};
 
@@ -122,7 +122,7 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
         let node = if calls.is_ejected { format!("{node} (ejected)") } else { node.to_owned() };
         let names = [edge.method(), node, calls.caller.clone().unwrap_or_else(|| "-".to_owned())];
         let rates = [calls.calls, calls.errors, calls.failed].map(|it| rate(edge.rate(it)));
-        let p99 = latency(u64::try_from(calls.p99.as_micros()).unwrap_or(u64::MAX));
+        let p99 = latency(micros(calls.p99));
         names.map(|name| truncate(&name, 80)).into_iter().chain(rates).chain([p99]).collect()
     });
     let headings = ["CALLS", "ON", "FROM", "CALLS/S", "ERRORS/S", "FAILED/S", "P99"];

@@ -107,6 +107,7 @@ fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
 
 /// Waits until the node snapshot has caught up with membership, which it lags slightly.
 async fn wait_for_snapshot(node: &Node) {
+    // Polls, because `Node` offers no notification for a new snapshot.
     while node.nodes().len() < node.mesh().view().nodes().len() {
         sleep(Duration::from_millis(5)).await;
     }

@@ -31,7 +31,7 @@ pub(crate) enum CommandError {
 pub(crate) type CommandResult = Result<(), CommandError>;
 
 impl CommandError {
-    fn from_executed(executed: Executed, text: String) -> Self {
+    pub(crate) fn from_executed(executed: Executed, text: String) -> Self {
         match executed {
             Executed::No => Self::NotRun(text),
             Executed::Yes | Executed::Unknown => Self::MayHaveRun(text),
@@ -68,6 +68,10 @@ impl From<TrustError> for CommandError {
     fn from(error: TrustError) -> Self {
         Self::NotRun(error.to_string())
     }
+}
+
+pub(crate) fn usage(message: impl ToString) -> CommandError {
+    CommandError::Usage(message.to_string())
 }
 
 /// Converts the error of a call whose timeout the user sets with `--timeout`.

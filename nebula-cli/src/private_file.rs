@@ -1,33 +1,23 @@
 //! Writes files that only their owner can read.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
+
+use macula::disk;
 
 use crate::error::{CommandError, CommandResult};
 
 /// Replaces a file atomically, and creates its directory.
 pub(crate) fn write(path: &Path, content: &str) -> CommandResult {
     let mut dirs = fs::DirBuilder::new();
-    let mut options = File::options();
     #[cfg(unix)]
-    {
-        std::os::unix::fs::DirBuilderExt::mode(&mut dirs, 0o700);
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    }
-    let new = path.with_file_name(format!(".{:016x}", rand::random::<u64>()));
-    let mut write = || {
-        dirs.recursive(true).create(path.parent().unwrap_or(path))?;
-        let mut file = options.write(true).create_new(true).open(&new)?;
-        file.write_all(content.as_bytes())?;
-        keep_access(&file, path)?;
-        file.sync_all()?;
-        macula::disk::rename(&new, path)
-    };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&new);
-        access_error(path, &error)
-    })
+    std::os::unix::fs::DirBuilderExt::mode(&mut dirs, 0o700);
+    dirs.recursive(true)
+        .create(path.parent().unwrap_or(path))
+        .and_then(|()| disk::replace_with(path, content.as_bytes(), |file| keep_access(file, path)))
+        .map(drop)
+        .map_err(|error| access_error(path, &error))
 }
 
 /// Keeps the owner and group of the replaced file, so that a node can read what root has renewed.

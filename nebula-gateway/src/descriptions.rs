@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout};
 
 /// A description is refreshed after this time, since the service may have been replaced.
 pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
-/// Retry delay after no node returned a description for a service.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Retry delay after no node returned a description.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a call waits for a description before proceeding without one.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits if it requires the description. A node computes its schemas on first

@@ -10,7 +10,7 @@ use super::calls::{live_edges, served_methods};
 use super::finding::{Finding, notice};
 use super::ids::FindingId;
 use crate::output::{age, join_limited, latency};
-use crate::rows::{Edge, edges};
+use crate::rows::{Edge, edges, micros};
 use crate::survey::{Survey, reports};
 
 /// Calls are stuck if at least this many run long, and the oldest is this old and this many times
@@ -126,7 +126,7 @@ pub(super) fn check_slow_errors(survey: &Survey) -> Vec<Finding> {
     };
     let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
         nodes.retain(times_out);
-        let p50 = u64::try_from(nodes.first()?.1.p50.as_micros()).unwrap_or(u64::MAX);
+        let p50 = micros(nodes.first()?.1.p50);
         let names = Vec::from_iter(nodes.iter().map(|(node, _)| node));
         let text = format!(
             "most calls of `{name}` on {} return an error after about {}",
@@ -157,7 +157,7 @@ pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
             age(nodes.iter().map(|(_, method)| method.oldest.as_secs()).max()?),
         );
         if worst.calls > 0 {
-            let p99 = u64::try_from(worst.p99.as_micros()).unwrap_or(u64::MAX);
+            let p99 = micros(worst.p99);
             text += &format!(", while others take {}", latency(p99));
         }
         let report = reports(&survey.responses).into_iter().find(|(name, _)| *name == node)?.1;

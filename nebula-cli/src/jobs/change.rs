@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use macula::text::Safe;
-use nebula::{CallError, Executed, Node};
+use nebula::{CallError, Node};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
@@ -105,10 +105,7 @@ pub(super) async fn set_paused(
 }
 
 fn change_error(error: CallError<String>) -> CommandError {
-    match error.executed() {
-        Executed::No => CommandError::NotRun(error.to_string()),
-        _ => CommandError::MayHaveRun(error.to_string()),
-    }
+    CommandError::from_executed(error.executed(), error.to_string())
 }
 
 pub(super) async fn run(

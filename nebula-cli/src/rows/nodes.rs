@@ -99,6 +99,7 @@ pub(crate) fn others(node: &Node) -> Vec<NodeInfo> {
 pub(crate) async fn wait_for_metrics(node: &Node) {
     let have_metrics = async {
         let is_missing = |other: &NodeInfo| other.connected() && other.runtime().is_none();
+        // Polls, because `Node` offers no notification for a new snapshot.
         while others(node).is_empty() || others(node).iter().any(is_missing) {
             sleep(Duration::from_millis(20)).await;
         }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::cli::Validity;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, usage};
 use crate::private_file::{self, access_error};
 
 /// RFC 5280, section 4.1.2.5: a certificate without an expiry ends with the year 9999.
@@ -137,7 +137,6 @@ pub(super) fn never_expires(expires: SystemTime) -> bool {
 
 /// The default directory of a realm's CA. Without a realm, that of the only CA.
 pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> {
-    let usage = |text: &str| CommandError::Usage(text.to_owned());
     let config = macula::identity::config_dir(|name| std::env::var_os(name));
     let config = config.ok_or_else(|| usage("cannot locate the CA; set `--ca` or HOME"))?;
     if let Some(realm) = realm {

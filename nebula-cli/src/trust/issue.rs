@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::authority::{Authority, default_dir, never_expires};
 use crate::cli::{CaCommand, CaOption, CertCommand, ClusterOptions, Validity};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, usage};
 use crate::locate::DEFAULT_REALM;
 use crate::output::{self, Output, escaped};
 
@@ -135,8 +135,4 @@ fn show(dir: &Path, output: Output) -> CommandResult {
         return Err(CommandError::Failed("the certificate has expired".to_owned()));
     }
     Ok(())
-}
-
-fn usage(text: impl ToString) -> CommandError {
-    CommandError::Usage(text.to_string())
 }

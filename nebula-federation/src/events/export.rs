@@ -10,7 +10,7 @@ use nebula::bridging::{EventCursor, ObserverGuard, OpaqueBatch};
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
 use nebula::{Context, Service};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::checkpoint::{Checkpoint, CheckpointUpdate};
 use super::contract::{EventFeed, FEED_PREFIX, FeedState};
@@ -29,8 +29,6 @@ const PAGE_BYTES: usize = 256 << 10;
 const MAX_CONSUMERS: usize = 4096;
 /// How long the checkpoint of a silent cluster is stored.
 pub(super) const CHECKPOINT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often a stopping bridge checks whether its readers have caught up.
-const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The exported events of a bridge. Dropping it unsubscribes from them.
 #[derive(Debug, Default)]
@@ -45,7 +43,12 @@ impl EventExports {
         let mut exports = Self::default();
         for (name, audience) in &list.exports {
             let log = Mutex::new(Log::new(super::random_id()));
-            let feed = Arc::new(Feed { log, consumers: Mutex::default(), appended: Notify::new() });
+            let feed = Arc::new(Feed {
+                log,
+                consumers: Mutex::default(),
+                appended: Notify::new(),
+                fetch_started: Notify::new(),
+            });
             let (mesh, observed) = (bridge.inner.mesh().clone(), Arc::clone(&feed));
             let append = move |batch: &OpaqueBatch| {
                 // Events that a bridge published are imports, and are not exported again.
@@ -90,12 +93,7 @@ impl EventExports {
     pub(crate) async fn flush(&self) {
         let ends = self.0.iter().map(|(_, feed, _)| (feed, feed.log.lock().end_offset().index));
         for (feed, end) in Vec::from_iter(ends) {
-            let is_behind = |it: &Consumer| {
-                it.fetched.is_some_and(|(at, index)| at.elapsed() <= POLL_TIMEOUT && index < end)
-            };
-            while feed.consumers.lock().values().any(is_behind) {
-                sleep(FLUSH_POLL_INTERVAL).await;
-            }
+            feed.until_fetched(end).await;
         }
     }
 }
@@ -106,6 +104,7 @@ struct Feed {
     /// By cluster.
     consumers: Mutex<BTreeMap<String, Consumer>>,
     appended: Notify,
+    fetch_started: Notify,
 }
 
 /// A cluster that imports the event.
@@ -133,6 +132,24 @@ impl Feed {
         let consumer = consumers.entry(cluster.to_owned()).or_insert(new);
         consumer.seen = seen;
         Ok(work(consumer))
+    }
+
+    /// Waits until each consumer has read the entries before the index `end`, or has not fetched
+    /// for [`POLL_TIMEOUT`].
+    async fn until_fetched(&self, end: u64) {
+        loop {
+            let fetch_started = self.fetch_started.notified();
+            let deadline = self.latest_fetch_before(end).map(|time| time + POLL_TIMEOUT);
+            let Some(deadline) = deadline.filter(|it| *it > Instant::now()) else { return };
+            let _ = timeout_at(deadline, fetch_started).await;
+        }
+    }
+
+    /// The time of the latest `fetch` of the consumers that have not reached the index `end`.
+    fn latest_fetch_before(&self, end: u64) -> Option<Instant> {
+        let consumers = self.consumers.lock();
+        let fetches = consumers.values().filter_map(|consumer| consumer.fetched);
+        fetches.filter(|(_, index)| *index < end).map(|(time, _)| time).max()
     }
 
     /// Waits until the log has entries from this offset. Returns `None` if they were evicted.
@@ -255,6 +272,7 @@ impl EventFeed for FeedService {
         let (cluster, usage) = self.caller(cx)?;
         let _permit = usage.begin(self.flow).ok_or(QUOTA_EXCEEDED)?;
         self.feed.with_consumer(&cluster, |it| it.fetched = Some((Instant::now(), from.index)))?;
+        self.feed.fetch_started.notify_waiters();
         let next = async {
             usage.pace(self.flow, 0).await;
             self.feed.next_page(from, PAGE_BYTES.min(usage.burst_bytes())).await

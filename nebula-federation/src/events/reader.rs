@@ -9,6 +9,7 @@ use macula::sync::Mutex;
 use nebula::NodeId;
 use nebula::bridging::{Delivery, EventCursor, has_overload_protection, in_cluster};
 use nebula::pubsub::{OpaqueEvent, OpaqueEvents, PublishError};
+use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -20,8 +21,8 @@ use super::log::Item;
 use crate::quota::Flow;
 use crate::state::BridgeState;
 
-/// The initial and the maximum backoff after a failure.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// The backoff after a failure.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// The number of consecutive failures that are reported. Fewer are part of any failover.
 const REPORTED_FAILURES: u32 = 4;
 /// The time allowed for discovering other candidates, and for subscribers to acknowledge the last
@@ -136,7 +137,7 @@ impl Reader {
         if failures >= REPORTED_FAILURES {
             self.bridge.note_missing(&import, &format!("cannot read the event stream: {why}"));
         }
-        sleep((BACKOFF.0 * (1 << failures.min(8))).min(BACKOFF.1)).await;
+        sleep(BACKOFF.delay(failures)).await;
     }
 
     /// Resolves when another exporter responds and `source` does not, or has no log.

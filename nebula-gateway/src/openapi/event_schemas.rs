@@ -1,19 +1,13 @@
 //! Cache of the schemas of exposed events.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use macula::sync::Mutex;
 use nebula::Node;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use crate::descriptions::{DESCRIBE_TIMEOUT, SCHEMAS_TIMEOUT};
-
-/// A schema is refreshed after this time, since the publishers may have been replaced.
-const MAX_AGE: Duration = Duration::from_secs(30);
-/// Retry delay for an event type that no node knows.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+use crate::descriptions::{DESCRIBE_TIMEOUT, MAX_AGE, RETRY_DELAY, SCHEMAS_TIMEOUT};
 
 pub(super) struct EventSchemas {
     node: Node,
