@@ -49,7 +49,8 @@ pub struct JobsBuilder {
 
 impl JobsBuilder {
     pub(crate) fn new(node: &Node, source: Source) -> Self {
-        let (node, settings) = (node.clone(), Settings::default());
+        let node = node.clone();
+        let settings = Settings::default();
         Self { node, source, connector: None, password: None, schema: None, name: None, settings }
     }
 
@@ -191,9 +192,8 @@ impl JobsBuilder {
 
     async fn connect(self) -> Result<Jobs, JobsError> {
         let Self { node, source, connector, password, schema, name, settings } = self;
-        let check = |is_valid, text: &str| match is_valid {
-            true => Ok(()),
-            false => Err(JobsError::Invalid(text.to_owned())),
+        let check = |is_valid, text: &str| {
+            if is_valid { Ok(()) } else { Err(JobsError::Invalid(text.to_owned())) }
         };
         check(
             (1..=MAX_CONCURRENCY).contains(&settings.concurrency),

@@ -96,7 +96,8 @@ struct Shared {
 
 impl Writer {
     pub(crate) fn start(node: &Node, queue: &str, store: Arc<Store>) -> Self {
-        let (changed, opened) = (Notify::new(), Notify::new());
+        let changed = Notify::new();
+        let opened = Notify::new();
         let shared = Arc::new(Shared { store, changed, open: Mutex::default(), opened });
         let mut receivers = Vec::new();
         let kinds = [InsertKind::Batch, InsertKind::Isolated, InsertKind::Retry, InsertKind::Bulk];
@@ -105,7 +106,9 @@ impl Writer {
             receivers.push((kind, receiver));
             sender
         });
-        let (own, publisher, queue) = (Arc::clone(&shared), node.clone(), queue.to_owned());
+        let own = Arc::clone(&shared);
+        let publisher = node.clone();
+        let queue = queue.to_owned();
         let run = async move {
             let writes = receivers.into_iter().map(|(kind, requests)| own.write(kind, requests));
             tokio::join!(join_all(writes), own.watch(), own.publish(&publisher, &queue));
@@ -189,7 +192,8 @@ impl Shared {
                     None => return,
                 },
             };
-            let (mut bytes, is_alone) = (first.jobs[0].call.len(), first.is_alone);
+            let mut bytes = first.jobs[0].call.len();
+            let is_alone = first.is_alone;
             let mut batch = vec![first];
             while !is_alone && batch.len() < MAX_BATCH && bytes < FULL_BATCH_BYTES {
                 let Ok(request) = requests.try_recv() else { break };
@@ -230,9 +234,10 @@ impl Shared {
         let mut pause = first;
         loop {
             let is_idle = self.open.lock().is_empty();
-            let is_new = match is_idle {
-                true => self.opened.notified().map(|()| true).await,
-                false => timeout(pause, self.opened.notified()).await.is_ok(),
+            let is_new = if is_idle {
+                self.opened.notified().map(|()| true).await
+            } else {
+                timeout(pause, self.opened.notified()).await.is_ok()
             };
             if is_new {
                 sleep(first).await;

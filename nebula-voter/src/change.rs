@@ -39,7 +39,8 @@ pub(crate) async fn change_voters(
 ) -> Result<(), ChangeRefused> {
     let leader = engine.leader().map_err(|_| ChangeRefused::NotLeading)?;
     let began = Instant::now();
-    let (runtime, engine) = (engine.node.runtime(), Arc::clone(engine));
+    let runtime = engine.node.runtime();
+    let engine = Arc::clone(engine);
     // Spawned because the change has several steps, and the caller may be cancelled between them.
     let change = runtime.spawn(async move {
         tokio::select! {
@@ -162,9 +163,10 @@ impl VoterEngine {
         if !voters.contains(&self.id) {
             // This voter briefly remains the leader, although it has been removed or belongs only
             // to the new configuration.
-            return match is_changing && self.transfer_leadership(|id| voters.contains(&id)).await {
-                true => Err(ChangeRefused::NotLeading),
-                false => Ok(()),
+            return if is_changing && self.transfer_leadership(|id| voters.contains(&id)).await {
+                Err(ChangeRefused::NotLeading)
+            } else {
+                Ok(())
             };
         }
         let mut corrections = Vec::new();

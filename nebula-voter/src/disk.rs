@@ -132,7 +132,8 @@ fn lock(path: &Path, options: &OpenOptions) -> io::Result<File> {
 #[cfg(unix)]
 fn is_at(file: &File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt as _;
-    let (open, named) = (file.metadata()?, fs::metadata(path)?);
+    let open = file.metadata()?;
+    let named = fs::metadata(path)?;
     Ok((open.dev(), open.ino()) == (named.dev(), named.ino()))
 }
 

@@ -184,7 +184,8 @@ impl VoterEngine {
     pub(crate) fn leader(&self) -> Result<LeaderId, NotLeading> {
         // Clone both values to release their read locks. `not_leading` borrows them again, which
         // would deadlock if a writer queued in between.
-        let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
+        let role = self.role.borrow().clone();
+        let obstacle = self.obstacle.borrow().clone();
         match role {
             VoterRole::Leader(leader) if obstacle.is_none() => Ok(leader),
             _ => Err(self.not_leading()),
@@ -270,7 +271,9 @@ impl VoterEngine {
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let changed = agreed.filter(|agreed| Some(*agreed) == *membership.log_id());
         let changed = changed.map_or(0, |entry| entry.index);
-        let (among, voters, health) = (Vec::new(), names(&membership), Some(self.health()));
+        let among = Vec::new();
+        let voters = names(&membership);
+        let health = Some(self.health());
         VoterInfo { id: self.id, among, voters, began, changed, expelled, health }
     }
 
@@ -295,11 +298,15 @@ impl VoterEngine {
         &self,
         voters: &'v BTreeMap<u64, String>,
     ) -> BTreeMap<&'v str, Option<String>> {
-        let (listed, mut failures) = (listed_voters(&self.node), self.failures.borrow().clone());
+        let listed = listed_voters(&self.node);
+        let mut failures = self.failures.borrow().clone();
         failures.extend(self.failure.get().map(|reason| (self.id, reason.clone())));
-        let absent = voters.iter().filter_map(|(id, name)| match listed.contains_key(id) {
-            true => Some((name.as_str(), Some(failures.remove(id)?))),
-            false => Some((name.as_str(), None)),
+        let absent = voters.iter().filter_map(|(id, name)| {
+            if listed.contains_key(id) {
+                Some((name.as_str(), Some(failures.remove(id)?)))
+            } else {
+                Some((name.as_str(), None))
+            }
         });
         absent.collect()
     }
@@ -307,7 +314,8 @@ impl VoterEngine {
     /// Describes which voters are not voting.
     fn missing_voters(&self) -> String {
         let voters = self.voters();
-        let (absent, needed) = (self.absent_voters(&voters), voters.len() / 2 + 1);
+        let absent = self.absent_voters(&voters);
+        let needed = voters.len() / 2 + 1;
         if voters.len() - absent.len() >= needed {
             return "a leader election is in progress".to_owned();
         }

@@ -174,7 +174,8 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
         RaftRequest::Append(request) => {
             // A leader's commit index is up to date only once an entry of its own term is
             // committed.
-            let (term, now) = (request.vote.leader_id.term, Instant::now());
+            let term = request.vote.leader_id.term;
+            let now = Instant::now();
             let agreed = request.leader_commit.filter(|last| last.leader_id.term == term);
             let answer = raft.append_entries(request).await.ok()?;
             // `HigherVote` means that the sender has been deposed.

@@ -28,7 +28,9 @@ const LOG_AFTER: Duration = Duration::from_secs(5);
 pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
     let client = VoterExchangeClient::new(&node);
     let began = Instant::now();
-    let (mut logged, mut has_compared, mut is_expelled) = (None, false, false);
+    let mut logged = None;
+    let mut has_compared = false;
+    let mut is_expelled = false;
     let mut listed = node.cluster().watch(|cluster| {
         cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
     });
@@ -59,14 +61,16 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
                 );
             }
         }
-        let obstacle = match has_begun {
-            true if is_expelled => Some(format!(
+        let obstacle = if has_begun && is_expelled {
+            Some(format!(
                 "{0} was expelled in a recovery; stop it, delete its data directory, restart \
                  it, and run `nebula voters add {0}`",
                 node.name()
-            )),
-            true => older_group(&own, &others),
-            false => match next_step(node.name(), &own, &others) {
+            ))
+        } else if has_begun {
+            older_group(&own, &others)
+        } else {
+            match next_step(node.name(), &own, &others) {
                 Ok(voters) => {
                     if let Err(error) = engine.raft.initialize(voters).await {
                         tracing::debug!(
@@ -78,7 +82,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
                     None
                 }
                 Err(reason) => Some(reason),
-            },
+            }
         };
         if logged != obstacle && (has_begun || began.elapsed() > LOG_AFTER) {
             if let Some(reason) = &obstacle {
@@ -104,7 +108,8 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
 
 /// Waits until the node has joined its cluster and has a complete membership view.
 async fn joined(node: &Node) {
-    let (mut joining, mut views) = (node.mesh().joining(), node.mesh().watch_view());
+    let mut joining = node.mesh().joining();
+    let mut views = node.mesh().watch_view();
     let _ = joining.wait_for(|joining| joining.joined).await;
     while !node.mesh().view().is_complete() && views.changed().await.is_ok() {}
 }
@@ -166,9 +171,10 @@ fn next_step(
                 "{name} is not a voter yet: its data directory is new and the voters {} \
                  already exist; run `nebula voters {}`, or call `set_voters` on one of them",
                 names(info),
-                match info.voters.values().any(|voter| voter == name) {
-                    true => format!("replace {name} {name}"),
-                    false => format!("add {name}"),
+                if info.voters.values().any(|voter| voter == name) {
+                    format!("replace {name} {name}")
+                } else {
+                    format!("add {name}")
                 }
             ),
         });
@@ -178,9 +184,10 @@ fn next_step(
     if !missing.is_empty() {
         let strangers = others.keys().filter(|other| !own.among.contains(other));
         let strangers: Vec<_> = strangers.map(String::as_str).collect();
-        let hint = match strangers.is_empty() {
-            true => String::new(),
-            false => format!(" (found a voter named {})", strangers.join(", ")),
+        let hint = if strangers.is_empty() {
+            String::new()
+        } else {
+            format!(" (found a voter named {})", strangers.join(", "))
         };
         return Err(format!(
             "{name} is waiting for the first start of {}; start it, or correct the name in \

@@ -74,7 +74,8 @@ async fn announce_successor(
     successor: u64,
 ) -> bool {
     let tell = |id, place| {
-        let (client, step_down_message) = (client.clone(), step_down_message.clone());
+        let client = client.clone();
+        let step_down_message = step_down_message.clone();
         async move {
             let told = client.send(id, step_down_message).to(place).no_wait().timeout(STEP_TIMEOUT);
             matches!(told.await, Ok(Some(_)))

@@ -124,7 +124,8 @@ impl LockVoters for LockService {
 
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading> {
         let Some(kept) = self.0.read(|table| table.last_run(&name)).await? else { return Ok(None) };
-        let (now, state) = (Instant::now().into_std(), self.0.state.borrow());
+        let now = Instant::now().into_std();
+        let state = self.0.state.borrow();
         Ok(Some(state.run_times.present(&name, kept, now, wall_clock_ms(), self.0.id)))
     }
 

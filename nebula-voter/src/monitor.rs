@@ -31,7 +31,8 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
     let report = async {
         let mut had_no_obstacle = Instant::now();
         loop {
-            let (mesh, obstacle) = (engine.node.mesh(), engine.obstacle.borrow().clone());
+            let mesh = engine.node.mesh();
+            let obstacle = engine.obstacle.borrow().clone();
             match (engine.failure.get(), obstacle) {
                 (Some(reason), _) => mesh.note_incident(IncidentKind::VoterStopped, "", reason),
                 (None, None) => had_no_obstacle = Instant::now(),
@@ -65,7 +66,8 @@ fn disk_usage(file: &Path) -> DiskUsage {
 /// The metric names are listed in the guide: `docs/reference/metrics.md`.
 #[cfg(feature = "metrics")]
 fn set_gauges(engine: &VoterEngine) {
-    let (health, voters) = (engine.health(), engine.voters());
+    let health = engine.health();
+    let voters = engine.voters();
     let (held, waiting) = engine.state.borrow().table.counts();
     let values = [
         ("nebula_voter_leads", Some(health.leads.into())),

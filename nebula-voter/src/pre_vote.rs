@@ -77,12 +77,11 @@ impl VoterEngine {
             if is_other {
                 let client = client.clone();
                 answers.spawn(async move {
-                    let would_elect = match supports_new_commands(&voter) {
-                        true => client.would_elect(last_entry).to(voter.node).no_wait().await,
-                        false => {
-                            let hears = client.hears_leader().to(voter.node).no_wait().await;
-                            hears.map(|hears| !hears)
-                        }
+                    let would_elect = if supports_new_commands(&voter) {
+                        client.would_elect(last_entry).to(voter.node).no_wait().await
+                    } else {
+                        let hears = client.hears_leader().to(voter.node).no_wait().await;
+                        hears.map(|hears| !hears)
                     };
                     would_elect.unwrap_or(false).then_some(id)
                 });

@@ -49,15 +49,14 @@ impl VoterEngine {
                     && (self.state.borrow().table.has_new_commands()
                         || began.elapsed() < NEW_COMMANDS_AFTER
                         || !self.all_support_new_commands());
-                match has_led || self.start_leading().await {
-                    true => {
-                        if !has_led {
-                            began = Instant::now();
-                        }
-                        self.note_up_to_date();
-                        self.expire_sessions(leader);
+                if has_led || self.start_leading().await {
+                    if !has_led {
+                        began = Instant::now();
                     }
-                    false => role = VoterRole::NoLeader,
+                    self.note_up_to_date();
+                    self.expire_sessions(leader);
+                } else {
+                    role = VoterRole::NoLeader;
                 }
             }
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
@@ -132,11 +131,10 @@ impl VoterEngine {
             Some(leader) if leader == self.id && self.unsynced.has_stopped() => VoterRole::NoLeader,
             Some(leader) if leader == self.id => {
                 let is_heard = silence.is_some_and(|silence| silence < MAJORITY_CONTACT_TIMEOUT);
-                match metrics.state == ServerState::Leader && is_heard {
-                    true => {
-                        VoterRole::Leader(LeaderId { term: metrics.current_term, voter: self.id })
-                    }
-                    false => VoterRole::NoLeader,
+                if metrics.state == ServerState::Leader && is_heard {
+                    VoterRole::Leader(LeaderId { term: metrics.current_term, voter: self.id })
+                } else {
+                    VoterRole::NoLeader
                 }
             }
             Some(leader) => {

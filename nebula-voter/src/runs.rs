@@ -29,12 +29,13 @@ impl KeptRun {
     /// or zero if unknown. `was_new` is whether the entry was applied just after it was written.
     fn at(&self, time_of_day: u64, voter: u64, since: Duration, was_new: bool) -> JobRun {
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let passed = match was_new && self.by != voter {
+        let passed = if was_new && self.by != voter {
             // Use only the monotonic clock, because wall clocks may be skewed between voters.
-            true => since,
+            since
+        } else {
             // This voter received the entry late, or its timers were paused while the machine was
             // suspended.
-            false => since.max(time_of_day.saturating_sub(self.written)),
+            since.max(time_of_day.saturating_sub(self.written))
         };
         JobRun { ago: self.run.ago.saturating_add(passed), ..self.run }
     }
@@ -77,9 +78,10 @@ impl RunTimes {
         if let Some((entry, time)) = self.told.take_if(|(entry, _)| *entry <= applied) {
             self.note_up_to_date(entry, time);
         }
-        match agreed <= applied {
-            true => self.note_up_to_date(agreed, now),
-            false => drop(self.told.get_or_insert((agreed, now))),
+        if agreed <= applied {
+            self.note_up_to_date(agreed, now);
+        } else {
+            self.told.get_or_insert((agreed, now));
         }
     }
 

@@ -128,10 +128,12 @@ pub(crate) fn read<D: JournalDisk>(
     for (index, entry) in &content.entries {
         entries.insert(*index, decode(entry)?);
     }
-    let (mut state, mut snapshot) = (CommittedState::default(), None);
+    let mut state = CommittedState::default();
+    let mut snapshot = None;
     if let Some(bytes) = value("snapshot") {
         let (meta, table): (SnapshotMeta<u64, String>, LockTable) = decode(bytes)?;
-        let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
+        let applied = meta.last_log_id;
+        let membership = meta.last_membership.clone();
         state = CommittedState {
             applied,
             membership,
@@ -164,7 +166,8 @@ fn stores(
         unsynced: Arc::clone(&unsynced),
         disk: disk.clone(),
     };
-    let (state, snapshot) = (Arc::new(watch::Sender::new(state)), Arc::new(Mutex::new(snapshot)));
+    let state = Arc::new(watch::Sender::new(state));
+    let snapshot = Arc::new(Mutex::new(snapshot));
     (log, TableStore { state, waiters: Arc::default(), snapshot, unsynced, disk })
 }
 
@@ -181,8 +184,8 @@ impl VoterLogStore {
 impl LogView {
     /// Returns the lock table as it would be if the whole log were committed.
     pub(crate) fn whole_table(&self, state: &CommittedState) -> LockTable {
-        let (mut table, next) =
-            (state.table.clone(), state.applied.map_or(0, |last| last.index + 1));
+        let mut table = state.table.clone();
+        let next = state.applied.map_or(0, |last| last.index + 1);
         for (_, Entry { log_id, payload }) in self.0.lock().entries.range(next..) {
             if let EntryPayload::Normal(commands) = payload {
                 for command in commands {
@@ -340,7 +343,8 @@ impl RaftStateMachine<VoterTypes> for TableStore {
         if let Some(last) = entries.last() {
             self.unsynced.wait_for(last.log_id.index).await.map_err(storage_error)?;
         }
-        let (mut all, mut changed) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut changed = Vec::new();
         self.state.send_modify(|state| {
             for Entry { log_id, payload } in entries {
                 state.applied = Some(log_id);
@@ -387,7 +391,8 @@ impl RaftStateMachine<VoterTypes> for TableStore {
         table: Box<LockTable>,
     ) -> Result<(), StoreError> {
         self.store(Snapshot { meta: meta.clone(), snapshot: table.clone() }).await?;
-        let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
+        let applied = meta.last_log_id;
+        let membership = meta.last_membership.clone();
         let state =
             CommittedState { applied, membership, table: *table, ..CommittedState::default() };
         self.state.send_replace(state);

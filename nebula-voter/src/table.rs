@@ -182,7 +182,8 @@ impl LockTable {
     ) -> Outcome {
         match command {
             Command::Begin { token } if self.began == 0 => {
-                (self.began, self.token) = (*token, self.token.max(*token));
+                self.began = *token;
+                self.token = self.token.max(*token);
             }
             Command::Begin { .. } => {}
             Command::Open { session, node } => {
@@ -288,7 +289,8 @@ impl LockTable {
     /// All held locks, sorted by name.
     pub(crate) fn held(&self) -> impl Iterator<Item = HeldLockInfo> {
         self.locks.iter().filter_map(|(name, lock)| {
-            let (holder, waiting) = (self.holder(name)?, lock.waiting.len() as u64);
+            let holder = self.holder(name)?;
+            let waiting = lock.waiting.len() as u64;
             let node = |claim: &Claim| Some(self.sessions.get(&claim.session)?.node.clone());
             let waiting_nodes =
                 lock.waiting.iter().filter_map(node).take(MAX_NAMED_WAITERS).collect();
@@ -324,9 +326,10 @@ impl LockTable {
         let Some(session) = self.sessions.get_mut(&claim.session) else {
             return Outcome::NoSession;
         };
-        let waiting: usize = match wait && self.locks.contains_key(name) {
-            true => self.locks.values().map(|lock| lock.waiting.len()).sum(),
-            false => 0,
+        let waiting: usize = if wait && self.locks.contains_key(name) {
+            self.locks.values().map(|lock| lock.waiting.len()).sum()
+        } else {
+            0
         };
         if let Some(lock) = self.locks.get_mut(name) {
             if lock.holder == claim {
@@ -371,7 +374,8 @@ impl LockTable {
         match next {
             Some(next) => {
                 self.token += 1;
-                (lock.holder, lock.token) = (next, self.token);
+                lock.holder = next;
+                lock.token = self.token;
             }
             None => drop(self.locks.remove(name)),
         }

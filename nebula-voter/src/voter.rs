@@ -168,8 +168,10 @@ impl Voter {
             #[cfg(test)]
             VoterStorage::Simulated { disk, .. } => crate::tests::power_loss::open(disk, new_id),
         };
-        let (state, waiters) = (Arc::clone(&table.state), Arc::clone(&table.waiters));
-        let (unsynced, view) = (Arc::clone(&log.unsynced), log.view());
+        let state = Arc::clone(&table.state);
+        let waiters = Arc::clone(&table.waiters);
+        let unsynced = Arc::clone(&log.unsynced);
+        let view = log.view();
         let network = VoterNetwork::new(node, Arc::clone(&unsynced));
         let raft = Raft::new(id, Arc::new(self.config), network, log, table);
         let raft = raft

@@ -183,7 +183,8 @@ impl Voters {
     ) -> Result<Option<VoterInfo>, VoterError> {
         let client = VoterExchangeClient::new(&self.node);
         let until = Instant::now() + CHANGE_TIMEOUT;
-        let (mut without_leader, mut reason) = (Instant::now(), "no Raft leader".to_owned());
+        let mut without_leader = Instant::now();
+        let mut reason = "no Raft leader".to_owned();
         let mut may_have_run = false;
         while without_leader.elapsed() < FIND_LEADER_TIMEOUT && Instant::now() < until {
             // Only the leader acts on the request.
@@ -194,7 +195,8 @@ impl Voters {
                     Ok(()) => return Ok(client.describe().to(voter.node).no_wait().await.ok()),
                     Err(CallError::App(ChangeRefused::NotLeading)) => {
                         if asked.elapsed() >= EARLY_REJECTION_WINDOW {
-                            (without_leader, may_have_run) = (Instant::now(), true);
+                            without_leader = Instant::now();
+                            may_have_run = true;
                         }
                     }
                     Err(CallError::App(refused)) => {
@@ -204,7 +206,8 @@ impl Voters {
                         if error.executed() != Executed::No {
                             // That voter may have been the leader until now, and an election takes
                             // a while.
-                            (without_leader, may_have_run) = (Instant::now(), true);
+                            without_leader = Instant::now();
+                            may_have_run = true;
                         }
                         reason = error.to_string();
                     }
@@ -212,9 +215,10 @@ impl Voters {
             }
             sleep(RETRY_DELAY).await;
         }
-        Err(match may_have_run {
-            true => VoterError::Unconfirmed(reason),
-            false => VoterError::NotChanged(reason),
+        Err(if may_have_run {
+            VoterError::Unconfirmed(reason)
+        } else {
+            VoterError::NotChanged(reason)
         })
     }
 }

@@ -43,8 +43,8 @@ fn column<'a, R, T>(rows: &'a [R], value: impl Fn(&'a R) -> T) -> Vec<T> {
 
 impl PostgresStore {
     pub(crate) async fn survey(&self) -> Result<Survey, JobsError> {
-        let (give_turns, heads) =
-            (self.qualify("select @.nebula_jobs_give_turns()"), self.qualify(HEADS));
+        let give_turns = self.qualify("select @.nebula_jobs_give_turns()");
+        let heads = self.qualify(HEADS);
         // Two transactions in one round trip, so that the key-ordering lock is not held while rows
         // are sent to a runner that may not read them.
         let (turns, rows) = tokio::join!(

@@ -40,7 +40,9 @@ pub(super) fn find_in_file(text: &str, wanted: [&str; 4]) -> Option<String> {
 }
 
 fn split_fields(line: &str) -> Vec<String> {
-    let (mut fields, mut field, mut chars) = (Vec::new(), String::new(), line.chars());
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut chars = line.chars();
     while let Some(char) = chars.next() {
         match char {
             '\\' => field.push(chars.next().unwrap_or(char)),

@@ -75,7 +75,8 @@ impl Target {
                 given.entry(name).or_insert(value.into_bytes());
             }
         }
-        let (mut given, home) = (Unused(given), variable("HOME").map(PathBuf::from));
+        let mut given = Unused(given);
+        let home = variable("HOME").map(PathBuf::from);
         let password = given.0.remove("password");
         let password_file = given.take("passfile").map(PathBuf::from);
         let password_file = password_file.or_else(|| Some(home.as_ref()?.join(".pgpass")));

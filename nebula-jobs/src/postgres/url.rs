@@ -88,7 +88,8 @@ fn parse_url(url: &str) -> Result<Parameters, String> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-    let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
     for address in authority.split(',') {
         let (host, port) = match address.strip_prefix('[') {
             Some(address) => {
@@ -126,12 +127,14 @@ fn split_credentials(url: &str) -> (&str, &str) {
 
 /// Splits `key=value key='quoted value'`, in which a backslash escapes the next character.
 fn split_pairs(text: &str) -> Option<Vec<(&str, Vec<u8>)>> {
-    let (mut pairs, mut rest) = (Vec::new(), text.trim_start());
+    let mut pairs = Vec::new();
+    let mut rest = text.trim_start();
     while !rest.is_empty() {
         let (key, tail) = rest.split_once('=')?;
         let tail = tail.trim_start();
         let quoted = tail.strip_prefix('\'');
-        let (mut chars, mut value) = (quoted.unwrap_or(tail).chars(), String::new());
+        let mut chars = quoted.unwrap_or(tail).chars();
+        let mut value = String::new();
         loop {
             match (chars.next(), quoted) {
                 (None, Some(_)) => return None,

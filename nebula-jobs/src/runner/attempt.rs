@@ -90,7 +90,8 @@ impl Attempt {
     }
 
     async fn make(&self, call: &StoredCall, runner: &Runner) -> (Outcome, String) {
-        let (node, ClaimedJob { id, history, .. }) = (&runner.queue.node, &self.job);
+        let node = &runner.queue.node;
+        let ClaimedJob { id, history, .. } = &self.job;
         let lease_ended = |end| match end {
             LeaseEnd::Revoked => (Outcome::Released, "the job's lease was revoked".to_owned()),
             LeaseEnd::Expired => (

@@ -99,7 +99,8 @@ impl Claimer {
                 CachedSurvey { survey, at: Instant::now(), is_used: false, is_trimmed: false }
             }
         };
-        let (heads, now) = (&mut cached.survey.heads, Instant::now());
+        let heads = &mut cached.survey.heads;
+        let now = Instant::now();
         let plan = scheduler.lock().plan(heads, now - cached.at, now, &queue.node);
         if plan.quotas.is_empty() {
             if cached.is_trimmed {
@@ -144,7 +145,8 @@ impl Claimer {
         let mut jobs = queue.store.claim(&claim).await?;
         jobs.sort_by_key(|job| (job.quota, std::cmp::Reverse(job.late), job.id));
 
-        let (mut counts, now) = (vec![0; quotas.len()], Instant::now());
+        let mut counts = vec![0; quotas.len()];
+        let now = Instant::now();
         let mut scheduler = scheduler.lock();
         scheduler.measured(jobs.iter().map(|job| job.call.len()).sum(), now - asked);
         let attempts = Vec::from_iter(jobs.into_iter().map(|mut job| {
@@ -157,7 +159,8 @@ impl Claimer {
         }));
         drop(scheduler);
         for attempt in attempts {
-            let (runner, ended) = (Arc::clone(&self.runner), self.ended.clone());
+            let runner = Arc::clone(&self.runner);
+            let ended = self.ended.clone();
             self.attempts
                 .spawn(async move { drop(ended.send(attempt.run(&runner).await)) }.boxed());
         }

@@ -38,7 +38,8 @@ impl Runner {
         ends: &Mutex<mpsc::UnboundedReceiver<Ended>>,
     ) {
         // A rejected result is retried alone, so that it delays no other job.
-        let (mut rejected, mut retry_at) = (Vec::new(), Instant::now());
+        let mut rejected = Vec::new();
+        let mut retry_at = Instant::now();
         loop {
             let mut batch = Vec::new();
             let receive = async { ends.lock().await.recv_many(&mut batch, MAX_BATCH).await };
@@ -62,7 +63,8 @@ impl Runner {
 
     /// Returns the results that were rejected again and are to be retried.
     async fn store_each(&self, lane: usize, ends: Vec<Ended>, is_last: bool) -> Vec<Ended> {
-        let (mut rejected, mut outcome) = (Vec::new(), Ok(()));
+        let mut rejected = Vec::new();
+        let mut outcome = Ok(());
         for end in ends {
             let alone = std::slice::from_ref(&end);
             let Err(error) = self.store(lane, alone).await else { continue };
@@ -80,7 +82,8 @@ impl Runner {
     /// Stores the results and frees their slots, waiting for the database if it is unreachable.
     /// Fails only if the database rejects the statement.
     async fn store(&self, lane: usize, ends: &[Ended]) -> Result<(), JobsError> {
-        let (queue, results) = (&*self.queue, Vec::from_iter(ends.iter().map(|end| &end.result)));
+        let queue = &*self.queue;
+        let results = Vec::from_iter(ends.iter().map(|end| &end.result));
         let is_outage = |stored: &Result<usize, JobsError>| {
             stored.as_ref().is_err_and(|error| !matches!(error, JobsError::Refused { .. }))
         };

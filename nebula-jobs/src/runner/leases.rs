@@ -88,7 +88,8 @@ impl Leases {
         length: Duration,
         asked: Instant,
     ) -> Arc<Lease> {
-        let (since, changed) = (Mutex::new(Some(asked)), Notify::new());
+        let since = Mutex::new(Some(asked));
+        let changed = Notify::new();
         let lease = Arc::new(Lease { id, token, length, since, changed });
         self.held.lock().insert(token, Arc::clone(&lease));
         self.added.notify_one();

@@ -125,7 +125,8 @@ fn service_of(method: &str) -> &str {
 
 impl Scheduler {
     pub(super) fn new(settings: Settings) -> Self {
-        let (methods, claim_bytes) = (BTreeMap::new(), 4 * CLAIM_BYTES.0);
+        let methods = BTreeMap::new();
+        let claim_bytes = 4 * CLAIM_BYTES.0;
         Self { settings, methods, in_flight: 0, weight: 0, turn: 0, claim_bytes, stuck: 0 }
     }
 
@@ -157,11 +158,13 @@ impl Scheduler {
         if self.methods.len() > MAX_IDLE_METHODS + 2 * heads.len() + self.in_flight {
             self.methods.retain(|_, state| state.total() > 0);
         }
-        let (mut plan, mut due) = (Plan::default(), Vec::new());
+        let mut plan = Plan::default();
+        let mut due = Vec::new();
         for head in heads {
             let state = self.methods.entry(Arc::clone(&head.method)).or_default();
             if state.absent.is_some() && providers.count(&head.method) > 0 {
-                (state.absent, state.delayed_until) = (None, None);
+                state.absent = None;
+                state.delayed_until = None;
             }
             let due_in = Duration::try_from_secs_f64(head.due_in.max(0.0)).unwrap_or(Duration::MAX);
             let delay = state.delayed_until.map(|until| until - now).unwrap_or_default();
@@ -181,7 +184,8 @@ impl Scheduler {
             let (capacity, cluster_limit) = self.capacity(&head.method, &mut plan, now, providers);
             let jobs = capacity.min(self.share(head, peers, &plan));
             if jobs > 0 {
-                let (method, priority) = (Arc::clone(&head.method), head.priority);
+                let method = Arc::clone(&head.method);
+                let priority = head.priority;
                 let is_mostly_refused = self.methods[&method].refusals >= MANY_REFUSALS;
                 plan.quotas.push(Quota {
                     method,
@@ -225,7 +229,8 @@ impl Scheduler {
         now: Instant,
         providers: &impl Providers,
     ) -> (usize, Option<usize>) {
-        let (state, planned) = (&self.methods[method], plan.jobs(|quota| quota.method == *method));
+        let state = &self.methods[method];
+        let planned = plan.jobs(|quota| quota.method == *method);
         let own = state.total() + planned;
         let left =
             |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
@@ -303,7 +308,8 @@ impl Scheduler {
         job: &ClaimedJob,
         now: Instant,
     ) -> (Slot, Duration) {
-        let (method, priority) = (Arc::clone(&quota.method), quota.priority);
+        let method = Arc::clone(&quota.method);
+        let priority = quota.priority;
         let state = self.methods.entry(Arc::clone(&method)).or_default();
         state.in_flight[priority.index()] += 1;
         state.starting += 1;
@@ -350,7 +356,8 @@ impl Scheduler {
         state.in_flight[slot.priority.index()] -= 1;
         if has_run {
             state.refusals = state.refusals.saturating_sub(1);
-            (state.absent, state.delayed_until) = (None, None);
+            state.absent = None;
+            state.delayed_until = None;
         }
     }
 }

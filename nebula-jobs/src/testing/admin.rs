@@ -26,9 +26,11 @@ impl Table {
     }
 
     pub(crate) fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
-        let (now, mut counts) = (self.now(), BTreeMap::new());
+        let now = self.now();
+        let mut counts = BTreeMap::new();
         for row in self.rows.values() {
-            let (method, state) = (&row.job.method, row.state(now));
+            let method = &row.job.method;
+            let state = row.state(now);
             let count = counts.entry((method, state.as_str())).or_insert_with(|| JobCount {
                 method: method.clone(),
                 state,
@@ -67,7 +69,8 @@ impl Table {
         change: Change,
         ids: &[JobId],
     ) -> Result<Vec<JobId>, JobsError> {
-        let (now, mut ids) = (self.now(), BTreeSet::from_iter(ids.iter().copied()));
+        let now = self.now();
+        let mut ids = BTreeSet::from_iter(ids.iter().copied());
         ids.retain(|id| self.update(*id, |row| row.change(change, now)) == Some(true));
         if change == Change::Delete {
             ids.iter().for_each(|id| self.delete(*id));
@@ -130,7 +133,9 @@ impl Row {
             Change::Repeat if self.is_leased(now) && !self.held && !self.failed => return false,
             Change::Repeat => {
                 self.attempts = if self.failed { 0 } else { self.attempts };
-                (self.held, self.failed, self.refused_since) = (false, false, None);
+                self.held = false;
+                self.failed = false;
+                self.refused_since = None;
                 self.due = self.lease.unwrap_or(now).max(now);
             }
             Change::Cancel if self.failed || self.name.is_some() && self.token.is_none() => {

@@ -16,14 +16,17 @@ const SUSPECT_DELAY: Duration = Duration::from_millis(1500);
 
 impl Table {
     pub(crate) fn survey(&self) -> Result<Survey, JobsError> {
-        let (now, mut heads, mut next) = (self.now(), Vec::new(), self.ready.first());
+        let now = self.now();
+        let mut heads = Vec::new();
+        let mut next = self.ready.first();
         while let Some((method, level, due, _)) = next {
             if !self.paused.contains(&**method) {
                 let due_in = match due.duration_since(now) {
                     Ok(ahead) => ahead.as_secs_f64(),
                     Err(late) => -late.duration().as_secs_f64(),
                 };
-                let (method, priority) = (Arc::clone(method), Priority::from_level(*level));
+                let method = Arc::clone(method);
+                let priority = Priority::from_level(*level);
                 heads.push(Head { method, priority, due_in });
             }
             next = self
@@ -35,7 +38,9 @@ impl Table {
     }
 
     pub(crate) fn claim(&mut self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
-        let (now, mut spare, mut claimed) = (self.now(), claim.spare_weight, Vec::new());
+        let now = self.now();
+        let mut spare = claim.spare_weight;
+        let mut claimed = Vec::new();
         for (index, quota) in claim.quotas.iter().enumerate() {
             let mut bytes = 0;
             for id in self.candidates(quota, claim.seed, now) {
@@ -45,7 +50,8 @@ impl Table {
                 }
                 self.update(id, |row| {
                     let Some(weight) = row.isolate(spare, claim.first_backoff, now) else { return };
-                    (spare, bytes) = (spare - weight, bytes + size);
+                    spare -= weight;
+                    bytes += size;
                     row.counted = quota.cluster_limit.is_some();
                     claimed.push(row.claim(index, claim, now));
                 });
@@ -94,7 +100,8 @@ impl Table {
         _lane: usize,
         results: &[&AttemptResult],
     ) -> Result<usize, JobsError> {
-        let (now, mut valid) = (self.now(), 0);
+        let now = self.now();
+        let mut valid = 0;
         for result in results {
             let Some(row) = self.rows.get(&result.id) else { continue };
             if row.token == Some(result.token) && result.is_finished {
@@ -118,8 +125,10 @@ impl Row {
         let max_attempts = self.job.max_attempts;
         if self.token.take().is_some() {
             self.add_log_entry(now, "lost", "the lease ended without a result");
-            (self.lease, self.refused_since) = (None, None);
-            (self.losses, self.failures) = (self.losses + 1, self.failures + 1);
+            self.lease = None;
+            self.refused_since = None;
+            self.losses += 1;
+            self.failures += 1;
             let alone = isolation::losses_alone(self.losses);
             if alone > 0 && self.attempts < max_attempts {
                 self.due = now + exponential_backoff(first_backoff, alone);
@@ -136,11 +145,14 @@ impl Row {
 
     fn claim(&mut self, quota: usize, claim: &Claim<'_>, now: SystemTime) -> ClaimedJob {
         let since = |time| now.duration_since(time).unwrap_or_default();
-        let (token, late) = (claim.seed ^ self.id, since(self.due));
+        let token = claim.seed ^ self.id;
+        let late = since(self.due);
         self.attempts += 1;
         self.due = now + lease_for(self.job.timeout, claim.lease);
-        (self.token, self.lease) = (Some(token), Some(self.due));
-        (self.revoked, self.next_run) = (None, None);
+        self.token = Some(token);
+        self.lease = Some(self.due);
+        self.revoked = None;
+        self.next_run = None;
         self.runner = Some(claim.runner.to_owned());
         ClaimedJob {
             quota,
@@ -177,7 +189,8 @@ impl Row {
         self.token = None;
         self.failed = verdict.backoff.is_none() && self.name.is_none();
         self.held |= verdict.holds;
-        (self.attempts, self.losses) = (verdict.attempts, verdict.losses);
+        self.attempts = verdict.attempts;
+        self.losses = verdict.losses;
         self.failures = verdict.failures;
         self.refused_since = verdict.is_still_rejected().then(|| self.refused_since.unwrap_or(now));
     }

@@ -177,7 +177,8 @@ impl MemoryStore {
 
     #[track_caller]
     fn expect(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
-        let (call, all) = (call.expect("the expected call is invalid"), self.enqueued());
+        let call = call.expect("the expected call is invalid");
+        let all = self.enqueued();
         let found = all.iter().filter(|it| identity(&it.call) == identity(&call));
         let found = Vec::from_iter(found.map(|it| it.job.clone()));
         assert!(

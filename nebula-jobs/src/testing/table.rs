@@ -211,7 +211,8 @@ impl Table {
                 return Inserted { id: taken.job, is_new: false };
             }
             self.last_ids.0 += 1;
-            let (id, until) = (self.last_ids.0, now + job.unique_for);
+            let id = self.last_ids.0;
+            let until = now + job.unique_for;
             let taken = UniqueKey { job: id, until, transaction };
             self.unique_keys.extend(unique_key(job).map(|key| (key, taken)));
             self.uncommitted.entry(transaction).or_default().push(Row::new(id, job, now));
@@ -284,7 +285,8 @@ impl Table {
         let now = self.now();
         let Some(id) = self.named(name).map(|row| row.id) else {
             self.last_ids.0 += 1;
-            let (name, schedule) = (Some(name.to_owned()), Some(schedule.clone()));
+            let name = Some(name.to_owned());
+            let schedule = Some(schedule.clone());
             self.put(Row { name, schedule, due: *first, ..Row::new(self.last_ids.0, job, now) });
             return Ok(self.last_ids.0);
         };

@@ -44,12 +44,11 @@ fn membership_is_unchanged_when_a_new_voter_is_unavailable() {
             let (away, others): (Vec<_>, Vec<_>) =
                 nodes.iter().enumerate().partition(|(number, _)| away.contains(number));
             let away = Vec::from_iter(away.into_iter().map(|(_, node)| node));
-            match cut_off {
-                true => {
-                    let others = others.into_iter().map(|(_, node)| node).chain([&web]);
-                    cluster.partition(&away, &Vec::from_iter(others));
-                }
-                false => away.iter().for_each(|node| cluster.kill(node)),
+            if cut_off {
+                let others = others.into_iter().map(|(_, node)| node).chain([&web]);
+                cluster.partition(&away, &Vec::from_iter(others));
+            } else {
+                away.iter().for_each(|node| cluster.kill(node))
             }
             let began = Instant::now();
             let refused = first.1.set_voters(NAMES).await.unwrap_err();
@@ -92,10 +91,7 @@ fn interrupted_membership_change_is_retried_or_rolled_back() {
             while !voters[other].1.voters().iter().any(|name| name == "db-5") {
                 sleep(ms(1)).await;
             }
-            let is_away = |number: usize| match seed % 4 < 2 {
-                true => number == leader,
-                false => number >= 3,
-            };
+            let is_away = |number: usize| if seed % 4 < 2 { number == leader } else { number >= 3 };
             let (away, others): (Vec<_>, Vec<_>) =
                 voters.iter().enumerate().partition(|(number, _)| is_away(*number));
             let away = Vec::from_iter(away.into_iter().map(|(_, (node, _))| node));
@@ -142,14 +138,15 @@ fn all_voters_are_replaced_one_after_the_other() {
             sleep(2 * SECOND).await;
             for name in new {
                 let leader = voters.iter().find(|(_, voter)| voter.leads()).unwrap();
-                let old = match NAMES.contains(&leader.0.name()) {
-                    true => leader.0.name().to_owned(),
-                    false => leader
+                let old = if NAMES.contains(&leader.0.name()) {
+                    leader.0.name().to_owned()
+                } else {
+                    leader
                         .1
                         .voters()
                         .into_iter()
                         .find(|old| old.starts_with("db-") && NAMES.contains(&old.as_str()))
-                        .unwrap(),
+                        .unwrap()
                 };
                 voters[5].1.replace(&old, name).await.unwrap();
                 let began = Instant::now();

@@ -138,7 +138,8 @@ async fn request(
             timeout(HOLDER_LOOKUP_TIMEOUT, ask).await.map_err(|_| claim.hub.unavailable())??
         }
     };
-    let (name, holder) = (claim.name.to_string(), holder.map(|holder| holder.node));
+    let name = claim.name.to_string();
+    let holder = holder.map(|holder| holder.node);
     Err(LockError::Timeout { name, waited: began.elapsed(), holder })
 }
 
@@ -154,7 +155,8 @@ async fn acquire(
     let mut is_warned = !wait;
     // A singleton always queues: if it fails to start on some nodes, every other node must get a
     // chance to run it.
-    let (ticket, is_job) = (guard.ticket, guard.purpose == LockPurpose::Job);
+    let ticket = guard.ticket;
+    let is_job = guard.purpose == LockPurpose::Job;
     // Kept until the voters have replied, since an abandoned request may have acquired the lock.
     let mut turn = None;
     loop {
@@ -163,8 +165,8 @@ async fn acquire(
             if is_job && turn.is_none() {
                 turn = Some(hub.standby.turn(&guard.name).await);
             }
-            let (claim, wait) =
-                (guard.set_session(&session), wait && !matches!(turn, Some(Turn::Try)));
+            let claim = guard.set_session(&session);
+            let wait = wait && !matches!(turn, Some(Turn::Try));
             let name = &guard.name;
             let state = hub.voters.ask(max_unavailable, |voters, to| {
                 voters.acquire(claim, name.to_string(), wait).to(to).no_wait()
@@ -269,7 +271,8 @@ impl ClaimGuard {
         let claim = self.claim();
         self.session.take().filter(|session| self.hub.is_held(session))?;
         let claim = claim?;
-        let (hub, name) = (Arc::clone(&self.hub), Arc::clone(&self.name));
+        let hub = Arc::clone(&self.hub);
+        let name = Arc::clone(&self.name);
         Some(self.runtime.spawn(async move { hub.release(claim, &name).await }.boxed()))
     }
 }

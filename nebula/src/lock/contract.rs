@@ -32,7 +32,8 @@ pub const EXPIRES_AFTER: Duration = Duration::from_millis(5500);
 
 /// Wall-clock time since the Unix epoch. Tests in virtual time can advance it with tokio's clock.
 pub fn time_of_day() -> Duration {
-    let (now, real) = (Instant::now().into_std(), std::time::Instant::now());
+    let now = Instant::now().into_std();
+    let real = std::time::Instant::now();
     let time = since_epoch(SystemTime::now());
     // Outside such tests, tokio's clock equals the real clock.
     (time + now.saturating_duration_since(real)).saturating_sub(real.saturating_duration_since(now))

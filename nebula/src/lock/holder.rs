@@ -116,7 +116,8 @@ impl Lock {
     ///
     /// Dropping the future drops `work`, and keeps the lock.
     pub async fn hold<F: Future>(&self, work: F) -> Result<F::Output, LockLost> {
-        let (mut work, mut lost) = (pin!(work), pin!(self.lost()));
+        let mut work = pin!(work);
+        let mut lost = pin!(self.lost());
         poll_fn(|task| {
             // Also check the clock: timers fire late after the process was paused.
             if lost.as_mut().poll(task).is_ready() || !self.is_held() {

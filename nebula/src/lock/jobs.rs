@@ -85,7 +85,8 @@ where
             "running periodic job on this node"
         );
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
-        let (hub, is_running) = (LockHub::for_node(&node), AtomicBool::new(false));
+        let hub = LockHub::for_node(&node);
+        let is_running = AtomicBool::new(false);
         let runs = async {
             let _job = hub.running_jobs.token();
             let mut last = last_runs.find(&hub, &name).await;

@@ -53,14 +53,13 @@ impl LastRunStore {
 
     /// The last run of a job, if it has ever run.
     pub(super) async fn find(&self, hub: &LockHub, name: &str) -> Option<LastRun> {
-        let kept = match hub.voters.all_support("keep_run") {
-            true => {
-                let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
-                    voters.last_run(name.to_owned()).to(to).no_wait()
-                });
-                kept.await.ok().flatten()
-            }
-            false => None,
+        let kept = if hub.voters.all_support("keep_run") {
+            let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
+                voters.last_run(name.to_owned()).to(to).no_wait()
+            });
+            kept.await.ok().flatten()
+        } else {
+            None
         };
         if kept.is_none() {
             // Without this sync, the job would run at every start of its node.

@@ -33,9 +33,10 @@ impl<'n> LockLimit<'n> {
     fn reached(name: &'n str, held: &[HeldLockInfo]) -> Self {
         let Some(lock) = held.iter().find(|lock| lock.name == name) else { return Self::Locks };
         let all = held.iter().fold(0, |all, lock| lock.waiting.saturating_add(all));
-        match lock.waiting.saturating_mul((MAX_WAITING / MAX_COUNT) as u64) >= all {
-            true => Self::Queue(name),
-            false => Self::AllQueues,
+        if lock.waiting.saturating_mul((MAX_WAITING / MAX_COUNT) as u64) >= all {
+            Self::Queue(name)
+        } else {
+            Self::AllQueues
         }
     }
 

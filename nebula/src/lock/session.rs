@@ -259,17 +259,14 @@ impl LockHub {
                 None => open,
             }
         });
-        match opened.await? {
-            true => {
-                let ended = CancellationToken::new();
-                Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), ended }))
+        if opened.await? {
+            let ended = CancellationToken::new();
+            Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), ended }))
+        } else {
+            if self.refusals.is_due() {
+                LockLimit::Nodes.log();
             }
-            false => {
-                if self.refusals.is_due() {
-                    LockLimit::Nodes.log();
-                }
-                Err(LockError::Full)
-            }
+            Err(LockError::Full)
         }
     }
 
@@ -338,7 +335,8 @@ impl LockHub {
         let unwanted = claims.into_iter().filter(|(_, ticket)| !wanted.contains_key(ticket));
         let unwanted: Vec<_> = unwanted.collect();
         if !unwanted.is_empty() {
-            let (hub, session) = (Arc::clone(self), session.id);
+            let hub = Arc::clone(self);
+            let session = session.id;
             let release = async move {
                 for (name, ticket) in unwanted {
                     hub.release(Claim { session, ticket }, &name).await;

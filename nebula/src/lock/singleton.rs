@@ -60,7 +60,8 @@ impl Election {
             // An error means that the service was stopped, which is handled below.
             let _ = service.deactivate("starts paused").await;
         }
-        let (mut status, mut logged) = (service.watch(), None);
+        let mut status = service.watch();
+        let mut logged = None;
         loop {
             let admin = service.status().admin;
             set_standby(&service, admin != DesiredState::Inactive);
@@ -106,7 +107,8 @@ impl Election {
 
     /// Runs the service until the lock is lost, or the service ends.
     async fn run_service(&self, node: &Node, service: &ServiceHandle, lock: Lock) {
-        let (lock, mut status) = (Arc::new(lock), service.watch());
+        let lock = Arc::new(lock);
+        let mut status = service.watch();
         tracing::info!(
             target: "nebula::lock::singleton",
             service = service.name(),
@@ -140,9 +142,10 @@ impl Election {
 struct StandbyMarker;
 
 fn set_standby(service: &ServiceHandle, stands_by: bool) {
-    match stands_by {
-        true => drop(service.extensions().insert(StandbyMarker)),
-        false => drop(service.extensions().remove::<StandbyMarker>()),
+    if stands_by {
+        service.extensions().insert(StandbyMarker);
+    } else {
+        service.extensions().remove::<StandbyMarker>();
     }
 }
 

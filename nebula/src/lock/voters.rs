@@ -29,7 +29,8 @@ pub(super) struct VoterClient {
 
 impl VoterClient {
     pub(super) fn new(node: &Node) -> Self {
-        let (client, leader) = (LockVotersClient::new(node), watch::Sender::default());
+        let client = LockVotersClient::new(node);
+        let leader = watch::Sender::default();
         Self { node: node.clone(), client, leader, has_known_voters: AtomicBool::new(false) }
     }
 

@@ -320,10 +320,7 @@ fn hint(close: &Option<String>, what: &str, known: &[String]) -> String {
     if known.len() > LISTED {
         list.push(format!("{} more", known.len() - LISTED));
     }
-    match list.is_empty() {
-        true => close,
-        false => format!("{close} ({what}: {})", list.join(", ")),
-    }
+    if list.is_empty() { close } else { format!("{close} ({what}: {})", list.join(", ")) }
 }
 
 fn not_written(origin: &Origin) -> &'static str {

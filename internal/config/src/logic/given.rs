@@ -177,7 +177,8 @@ impl LayerValues {
     ///
     /// As for `file`.
     pub fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
-        let (layer, part) = (Layer::Start, SectionId::Plugin(name.clone()));
+        let layer = Layer::Start;
+        let part = SectionId::Plugin(name.clone());
         let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));
         let parts = BTreeMap::from([(part, patch.into_node(layer)?)]);
         Ok(Self { layer, added: true, parts, written })

@@ -201,7 +201,8 @@ impl<'a> LossCheck<'a> {
 
     /// Resolves a name or alias to a field of the struct at `path`.
     fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
-        let (mut probe, field) = (self.merged.clone(), below(path, name));
+        let mut probe = self.merged.clone();
+        let field = below(path, name);
         probe.put(path, ValueKind::Table(BTreeMap::new()));
         probe.put(&field, ValueKind::None);
         (self.round_trip)(&probe).trace.field_ids.remove(&field)

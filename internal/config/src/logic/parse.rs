@@ -137,9 +137,10 @@ pub(crate) fn parse_environment(
 
 fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
     let word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
-    match prefix.split('_').all(word) {
-        true => Ok(()),
-        false => Err(ConfigError::Prefix { prefix: prefix.to_owned() }),
+    if prefix.split('_').all(word) {
+        Ok(())
+    } else {
+        Err(ConfigError::Prefix { prefix: prefix.to_owned() })
     }
 }
 
@@ -192,7 +193,8 @@ fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<()
         _ => {
             let name =
                 |origin: &Origin| origin.variable().unwrap_or_default().display().to_string();
-            let (first, second) = (name(&all.origin), name(&one.origin));
+            let first = name(&all.origin);
+            let second = name(&one.origin);
             Err(ConfigError::Twice { key: key.to_string(), first, second })
         }
     }

@@ -156,19 +156,18 @@ impl SectionDefinition {
             return Err(ConfigError::Reserved { key, origin: Box::new(origin) });
         }
         let code = ConfigValue::from_value(table.into(), &origin)?;
-        let (defaults, value) = (code.clone(), Arc::new(value));
+        let defaults = code.clone();
+        let value = Arc::new(value);
         let check = move |node: ConfigValue, key: &KeyPath<'_>, part: &SectionId| {
             // Serialization may be lossy, so use the original value as long as no layer changes it.
-            let (value, unused) = match node.same(&defaults) {
-                true => (Arc::clone(&value), Vec::new()),
-                false => {
-                    let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
-                        .check_defaults(&defaults)
-                        .map_err(|path| not_written(key, &path, Layer::Code))?;
-                    let (value, unused) =
-                        catch_config_panic(part, "reads", || read::<C>(&node, key))??;
-                    (Arc::new(value), unused)
-                }
+            let (value, unused) = if node.same(&defaults) {
+                (Arc::clone(&value), Vec::new())
+            } else {
+                let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
+                    .check_defaults(&defaults)
+                    .map_err(|path| not_written(key, &path, Layer::Code))?;
+                let (value, unused) = catch_config_panic(part, "reads", || read::<C>(&node, key))??;
+                (Arc::new(value), unused)
             };
             if let Some(validate) = &validate {
                 catch_config_panic(part, "validates", || validate(&value))?
@@ -226,7 +225,8 @@ impl SectionDefinition {
             origin: Box::new(update.origin.clone()),
             reason,
         };
-        let (old, new) = (current.to_table(), update.to_table());
+        let old = current.to_table();
+        let new = update.to_table();
         let merged = catch_config_panic(part, "merges", || merge(&old, &new))?.map_err(refused)?;
         let Some(merged) = merged else { return Ok(None) };
         let mut node = ConfigValue::from_value(merged.into(), &update.origin)?;

@@ -179,7 +179,8 @@ impl<'a> TomlWriter<'a> {
     }
 
     fn table(self) -> TableWriter<'a> {
-        let (entries, struct_type) = (BTreeMap::new(), Some(self.type_name));
+        let entries = BTreeMap::new();
+        let struct_type = Some(self.type_name);
         TableWriter { to: self, entries, key: None, struct_type, is_date: false }
     }
 }
@@ -226,9 +227,10 @@ impl<'a> Serializer for TomlWriter<'a> {
         Err(error_at(self.path, UNSUPPORTED_128_BIT))
     }
     fn serialize_str(self, value: &str) -> Result {
-        Ok(match self.may_mask() {
-            true => WrittenValue::CustomString(value.to_owned()),
-            false => WrittenValue::Scalar(Value::String(value.to_owned())),
+        Ok(if self.may_mask() {
+            WrittenValue::CustomString(value.to_owned())
+        } else {
+            WrittenValue::Scalar(Value::String(value.to_owned()))
         })
     }
     fn serialize_bytes(self, value: &[u8]) -> Result {

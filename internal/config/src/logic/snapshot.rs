@@ -64,8 +64,10 @@ impl ConfigSnapshot {
         self: Arc<Self>,
         changes: Vec<ConfigChange>,
     ) -> Result<ConfigPlan, ConfigError> {
-        let (mut layers, mut sections) = (self.layers.clone(), self.sections.clone());
-        let (mut addressed, mut patches) = (Vec::new(), Vec::new());
+        let mut layers = self.layers.clone();
+        let mut sections = self.sections.clone();
+        let mut addressed = Vec::new();
+        let mut patches = Vec::new();
         for change in changes {
             match change {
                 ConfigChange::Layer(mut given) => {

@@ -45,7 +45,8 @@ impl Children {
         let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
         let supervisor = Supervisor::new(names, strategy, RestartLimiter::new(most, within));
         let slots = children.into_iter().map(|child| ChildSlot { child, run: 0, stop: None });
-        let (stop, stop_now) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let stop_now = CancellationToken::new();
         let mut driver = SupervisorTask {
             owner: owner.into(),
             supervisor,
@@ -173,7 +174,8 @@ impl SupervisorTask {
         if slot.run != run || slot.stop.take().is_none() {
             return;
         }
-        let (owner, name) = (&self.owner, Arc::clone(&slot.child.name));
+        let owner = &self.owner;
+        let name = Arc::clone(&slot.child.name);
         match &end {
             Ok(()) => tracing::debug!(
                 target: "nebula::service::children::driver",
@@ -216,7 +218,8 @@ impl SupervisorTask {
     async fn stop(&mut self, position: usize) {
         let Some(slot) = self.slots.get_mut(position) else { return };
         let Some((token, abort)) = slot.stop.take() else { return };
-        let (run, name) = (slot.run, Arc::clone(&slot.child.name));
+        let run = slot.run;
+        let name = Arc::clone(&slot.child.name);
         token.cancel();
         let grace = self.grace();
         if timeout(grace, self.wait_for_exit(position, run)).await.is_ok() {

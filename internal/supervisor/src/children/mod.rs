@@ -146,7 +146,8 @@ struct ChildSpec {
 impl Children {
     /// Creates an empty set of children.
     pub fn new() -> Self {
-        let (children, strategy) = (Vec::new(), Strategy::default());
+        let children = Vec::new();
+        let strategy = Strategy::default();
         Self {
             children,
             strategy,
@@ -192,7 +193,8 @@ impl Children {
     /// doubling from 0.1 s. The delay is capped, so that a crash loop still exceeds the limit.
     #[must_use]
     pub fn intensity(mut self, most: u32, within: Duration) -> Self {
-        (self.most, self.within) = (most, within);
+        self.most = most;
+        self.within = within;
         self
     }
 

@@ -42,7 +42,8 @@ impl Supervisor {
         strategy: Strategy,
         intensity: RestartLimiter,
     ) -> Self {
-        let (children, waiting) = (children.into_iter().collect(), BTreeMap::new());
+        let children = children.into_iter().collect();
+        let waiting = BTreeMap::new();
         Self { children, strategy, intensity, gave_up: false, waiting }
     }
 
@@ -68,7 +69,8 @@ impl Supervisor {
             self.gave_up = true;
             self.waiting.clear();
             let why = Safe(end.as_ref().err().map_or("completed normally", String::as_str));
-            let (name, limit) = (Safe(name), self.intensity.limit());
+            let name = Safe(name);
+            let limit = self.intensity.limit();
             return ChildExitReaction::Escalate(format!("child `{name}` exited: {why}; {limit}"));
         };
         let affected = match self.strategy {

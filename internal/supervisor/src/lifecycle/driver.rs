@@ -252,9 +252,12 @@ fn reply_to(command: &LifecycleCommand, status: &ServiceStatus) -> Result<(), Li
 
 /// Waits until one of the callers has dropped its future.
 async fn caller_gone(waiters: &mut [LifecycleRequest]) {
-    poll_fn(|task| match waiters.iter_mut().any(|one| one.reply.poll_closed(task).is_ready()) {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
+    poll_fn(|task| {
+        if waiters.iter_mut().any(|one| one.reply.poll_closed(task).is_ready()) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     })
     .await;
 }

@@ -51,7 +51,8 @@ impl LifecycleHandle {
     /// requests the state `initial`. Must be called in a tokio runtime.
     pub fn new(hooks: HookRunner, initial: DesiredState) -> Self {
         let (commands, taken) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
-        let (cell, managed) = (Arc::clone(&hooks.cell), Arc::downgrade(&hooks.managed));
+        let cell = Arc::clone(&hooks.cell);
+        let managed = Arc::downgrade(&hooks.managed);
         Self { commands, cell, managed, driver: driver::spawn(hooks, initial, taken) }
     }
 

@@ -213,10 +213,12 @@ impl LifecycleMachine {
                 }
             }
             LifecycleEvent::Stopped if self.busy == Some(LifecycleWork::Stop) => {
-                (self.busy, self.up) = (None, None)
+                self.busy = None;
+                self.up = None;
             }
             LifecycleEvent::Drained if self.busy == Some(LifecycleWork::Drain) => {
-                (self.busy, self.drained) = (None, true);
+                self.busy = None;
+                self.drained = true;
             }
             LifecycleEvent::ChildFailed(cause) if self.busy == Some(LifecycleWork::Start) => {
                 self.early_failure.get_or_insert(cause);
@@ -251,9 +253,11 @@ impl LifecycleMachine {
         if admin == self.admin && !again {
             return;
         }
-        (self.admin, self.reason) = (admin, reason);
+        self.admin = admin;
+        self.reason = reason;
         // A new request resets the backoff.
-        (self.attempts, self.retry_at) = (0, None);
+        self.attempts = 0;
+        self.retry_at = None;
         if let Some(failure) = &mut self.failure {
             failure.retry_at = None;
         }
@@ -278,14 +282,19 @@ impl LifecycleMachine {
 
     fn enter(&mut self, running: ServiceState, now: DualClockTime) {
         self.withdraw();
-        (self.running, self.since) = (running, now.time);
+        self.running = running;
+        self.since = now.time;
         match running {
             ServiceState::Starting => self.retry_at = None,
             ServiceState::Running | ServiceState::Paused => self.failure = None,
-            ServiceState::Stopped => (self.failure, self.draining) = (None, false),
+            ServiceState::Stopped => {
+                self.failure = None;
+                self.draining = false;
+            }
             ServiceState::Pausing | ServiceState::Stopping | ServiceState::Failed => {}
         }
-        (self.ready, self.drained) = (false, false);
+        self.ready = false;
+        self.drained = false;
         let new = Arc::new(self.snapshot());
         let old = std::mem::replace(&mut self.published, Arc::clone(&new));
         self.actions.push(LifecycleAction::Announce(old, new));

@@ -98,9 +98,10 @@ pub(super) fn run(seed: u64) -> Result<(), String> {
     // The clock rates differ by a tenth, and the lock may be changing holders when the job is due.
     let is_due = |pair: &[u64]| (25_000..40_000).contains(&((pair[1] - pair[0]) / MS));
     let has_ended = runs.last().is_none_or(|last| last / MS + 40_000 < RUN_SECONDS * 1000);
-    match runs.windows(2).all(is_due) && !has_ended {
-        true => Ok(()),
-        false => Err(format!("unexpected job run times: {runs:?}")),
+    if runs.windows(2).all(is_due) && !has_ended {
+        Ok(())
+    } else {
+        Err(format!("unexpected job run times: {runs:?}"))
     }
 }
 
