@@ -1,7 +1,7 @@
 //! Storage for a [journal](crate::journal): the [`JournalDisk`] trait and its implementation
 //! [`DiskFile`].
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -56,8 +56,7 @@ impl DiskFile {
             let beside = lock(&path.with_extension("lock"), options().create(true))?;
             // Another process may have created the file before the lock was acquired.
             if !path.try_exists()? {
-                let (new_path, _) = write_temporary(path, initial)?;
-                disk::rename(&new_path, path)?;
+                disk::replace_with(path, initial, |_| Ok(()))?;
             }
             lock_beside = locks_beside.then_some(beside);
         }
@@ -85,30 +84,18 @@ impl JournalDisk for DiskFile {
     }
 
     fn replace(&mut self, content: &[u8]) -> io::Result<()> {
-        let (new_path, file) = write_temporary(&self.path, content)?;
-        if self.lock_beside.is_some() {
-            // Closes the old file.
-            self.file = file;
-            disk::rename(&new_path, &self.path)?;
-        } else {
-            // Lock the file before renaming it to the path that other processes open.
-            file.try_lock().map_err(io::Error::other)?;
-            disk::rename(&new_path, &self.path)?;
-            self.file = file;
-        }
-        sync_directory(&self.path)
+        self.file = disk::replace_with(&self.path, content, |new_file| {
+            if self.lock_beside.is_some() {
+                // Closes the old file, so that it can be replaced.
+                self.file = new_file.try_clone()?;
+                Ok(())
+            } else {
+                // Lock the file before renaming it to the path that other processes open.
+                new_file.try_lock().map_err(io::Error::other)
+            }
+        })?;
+        Ok(())
     }
-}
-
-/// Writes and syncs a temporary file that will replace `path`.
-fn write_temporary(path: &Path, content: &[u8]) -> io::Result<(PathBuf, File)> {
-    let new_path = path.with_extension("new");
-    // An earlier attempt may have left a temporary file.
-    let _ = fs::remove_file(&new_path);
-    let mut file = options().create_new(true).open(&new_path)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    Ok((new_path, file))
 }
 
 /// Opens and locks a file, retrying because the previous holder may be about to close it.
@@ -133,7 +120,7 @@ fn lock(path: &Path, options: &OpenOptions) -> io::Result<File> {
 fn is_at(file: &File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt as _;
     let open = file.metadata()?;
-    let named = fs::metadata(path)?;
+    let named = path.metadata()?;
     Ok((open.dev(), open.ino()) == (named.dev(), named.ino()))
 }
 
