@@ -7,7 +7,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Maximum number of retries of a rename, and the delay before each.
+/// Maximum number of retries of a rename, and the delay before each. The OS has no event for
+/// another program closing a file.
 const RETRIES: usize = 50;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A temporary file of this age is left over from a crash. A newer one may belong to a concurrent

@@ -106,7 +106,8 @@ fn relay(bytes: &[u8]) {
 }
 
 fn relay_frames() -> Vec<Vec<u8>> {
-    let (link, node) = ([7; 8], NodeIdPrefix::new(&NodeId::from_bytes([2; 32])));
+    let link = [7; 8];
+    let node = NodeIdPrefix::new(&NodeId::from_bytes([2; 32]));
     let frames = [
         RelayFrame::ToRelay { link, to: node, packet: b"packet" },
         RelayFrame::Probe { link, from: node },
@@ -118,7 +119,8 @@ fn relay_frames() -> Vec<Vec<u8>> {
 /// Parses the bytes as tunnel datagrams, as the preceding HTTP handshake, and as proxy settings.
 fn tunnel(bytes: &[u8]) {
     if let Some(complete) = complete_len(bytes) {
-        let (mut left, mut again) = (&bytes[..complete], Vec::new());
+        let mut left = &bytes[..complete];
+        let mut again = Vec::new();
         while let Some((datagram, rest)) = first_datagram(left) {
             put_datagram(&mut again, datagram);
             left = rest;
@@ -371,7 +373,8 @@ fn packets() -> Vec<Vec<u8>> {
     let hint =
         RecordVersionHint { node: sample_member(3).id, incarnation: 1 << 40, version: 2 }.encode();
     let head = |message| {
-        let (src, dst) = (sample_member(1), sample_member(2));
+        let src = sample_member(1);
+        let dst = sample_member(2);
         let header = foca::Header { src, src_incarnation: 0, dst, message };
         postcard::to_allocvec(&header).unwrap_or_default()
     };

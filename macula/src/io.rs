@@ -56,8 +56,10 @@ impl IoThread {
     pub(crate) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let (quit, ended) = (CancellationToken::new(), CancellationToken::new());
-        let (quits, ends) = (quit.clone(), ended.clone().drop_guard());
+        let quit = CancellationToken::new();
+        let ended = CancellationToken::new();
+        let quits = quit.clone();
+        let ends = ended.clone().drop_guard();
         let thread = std::thread::Builder::new().name("macula-io".into()).spawn(move || {
             runtime.block_on(quits.cancelled());
             drop(runtime);

@@ -62,5 +62,6 @@ pub use reports::{Traffic, TrafficCount};
 
 /// The former name of [`TrafficCount`].
 #[deprecated(note = "use `TrafficCount` instead")]
+#[doc(hidden)]
 pub type Sent = TrafficCount;
 pub use transport::{Faults, MemoryNetwork, NatMapping, Transport};

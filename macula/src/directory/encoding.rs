@@ -36,7 +36,8 @@ impl Metadata {
         let (pairs, _) = self.ends.as_chunks::<2>();
         let mut from = 0;
         pairs.iter().filter_map(move |[middle, end]| {
-            let (middle, end) = (*middle as usize, *end as usize);
+            let middle = *middle as usize;
+            let end = *end as usize;
             let pair = self.text.get(from..middle).zip(self.text.get(middle..end));
             from = end;
             pair

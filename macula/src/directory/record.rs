@@ -131,7 +131,9 @@ impl NodeRecord {
 
     /// Returns a copy with the services replaced.
     pub(crate) fn with_services(&self, services: Vec<ServiceRecord>) -> Self {
-        let (name, tags, addrs) = (self.name.clone(), self.tags.clone(), self.addrs.clone());
+        let name = self.name.clone();
+        let tags = self.tags.clone();
+        let addrs = self.addrs.clone();
         Self { name, tags, addrs, services, ..*self }
     }
 

@@ -91,7 +91,8 @@ impl DirectoryReplica {
                 if sealed.record().stamp() <= row.sealed.record().stamp() {
                     return RecordInsertResult::Stale;
                 }
-                (row.sealed, row.was_member) = (sealed, false);
+                row.sealed = sealed;
+                row.was_member = false;
                 self.summary.set(None);
                 RecordInsertResult::Updated
             }
@@ -172,7 +173,8 @@ impl DirectoryReplica {
         let mut gone = Vec::new();
         for (node, row) in &mut self.rows {
             if alive(node) {
-                (row.absent_since, row.was_member) = (None, true);
+                row.absent_since = None;
+                row.was_member = true;
             } else {
                 let since = *row.absent_since.get_or_insert(now);
                 if now.saturating_duration_since(since) >= ABSENCE_TIME {

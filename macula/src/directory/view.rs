@@ -49,7 +49,8 @@ impl View {
         for (id, after) in &changes {
             let before = self.node(id);
             let record = |node: &NodeView| node.record.clone();
-            let (before, after) = (before.and_then(record), after.as_ref().and_then(record));
+            let before = before.and_then(record);
+            let after = after.as_ref().and_then(record);
             let same = match (&before, &after) {
                 (Some(before), Some(after)) => Arc::ptr_eq(before, after),
                 (before, after) => before.is_none() && after.is_none(),
@@ -80,10 +81,11 @@ impl View {
             // The sort is stable and the input consists of two sorted runs, so this is only a
             // merge.
             all.sort_by_key(|provider| provider.node);
-            match all.is_empty() {
-                true => providers.remove(&method),
-                false => providers.insert(method, all.into()),
-            };
+            if all.is_empty() {
+                providers.remove(&method);
+            } else {
+                providers.insert(method, all.into());
+            }
         }
         let mut nodes = Vec::with_capacity(self.nodes.len() + changes.len());
         let mut old = self.nodes.iter().peekable();

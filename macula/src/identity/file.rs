@@ -131,9 +131,13 @@ impl<'a> PrivateFile<'a> {
     /// Atomically replaces the content: after a crash the file has either the old or the new
     /// content.
     pub(crate) fn replace(self, content: &[u8]) -> Result<(), FileError> {
-        disk::replace_with(self.path, content, |_| Ok(()))
-            .map(drop)
-            .map_err(|error| failed("replace", self.path, error))
+        // `next_generation` tells a read-only volume from a denied rename by the action.
+        let mut action = "create";
+        let replaced = disk::replace_with(self.path, content, |_| {
+            action = "replace";
+            Ok(())
+        });
+        replaced.map(drop).map_err(|error| failed(action, self.path, error))
     }
 
     /// Returns the directory that contains the file.

@@ -238,12 +238,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// seconds.
 pub(crate) async fn lock_key_file(path: &Path) -> Result<Option<File>, KeyError> {
     // On Windows a locked file cannot be read, so lock an empty sibling file instead.
-    let file = match cfg!(windows) {
-        true => {
-            let beside = path.with_added_extension("lock");
-            File::options().write(true).create(true).truncate(false).open(beside)
-        }
-        false => File::open(path),
+    let file = if cfg!(windows) {
+        let beside = path.with_added_extension("lock");
+        File::options().write(true).create(true).truncate(false).open(beside)
+    } else {
+        File::open(path)
     };
     let Ok(file) = file else { return Ok(None) };
     let until = Instant::now() + LOCK_TIMEOUT;

@@ -49,7 +49,8 @@ fn certificate(key: &SecretKey) -> Vec<u8> {
     let common_name = sequence(&[&der(0x06, &[0x55, 4, 3]), &der(0x0c, b"macula relay")]);
     let name = sequence(&[&der(0x31, &common_name)]);
     let validity = sequence(&[&der(0x17, b"200101000000Z"), &der(0x18, b"99991231235959Z")]);
-    let (version, serial) = (der(0xa0, &der(0x02, &[2])), der(0x02, &[1]));
+    let version = der(0xa0, &der(0x02, &[2]));
+    let serial = der(0x02, &[1]);
     let signed =
         sequence(&[&version, &serial, &ed25519, &name, &validity, &name, &spki(&key.id())]);
     let signature = der(0x03, &[&[0], &key.sign(&signed)[..]].concat());

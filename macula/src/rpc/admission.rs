@@ -195,7 +195,8 @@ impl Gate {
         flow: Flow,
         left: Duration,
     ) -> Admission {
-        let (gate, arrived) = (Arc::clone(self), Instant::now());
+        let gate = Arc::clone(self);
+        let arrived = Instant::now();
         let enter = move |decision: Result<Observation, Duration>| {
             let observation = match decision {
                 Ok(observation) => Some(observation),

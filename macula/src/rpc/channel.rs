@@ -103,11 +103,10 @@ impl Channel {
                 );
             }
         }
-        let lost = match self.is_done() {
-            true => {
-                RpcError::Unreachable("peer closed the connection before the call arrived".into())
-            }
-            false => RpcError::Disconnected,
+        let lost = if self.is_done() {
+            RpcError::Unreachable("peer closed the connection before the call arrived".into())
+        } else {
+            RpcError::Disconnected
         };
         let lost = self.calls().close(|call| call.end(Err(lost.clone())));
         for (_, waker) in lost {
@@ -182,7 +181,8 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
     /// Rejects a request that exceeds this node's size limit. For an oversized reply, fails the
     /// corresponding call.
     fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation> {
-        let (channel, limit) = (&self.channel, self.channel.server.limits.max_body);
+        let channel = &self.channel;
+        let limit = self.channel.server.limits.max_body;
         let Some(call) = head.too_long_call(limit + FRAME_OVERHEAD) else { return Ok(false) };
         match call {
             Ok(request) => {

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::channel::{Channel, EndedCall, PendingCall};
+use super::response_future::gone;
 use super::{Answer, DeadlineBudget, Phase, Response, RpcError};
 use crate::identity::NodeId;
 use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES};
@@ -43,8 +44,7 @@ pub(super) async fn ready_channel<C: ChannelProvider + ?Sized>(
         return Ok(channel);
     }
     let ready = timeout_at(term.deadline(), channel.link.lane.ready()).await;
-    let gone = |_| RpcError::Unreachable("connection just closed".into());
-    ready.map_err(late)?.map_err(gone)?;
+    ready.map_err(late)?.map_err(|_| gone())?;
     Ok(channel)
 }
 

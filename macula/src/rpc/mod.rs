@@ -50,24 +50,31 @@ pub use streaming_call::{CallInput, ReplyItems, StartInput};
 
 /// The former name of [`DeadlineBudget`].
 #[deprecated(note = "use `DeadlineBudget` instead")]
+#[doc(hidden)]
 pub type Term = DeadlineBudget;
 /// The former name of [`CallControl`].
 #[deprecated(note = "use `CallControl` instead")]
+#[doc(hidden)]
 pub type Lease = CallControl;
 /// The former name of [`DeadlineExtension`].
 #[deprecated(note = "use `DeadlineExtension` instead")]
+#[doc(hidden)]
 pub type Moved = DeadlineExtension;
 /// The former name of [`SentFlag`].
 #[deprecated(note = "use `SentFlag` instead")]
+#[doc(hidden)]
 pub type Sent = SentFlag;
 /// The former name of [`ResponseFuture`].
 #[deprecated(note = "use `ResponseFuture` instead")]
+#[doc(hidden)]
 pub type Calling = ResponseFuture;
 /// The former name of [`HandlerError`].
 #[deprecated(note = "use `HandlerError` instead")]
+#[doc(hidden)]
 pub type Fault = HandlerError;
 /// The former name of [`RpcError`].
 #[deprecated(note = "use `RpcError` instead")]
+#[doc(hidden)]
 pub type Failure = RpcError;
 
 /// A request to one node.

@@ -262,7 +262,8 @@ pub(super) fn register(
     channel.schedule_expiry(term.deadline());
     let request =
         SentRequest { channel, id, term, handed_over: !large, ended: false, has_items: false };
-    let (room, extensions) = (term.room(), term.extensions());
+    let room = term.room();
+    let extensions = term.extensions();
     let message = Message::Request { id, method, key, remaining, room, extensions, headers, body };
     if let Some(sent) = sent {
         sent.now();

@@ -168,12 +168,11 @@ impl RpcError {
 }
 
 fn parted(held_for_dead: &bool) -> &'static str {
-    match held_for_dead {
-        true => {
-            "remote node considered this node dead and closed the connection, which can be \
+    if *held_for_dead {
+        "remote node considered this node dead and closed the connection, which can be \
              reopened"
-        }
-        false => "remote node replaced this connection with another",
+    } else {
+        "remote node replaced this connection with another"
     }
 }
 

@@ -30,7 +30,7 @@ use crate::rpc::admission::Admission;
 use crate::rpc::channel::Channel;
 use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
 use crate::transport::link::ProtocolViolation;
-use crate::util::log_throttle::LogThrottle;
+use crate::util::log_throttle::PeerLogThrottle;
 use crate::wire::{Message, ReplyStatus};
 
 /// Serves incoming requests from all peers. Holds the node's services, limits and counters.
@@ -43,7 +43,7 @@ pub(crate) struct RpcServer {
     /// The number of requests rejected before their method was known.
     pub(crate) refused: AtomicU64,
     /// Rate-limits log lines about peers.
-    pub(super) log: Arc<LogThrottle>,
+    pub(super) log: Arc<PeerLogThrottle>,
     executor: CallSpawner,
     /// Running and queued requests of peers.
     serving: AtomicUsize,
@@ -60,7 +60,7 @@ impl RpcServer {
         limits: Limits,
         services: ServiceTable,
         executor: CallSpawner,
-        log: Arc<LogThrottle>,
+        log: Arc<PeerLogThrottle>,
     ) -> Self {
         Self {
             limits,
@@ -230,9 +230,10 @@ impl Channel {
     /// The rejection status for new requests to this method on this channel, if they are being
     /// rejected.
     fn draining_status(&self, method: u64) -> Option<ReplyStatus> {
-        match self.server.is_draining() && !self.outlasts_drain(method) {
-            true => Some(ReplyStatus::Draining),
-            false => self.going_away(),
+        if self.server.is_draining() && !self.outlasts_drain(method) {
+            Some(ReplyStatus::Draining)
+        } else {
+            self.going_away()
         }
     }
 
@@ -251,8 +252,8 @@ fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
 /// The error with which the service currently rejects calls to this method, if any. If the handler
 /// panics, calls are rejected.
 fn refusal(service: &Service, method: usize) -> Option<HandlerError> {
-    let asked = catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)));
-    asked.unwrap_or(Some(HandlerError::Draining))
+    catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)))
+        .unwrap_or(Some(HandlerError::Draining))
 }
 
 /// All values that [`reason`] returns.

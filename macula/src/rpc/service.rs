@@ -157,7 +157,9 @@ pub struct Method {
 impl Method {
     /// Creates a method whose calls are admitted through `gate`.
     pub fn new(name: impl Into<String>, id: u64, key: [u8; 8], gate: Arc<Gate>) -> Self {
-        let (name, more_keys, polls) = (name.into(), Vec::new(), Arc::default());
+        let name = name.into();
+        let more_keys = Vec::new();
+        let polls = Arc::default();
         Self { name, id, key, more_keys, gate, spawn: false, polls, counters: Arc::default() }
     }
 

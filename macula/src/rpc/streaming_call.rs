@@ -110,7 +110,8 @@ async fn send(
 impl SentRequest {
     /// Resolves when the handler has replied or started streaming.
     fn poll_opened(&mut self, cx: &Context<'_>) -> Poll<(Response, Option<Box<ItemReader>>)> {
-        let (id, items) = (self.id, &self.channel.link.items);
+        let id = self.id;
+        let items = &self.channel.link.items;
         let stream = ItemStreamId { call: id, is_input: false };
         // A lost connection also completes the call.
         if let Poll::Ready(Ok(mut first)) = items.poll_first(stream, cx) {

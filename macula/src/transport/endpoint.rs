@@ -80,11 +80,14 @@ struct ConfigByPath<T> {
 
 impl<T> ConfigByPath<T> {
     fn for_peer(&self, addr: SocketAddr) -> &T {
-        match addr.ip().to_canonical().is_loopback() {
-            true => &self.loopback,
-            false if NodeIdPrefix::at(&addr).is_some() => &self.relayed,
-            false if is_tunnel(&addr) => &self.tunnelled,
-            false => &self.remote,
+        if addr.ip().to_canonical().is_loopback() {
+            &self.loopback
+        } else if NodeIdPrefix::at(&addr).is_some() {
+            &self.relayed
+        } else if is_tunnel(&addr) {
+            &self.tunnelled
+        } else {
+            &self.remote
         }
     }
 
@@ -218,9 +221,10 @@ impl Endpoint {
 
     /// Resolves when the port refuses packets. Stays pending where refusals cannot be detected.
     pub(crate) async fn refused_at(&self, addr: SocketAddr) {
-        match self.is_udp && NodeIdPrefix::at(&addr).is_none() && !is_tunnel(&addr) {
-            true => PortProbe::until_refused(addr).await,
-            false => std::future::pending().await,
+        if self.is_udp && NodeIdPrefix::at(&addr).is_none() && !is_tunnel(&addr) {
+            PortProbe::until_refused(addr).await
+        } else {
+            std::future::pending().await
         }
     }
 
@@ -256,7 +260,8 @@ fn unreachable_reason(own: SocketAddr, addr: SocketAddr) -> Option<String> {
     let any = own.is_ipv6() && own.ip().is_unspecified();
     let name = |is_v4| if is_v4 { "IPv4" } else { "IPv6" };
     (!any && is_v4(own) != is_v4(addr)).then(|| {
-        let (theirs, ours) = (name(is_v4(addr)), name(is_v4(own)));
+        let theirs = name(is_v4(addr));
+        let ours = name(is_v4(own));
         format!(
             "the address is {theirs}, but this node listens on {own}, which is {ours}; \
              listen on `[::]:{}`, which is dual-stack, or make the peer listen on {ours}",

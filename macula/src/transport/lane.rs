@@ -252,7 +252,8 @@ impl LaneSender {
         if !buffer.bytes.is_empty() || buffer.has_chunks() {
             return;
         }
-        (buffer.chunks, buffer.bulk) = (VecDeque::new(), None);
+        buffer.chunks = VecDeque::new();
+        buffer.bulk = None;
         for room in [&mut buffer.bytes, &mut buffer.spare] {
             if room.capacity() > enough {
                 *room = Vec::new();

@@ -425,7 +425,7 @@ impl PeerLink {
             if datagram.is_empty() {
                 continue;
             }
-            self.heard.store(true, Ordering::Relaxed);
+            self.note_heard();
             receiver.datagram(datagram);
         }
         std::future::pending().await

@@ -54,7 +54,8 @@ impl LinuxSocket {
         if self.is_full.swap(true, Ordering::SeqCst) {
             return;
         }
-        let (is_full, has_room) = (Arc::clone(&self.is_full), Arc::clone(&self.has_room));
+        let is_full = Arc::clone(&self.is_full);
+        let has_room = Arc::clone(&self.has_room);
         let copy = self.io.get_ref().try_clone();
         let wait = async move {
             let writable = async { tokio::net::UdpSocket::from_std(copy?)?.writable().await };

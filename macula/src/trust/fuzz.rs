@@ -34,7 +34,8 @@ pub(crate) fn spiffe_ids() -> Vec<Vec<u8>> {
 /// Parses the bytes as one entry, as a digest, and as a file.
 pub(crate) fn revocations(bytes: &[u8]) {
     let in_file = str::from_utf8(bytes).ok().and_then(|text| revocation_file::decode(text).ok());
-    let (verifier, mut set) = (samples::verifier(), RevocationSet::default());
+    let verifier = samples::verifier();
+    let mut set = RevocationSet::default();
     for entry in in_file.iter().flatten().map(|entry| &entry[..]).chain([bytes]) {
         if let Ok(entry) = Entry::verify(entry, &verifier) {
             assert_eq!(entry.revocation.name, "till-7", "a forged revocation was accepted");

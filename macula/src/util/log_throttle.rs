@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use nebula_util::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
@@ -74,57 +75,41 @@ impl LogTopic {
     }
 }
 
-/// Decides which lines are written.
+/// A [`LogThrottle`] for each topic and peer.
 #[derive(Debug, Default)]
-pub(crate) struct LogThrottle(Mutex<BTreeMap<LogTopic, TopicLogBudget>>);
+pub(crate) struct PeerLogThrottle(Mutex<BTreeMap<LogTopic, TopicThrottles>>);
 
-/// Throttle state of one topic.
 #[derive(Debug, Default)]
-struct TopicLogBudget {
-    peers: BTreeMap<LogSubject, PeerLogBudget>,
-    /// The number of suppressed lines about all other peers.
-    others: u64,
+struct TopicThrottles {
+    peers: BTreeMap<LogSubject, LogThrottle>,
+    /// The number of suppressed lines about peers that are not in `peers`.
+    suppressed_untracked: u64,
 }
 
-/// Throttle state of one peer.
-#[derive(Debug)]
-struct PeerLogBudget {
-    /// When the count resets.
-    until: Instant,
-    written: u32,
-    left_out: u64,
-}
-
-impl LogThrottle {
-    /// Returns `None` if the line must be suppressed. Otherwise returns how many lines of this kind
+impl PeerLogThrottle {
+    /// Returns `None` if the line must be suppressed. Otherwise returns how many lines of this topic
     /// were suppressed since the last written line, counting this peer and untracked peers.
-    pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject, now: Instant) -> Option<u64> {
-        let mut kinds = self.0.lock();
-        let kind_lines = kinds.entry(kind).or_default();
-        if let Some(lines) = kind_lines.peers.get_mut(&who) {
-            if now < lines.until && lines.written < kind.max_per_peer() {
-                lines.written += 1;
-                return Some(std::mem::take(&mut kind_lines.others));
-            }
-            if now < lines.until {
-                lines.left_out += 1;
-                return None;
-            }
-        } else if kind_lines.peers.len() >= kind.max_peers() {
-            let others = &mut kind_lines.others;
-            kind_lines.peers.retain(|_, lines| {
-                let over = lines.until <= now;
-                *others += if over { lines.left_out } else { 0 };
-                !over
-            });
-            if kind_lines.peers.len() >= kind.max_peers() {
-                kind_lines.others += 1;
+    pub(crate) fn may_log(
+        &self,
+        topic: LogTopic,
+        subject: LogSubject,
+        now: Instant,
+    ) -> Option<u64> {
+        let mut topics = self.0.lock();
+        let TopicThrottles { peers, suppressed_untracked } = topics.entry(topic).or_default();
+        if peers.len() >= topic.max_peers() && !peers.contains_key(&subject) {
+            let expired = peers.extract_if(.., |_, throttle| throttle.is_expired(now));
+            *suppressed_untracked +=
+                expired.map(|(_, throttle)| throttle.suppressed()).sum::<u64>();
+            if peers.len() >= topic.max_peers() {
+                *suppressed_untracked += 1;
                 return None;
             }
         }
-        let lines = PeerLogBudget { until: now + THROTTLE_WINDOW, written: 1, left_out: 0 };
-        let own = kind_lines.peers.insert(who, lines).map_or(0, |lines| lines.left_out);
-        Some(own + std::mem::take(&mut kind_lines.others))
+        let throttle = peers
+            .entry(subject)
+            .or_insert_with(|| LogThrottle::new(topic.max_per_peer(), THROTTLE_WINDOW));
+        Some(throttle.may_log(now)? + std::mem::take(suppressed_untracked))
     }
 }
 
@@ -139,7 +124,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_writes_one_line_a_minute_per_peer_and_counts_omitted_ones() {
-        let (throttle, start) = (LogThrottle::default(), Instant::now());
+        let (throttle, start) = (PeerLogThrottle::default(), Instant::now());
         let say =
             |kind, who, seconds| throttle.may_log(kind, who, start + Duration::from_secs(seconds));
         assert_eq!(say(LogTopic::Refused, at(1), 0), Some(0));
@@ -156,7 +141,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_allows_eight_lines_a_minute_about_a_node_that_comes_up() {
-        let (throttle, now) = (LogThrottle::default(), Instant::now());
+        let (throttle, now) = (PeerLogThrottle::default(), Instant::now());
         let lines = (0..20).filter_map(|_| throttle.may_log(LogTopic::Up, at(1), now)).count();
         assert_eq!(lines, 8);
         assert_eq!(throttle.may_log(LogTopic::Up, at(1), now + THROTTLE_WINDOW), Some(12));
@@ -164,7 +149,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_limits_lines_of_one_kind_when_many_peers_cause_them() {
-        let (throttle, start) = (LogThrottle::default(), Instant::now());
+        let (throttle, start) = (PeerLogThrottle::default(), Instant::now());
         let (mut lines, mut left_out) = (0, 0);
         // A hundred new peers per second for ten minutes, with one event each.
         for n in 0..60_000 {

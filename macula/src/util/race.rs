@@ -21,7 +21,8 @@ pub(crate) async fn race<T, E>(
     head_start: Duration,
     fallback: impl Future<Output = Result<T, E>>,
 ) -> Raced<T, E> {
-    let (mut first, mut fallback) = (pin!(first), pin!(fallback));
+    let mut first = pin!(first);
+    let mut fallback = pin!(fallback);
     let outcome = match timeout(head_start, &mut first).await {
         Ok(outcome) => outcome,
         Err(_) => tokio::select! {

@@ -93,9 +93,10 @@ impl FrameDecoder {
 
     fn length(&self, prefix: [u8; LENGTH_PREFIX_BYTES]) -> Result<usize, WireError> {
         let length = u32::from_le_bytes(prefix) as usize;
-        match length > self.limit {
-            true => Err(WireError::FrameTooLong { length, limit: self.limit }),
-            false => Ok(length),
+        if length > self.limit {
+            Err(WireError::FrameTooLong { length, limit: self.limit })
+        } else {
+            Ok(length)
         }
     }
 

@@ -77,7 +77,8 @@ impl Headers {
     pub fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         check(key, value)?;
         let size = |key: &str, value: &str| LENGTH_FIELDS_BYTES + key.len() + value.len();
-        let (mut count, mut bytes) = (1, size(key, value));
+        let mut count = 1;
+        let mut bytes = size(key, value);
         for (key, value) in self.without(key) {
             count += 1;
             bytes += size(key, value);
@@ -152,11 +153,12 @@ impl Headers {
             return None;
         }
         let block = std::str::from_utf8(block).ok()?;
-        let (mut entries, mut last) = (HeaderBlockIter(block), "");
+        let mut entries = HeaderBlockIter(block);
+        let mut last = "";
         for count in 1.. {
             let (key, value) = entries.next()?;
-            // Keys are never empty, so the first key also sorts after the initial empty string.
-            if count > MAX_HEADERS || check(key, value).is_err() || !follows(key, last) {
+            // Strict order rules out duplicates. Keys are never empty, so the first one passes too.
+            if count > MAX_HEADERS || check(key, value).is_err() || key <= last {
                 return None;
             }
             last = key;
@@ -236,11 +238,6 @@ fn put(block: &mut String, key: &str, value: &str) {
     block.push(seven(value.len() >> 7));
     block.push_str(key);
     block.push_str(value);
-}
-
-/// Whether `key` sorts strictly after `last`, which also rules out duplicates.
-fn follows(key: &str, last: &str) -> bool {
-    key > last
 }
 
 fn check(key: &str, value: &str) -> Result<(), HeaderError> {

@@ -111,8 +111,11 @@ impl LinkMessage {
     pub(super) fn decode(kind: u8, mut fields: FieldReader) -> Result<Self, WireError> {
         let message = match kind {
             OFFER => {
-                let (socket, port, flags) = (fields.varint()?, fields.u16()?, fields.u8()?);
-                let (has_tcp, has_unix) = (flags & 1 != 0, flags & 2 != 0);
+                let socket = fields.varint()?;
+                let port = fields.u16()?;
+                let flags = fields.u8()?;
+                let has_tcp = flags & 1 != 0;
+                let has_unix = flags & 2 != 0;
                 if flags > 3 {
                     return Err(WireError::BadField);
                 }

@@ -132,9 +132,10 @@ impl Message {
         match self {
             Self::Request { id, method, key, remaining, room, extensions, headers, body } => {
                 out.reserve(HEAD + headers.block().len() + body.len());
-                out.put_u8(match headers.is_empty() {
-                    true => kind::REQUEST,
-                    false => kind::REQUEST_WITH_HEADERS,
+                out.put_u8(if headers.is_empty() {
+                    kind::REQUEST
+                } else {
+                    kind::REQUEST_WITH_HEADERS
                 });
                 put_varint(out, *id);
                 out.put_u64_le(*method);
@@ -147,10 +148,7 @@ impl Message {
             }
             Self::Reply { id, load, status, headers, body } => {
                 out.reserve(HEAD + headers.block().len() + body.len());
-                out.put_u8(match headers.is_empty() {
-                    true => kind::REPLY,
-                    false => kind::REPLY_WITH_HEADERS,
-                });
+                out.put_u8(if headers.is_empty() { kind::REPLY } else { kind::REPLY_WITH_HEADERS });
                 put_varint(out, *id);
                 out.put_u16_le(*load);
                 status.encode(out);
@@ -194,9 +192,10 @@ impl Message {
                 out.put_u8(kind::STREAM_REPLY);
                 put_varint(out, *call);
                 out.put_u8((*state == StreamReplyState::Aborted).into());
-                match headers.is_empty() {
-                    true => out.put_u8(0),
-                    false => put_headers(out, headers),
+                if headers.is_empty() {
+                    out.put_u8(0);
+                } else {
+                    put_headers(out, headers);
                 }
                 out.extend_from_slice(items);
             }
@@ -280,8 +279,11 @@ impl Message {
         let kind = fields.u8()?;
         let message = match kind {
             kind::REQUEST | kind::REQUEST_WITH_HEADERS => {
-                let (id, method, key) = (fields.varint()?, fields.u64()?, fields.array()?);
-                let (remaining, room) = (fields.micros()?, fields.micros()?);
+                let id = fields.varint()?;
+                let method = fields.u64()?;
+                let key = fields.array()?;
+                let remaining = fields.micros()?;
+                let room = fields.micros()?;
                 let extensions = fields.varint()?.try_into().map_err(|_| WireError::BadField)?;
                 let headers = match kind {
                     kind::REQUEST => Headers::new(),
@@ -300,7 +302,8 @@ impl Message {
                 });
             }
             kind::REPLY | kind::REPLY_WITH_HEADERS => {
-                let (id, load) = (fields.varint()?, fields.u16()?);
+                let id = fields.varint()?;
+                let load = fields.u16()?;
                 let status = ReplyStatus::decode(&mut fields)?;
                 let headers = match kind {
                     kind::REPLY => Headers::new(),

@@ -28,9 +28,10 @@ async fn receives_done(reads: bool) -> bool {
     let mut head = [0; 6];
     reply.read_exact(&mut head).await.unwrap();
     assert_eq!(head[4..], [REPLY, 1]);
-    match reads {
-        true => drop(reply.read_to_end(2 * LONG).await.unwrap()),
-        false => reply.stop(0_u32.into()).unwrap(),
+    if reads {
+        drop(reply.read_to_end(2 * LONG).await.unwrap())
+    } else {
+        reply.stop(0_u32.into()).unwrap()
     }
     expect_open(&mut lane).await;
     while victim.mesh.serving() > 0 {

@@ -190,11 +190,12 @@ pub(crate) fn tls(key: &SecretKey, shows_key: bool) -> rustls::ClientConfig {
         .unwrap()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate));
-    let mut config = match shows_key {
-        true => config.with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+    let mut config = if shows_key {
+        config.with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
             Arc::new(CertifiedKey::new(vec![spki], signer)),
-        ))),
-        false => config.with_no_client_auth(),
+        )))
+    } else {
+        config.with_no_client_auth()
     };
     config.alpn_protocols = vec![b"macula/1".to_vec()];
     config.enable_sni = false;

@@ -30,10 +30,12 @@ impl MeanHoldTime {
     pub fn add(&self, held: Duration) {
         let held = u64::try_from(held.as_nanos()).unwrap_or(u64::MAX).max(1);
         let samples = (self.samples.load(Relaxed) + 1).min(SMOOTHING);
-        let (known, part) = (self.mean.load(Relaxed), u64::from(samples));
-        let next = match held >= known {
-            true => known + (held - known).div_ceil(part),
-            false => known - (known - held).div_ceil(part),
+        let known = self.mean.load(Relaxed);
+        let part = u64::from(samples);
+        let next = if held >= known {
+            known + (held - known).div_ceil(part)
+        } else {
+            known - (known - held).div_ceil(part)
         };
         self.mean.store(next.max(1), Relaxed);
         self.samples.store(samples, Relaxed);

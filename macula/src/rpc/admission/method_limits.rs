@@ -40,7 +40,8 @@ pub(super) enum Limited {
 impl MethodLimits {
     pub(super) fn new(max_queued: usize) -> Arc<Self> {
         let [engaged, congested, queued] = Default::default();
-        let (origin, limiters) = (Instant::now(), Mutex::default());
+        let origin = Instant::now();
+        let limiters = Mutex::default();
         Arc::new(Self { origin, max_queued, limiters, engaged, congested, queued })
     }
 
@@ -80,7 +81,8 @@ impl MethodLimits {
     }
 
     pub(super) fn arrive(self: &Arc<Self>, flow: Flow, left: Duration) -> Limited {
-        let ((sender, decision), method) = (oneshot::channel(), flow.method);
+        let (sender, decision) = oneshot::channel();
+        let method = flow.method;
         // If the call is gone, dropping its observation frees the slot.
         let waiter = || Box::new(move |decision| drop(sender.send(decision))) as Waiter;
         match self.update(method, |limiter, now| limiter.arrive(now, flow, left, waiter)) {
@@ -109,7 +111,8 @@ impl MethodLimits {
         let mut limiters = self.limiters.lock();
         let limiter = limiters.entry(method).or_insert_with(|| Limiter::new(self.max_queued));
         // Reading the clock under the lock keeps the limiter's time monotonic.
-        let (before, now) = (state(limiter), self.origin.elapsed());
+        let before = state(limiter);
+        let now = self.origin.elapsed();
         let result = change(limiter, now);
         let decided = Vec::from_iter(std::iter::from_fn(|| limiter.decided(now)));
         let totals = [&self.engaged, &self.congested, &self.queued];

@@ -113,7 +113,8 @@ impl Gate {
 
     /// Records that some call is rejected. Returns whether the overload is sustained.
     fn note_shedding(&self) -> bool {
-        let (mut shedding, now) = (self.shedding.lock(), Instant::now());
+        let mut shedding = self.shedding.lock();
+        let now = Instant::now();
         let ongoing = shedding.filter(|(_, last)| now - *last < SUSTAINED_UNTIL);
         let (first, last) = ongoing.unwrap_or((now, now));
         *shedding = Some((first, now));

@@ -86,11 +86,11 @@ impl<T> CallSlots<T> {
         let capacity = (capacity as u64).min((1 << WAITING_BITS) - 1);
         let mut counts = self.counts.load(SeqCst);
         loop {
-            let (next, free) = match running(counts) < self.capacity {
-                true => (after_taking(counts), true),
-                false if waiting(counts) >= capacity => return QueueOutcome::Full,
-                false => (counts + ONE_WAITING, false),
-            };
+            let free = running(counts) < self.capacity;
+            if !free && waiting(counts) >= capacity {
+                return QueueOutcome::Full;
+            }
+            let next = if free { after_taking(counts) } else { counts + ONE_WAITING };
             match self.counts.compare_exchange(counts, next, SeqCst, SeqCst) {
                 Ok(_) if free => return QueueOutcome::Free,
                 Ok(_) => break,

@@ -17,7 +17,8 @@ use crate::wire::{Message, ReplyStatus};
 
 /// Tolerated difference between the caller's deadline and the local deadline.
 const DEADLINE_TOLERANCE: Duration = Duration::from_secs(5);
-/// Interval for polling whether all calls have finished.
+/// Interval for polling whether all calls have finished, only while a connection closes. Idleness has
+/// no event: it combines four counts, and notifying at their changes would slow down every call.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// State of a graceful close.
@@ -46,10 +47,10 @@ impl Channel {
     /// the request, so that [`finish`](Self::finish) cannot miss the request.
     pub(in crate::rpc) fn going_away(&self) -> Option<ReplyStatus> {
         let held_for_dead = || self.go_away.held_for_dead.load(Ordering::SeqCst);
-        self.go_away.begun.load(Ordering::SeqCst).then(|| match held_for_dead() {
-            true => ReplyStatus::HeldForDead,
-            false => ReplyStatus::Replaced,
-        })
+        self.go_away
+            .begun
+            .load(Ordering::SeqCst)
+            .then(|| if held_for_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced })
     }
 
     /// Records that a started request finished without a reply: its `deadline` passed, or the peer

@@ -25,7 +25,7 @@ use crate::transport::admission;
 use crate::transport::endpoint::Endpoint;
 use crate::trust::policy::TrustPolicy;
 use crate::trust::store::TrustStore;
-use crate::util::log_throttle::LogThrottle;
+use crate::util::log_throttle::PeerLogThrottle;
 use crate::wire::{Introduction, Message};
 use crate::{Limits, MemoryNetwork};
 
@@ -91,7 +91,7 @@ impl Peer {
                 limits,
                 services,
                 CallSpawner::default(),
-                Arc::<LogThrottle>::default(),
+                Arc::<PeerLogThrottle>::default(),
             )),
             key,
         }

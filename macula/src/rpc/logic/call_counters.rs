@@ -175,8 +175,8 @@ fn bucket_index(took: Duration) -> usize {
 }
 
 fn bucket_midpoint(bucket: usize) -> Duration {
-    let (doublings, within) =
-        (bucket / BUCKETS_PER_DOUBLING, (bucket % BUCKETS_PER_DOUBLING) as u64);
+    let doublings = bucket / BUCKETS_PER_DOUBLING;
+    let within = (bucket % BUCKETS_PER_DOUBLING) as u64;
     let nanos = match doublings {
         0 => within * 1000 + 500,
         _ => {

@@ -125,7 +125,8 @@ impl IncomingCall {
         let last_turn = deadline - rejection_margin(left, self.channel.link.last_round_trip());
         let owned = Arc::clone(service);
         let call = self.timed(service, incoming.method, false, |call| async move {
-            let (control, drains) = (call.control.clone(), call.channel.server.drains.clone());
+            let control = call.control.clone();
+            let drains = call.channel.server.drains.clone();
             let method = owned.methods.get(incoming.method);
             tokio::select! {
                 // If the call terminates just as it gets a permit, the handler does not run.

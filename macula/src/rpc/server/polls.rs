@@ -153,23 +153,26 @@ pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, g
     if !is_news {
         return;
     }
-    let (service, method) = (&service.name, &method.name);
-    match gave_way {
-        _ if is_internal => tracing::debug!(
+    let service = &service.name;
+    let method = &method.name;
+    if is_internal {
+        tracing::debug!(
             target: "macula::rpc::server::polls",
             service,
             method,
             ?took,
             "internal service blocked its thread; the machine may be busy"
-        ),
-        true => tracing::info!(
+        );
+    } else if gave_way {
+        tracing::info!(
             target: "macula::rpc::server::polls",
             service,
             method,
             ?took,
             "handler blocked a thread without awaiting; other calls kept running"
-        ),
-        false => tracing::warn!(
+        );
+    } else {
+        tracing::warn!(
             target: "macula::rpc::server::polls",
             service,
             method,
@@ -178,7 +181,7 @@ pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, g
              including calls to other services; mark the method `#[api(spawn)]` and use a \
              multi-threaded runtime, or move the blocking code into \
              `tokio::task::spawn_blocking`"
-        ),
+        );
     }
 }
 

@@ -81,7 +81,8 @@ impl ItemBuffer {
     /// Moves up to `most` bytes from the front into `chunks`, limited by that slice's length.
     pub(super) fn take(&mut self, most: usize, chunks: &mut [Bytes]) -> usize {
         self.close_last();
-        let (mut taken, mut left) = (0, most);
+        let mut taken = 0;
+        let mut left = most;
         for place in chunks {
             let Some(chunk) = self.chunks.front_mut().filter(|_| left > 0) else { break };
             *place = chunk.split_to(chunk.len().min(left));

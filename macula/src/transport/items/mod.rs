@@ -120,9 +120,14 @@ impl ItemStreams {
     pub(super) fn expect(&self, id: ItemStreamId, allow: impl FnOnce(u32)) {
         let mut state = self.state.lock();
         let reader = Waker::noop().clone();
-        let (first, has_begun, stream, is_aborted) = (None, false, None, false);
-        let fragments = None;
-        let expected = ExpectedItems { reader, first, has_begun, stream, fragments, is_aborted };
+        let expected = ExpectedItems {
+            reader,
+            first: None,
+            has_begun: false,
+            stream: None,
+            fragments: None,
+            is_aborted: false,
+        };
         if let Some(former) = state.receiving.insert(id, expected) {
             state.fragment_bytes -= former.fragments.map_or(0, |it| it.len());
         }

@@ -56,7 +56,8 @@ impl ItemReader {
     }
 
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64) -> Self {
-        let (window, chunks) = (ReceiveWindow::new(credit, Instant::now()), VecDeque::new());
+        let window = ReceiveWindow::new(credit, Instant::now());
+        let chunks = VecDeque::new();
         let frames = FrameDecoder::new(link.items.limit.load(Ordering::Relaxed));
         Self { link, id, window, frames, chunks, stream: None, is_on_lane: false, has_ended: false }
     }
@@ -82,7 +83,8 @@ impl ItemReader {
                 {
                     self.frames.take_rest();
                     self.chunks.clear();
-                    (self.stream, self.is_on_lane) = (None, true);
+                    self.stream = None;
+                    self.is_on_lane = true;
                 }
                 Err(WireError::FrameTooLong { limit, .. }) => {
                     return Poll::Ready(Err(ItemsError::TooLarge { limit }));

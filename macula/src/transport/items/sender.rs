@@ -186,9 +186,10 @@ impl ItemWriter {
         let fits = items.len() as u64 <= ITEM_WINDOW;
         let first = if fits { items.take_all() } else { Bytes::new() };
         self.sent += first.len() as u64;
-        self.state = match self.reply(StreamReplyState::Open, headers, first) {
-            true => ItemWriterState::Unopened,
-            false => ItemWriterState::Failed(ItemsError::Lost),
+        self.state = if self.reply(StreamReplyState::Open, headers, first) {
+            ItemWriterState::Unopened
+        } else {
+            ItemWriterState::Failed(ItemsError::Lost)
         };
     }
 
@@ -214,7 +215,8 @@ impl ItemWriter {
     /// Queues these chunks on the lane as one fragment.
     fn push_fragment(&mut self, chunks: &[Bytes]) {
         let length = chunks.iter().map(Bytes::len).sum();
-        let (id, follows_stream) = (self.id, self.has_moved);
+        let id = self.id;
+        let follows_stream = self.has_moved;
         let head = LinkMessage::ItemFragment { id, follows_stream, bytes: Bytes::new() };
         let frame = std::iter::once(head.frame(length)).chain(chunks.iter().cloned()).collect();
         self.sent += length as u64;

@@ -41,7 +41,8 @@ struct LargeFrame {
 impl LargeFrame {
     /// Appends the next fragment to `out`, and returns the number of the frame's bytes in it.
     fn take(&mut self, fragment: &LinkMessage, out: &mut VecDeque<Bytes>) -> usize {
-        let (start, mut left) = (out.len(), FRAGMENT);
+        let start = out.len();
+        let mut left = FRAGMENT;
         while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= left) {
             left -= chunk.len();
             out.push_back(chunk);

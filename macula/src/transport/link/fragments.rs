@@ -201,7 +201,8 @@ impl PeerLink {
         };
         frame.append(&bytes)?;
         if is_abandoned {
-            (frame.missing, frame.content) = (0, None);
+            frame.missing = 0;
+            frame.content = None;
         }
         self.keep_or_dispatch(frame, partial, receiver)
     }

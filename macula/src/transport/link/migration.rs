@@ -152,8 +152,8 @@ impl PeerLink {
         receiver: &R,
         turns: &Turns,
     ) -> Result<(), ProtocolViolation> {
-        let (mut frames, mut lane) =
-            (FrameDecoder::new(limits::LANE_FRAME), IncomingLane::default());
+        let mut frames = FrameDecoder::new(limits::LANE_FRAME);
+        let mut lane = IncomingLane::default();
         let mut since_yield = 0;
         let mut quic = WakeFilter::default();
         loop {

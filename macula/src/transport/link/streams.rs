@@ -96,7 +96,9 @@ impl PeerLink {
                     if let Some(limit) = higher_limit.take() {
                         self.connection.set_max_concurrent_uni_streams(limit);
                     }
-                    let (link, receiver, first) = (self.clone(), receiver.clone(), first.clone());
+                    let link = self.clone();
+                    let receiver = receiver.clone();
+                    let first = first.clone();
                     streams.spawn(async move {
                         if let Err(violation) = link.read_stream(stream, &*receiver).await {
                             // Only the first violation matters.
@@ -123,7 +125,7 @@ impl PeerLink {
             let Ok(Ok(Some(chunk))) = tokio::time::timeout(limits::BODY_TIMEOUT, read).await else {
                 return Ok(());
             };
-            self.heard.store(true, Ordering::Relaxed);
+            self.note_heard();
             frames.push(chunk.bytes);
             if frames.len() < HEAD_BYTES {
                 continue;

@@ -178,11 +178,12 @@ pub(super) struct SimulatedPath {
 
 impl SimulatedPath {
     pub(super) fn new(seed: u64, from: SocketAddr, to: SocketAddr) -> Self {
-        let rng = |what| {
+        let seeded_rng = |what| {
             let name = format!("{seed} {from} {to} {what}");
             StdRng::from_seed(blake3::hash(name.as_bytes()).into())
         };
-        let (rng, outage_rng) = (rng("datagrams"), rng("outages"));
+        let rng = seeded_rng("datagrams");
+        let outage_rng = seeded_rng("outages");
         Self { rng, in_burst: false, outage: None, outage_rng, free: None }
     }
 
@@ -227,7 +228,8 @@ impl SimulatedPath {
         // After a long idle period, the path's state is independent of its previous state.
         let forgotten = bad.saturating_add(good).saturating_mul(MAX_SIMULATED_OUTAGES);
         if now.saturating_duration_since(until) > forgotten {
-            (out, until) = (false, after(now, draw(good)));
+            out = false;
+            until = after(now, draw(good));
         }
         while until <= now {
             out = !out;

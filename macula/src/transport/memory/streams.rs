@@ -82,11 +82,13 @@ impl MemoryNetwork {
             self.until_open(direction).await;
             self.travel(direction).await;
         }
-        let ((near, near_end), (far, far_end)) = (duplex(BUFFER), duplex(BUFFER));
+        let (near, near_end) = duplex(BUFFER);
+        let (far, far_end) = duplex(BUFFER);
         listener.send((far, from)).or(Err(ErrorKind::ConnectionRefused))?;
-        let ((near_reader, near_writer), (far_reader, far_writer)) =
-            (split(near_end), split(far_end));
-        let (network, reset) = (self.clone(), self.state.lock().tcp_reset.clone());
+        let (near_reader, near_writer) = split(near_end);
+        let (far_reader, far_writer) = split(far_end);
+        let network = self.clone();
+        let reset = self.state.lock().tcp_reset.clone();
         let forward_bytes = async move {
             tokio::select! {
                 () = network.forward_bytes((from, to), near_reader, far_writer) => {}

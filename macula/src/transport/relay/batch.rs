@@ -55,7 +55,8 @@ pub(super) fn packet_batches(buf: &[u8], info: &RecvMeta) -> Vec<PacketBatch> {
     let mut runs: Vec<PacketBatch> = Vec::new();
     let mut start = 0;
     for datagram in buf.get(..info.len).unwrap_or_default().chunks(info.stride.max(1)) {
-        let (kind, end) = (PacketKind::classify(datagram), start + datagram.len());
+        let kind = PacketKind::classify(datagram);
+        let end = start + datagram.len();
         match runs.last_mut() {
             Some(run) if run.kind == kind => run.range.end = end,
             _ => runs.push(PacketBatch { kind, range: start..end }),
@@ -67,13 +68,15 @@ pub(super) fn packet_batches(buf: &[u8], info: &RecvMeta) -> Vec<PacketBatch> {
 
 /// Strips the relay headers and compacts the packets in place. Returns their total length.
 pub(super) fn remove_headers(packets: &mut [u8], stride: usize) -> usize {
-    let (mut from, mut to) = (0, 0);
+    let mut from = 0;
+    let mut to = 0;
     while from < packets.len() {
         let end = (from + stride).min(packets.len());
         let packet = from + HEADER_BYTES..end;
         let length = packet.len();
         packets.copy_within(packet, to);
-        (from, to) = (end, to + length);
+        from = end;
+        to = to + length;
     }
     to
 }

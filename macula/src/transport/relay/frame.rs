@@ -102,7 +102,8 @@ impl<'a> RelayFrame<'a> {
                     std::net::IpAddr::V4(ip) => ip.to_ipv6_mapped(),
                     std::net::IpAddr::V6(ip) => ip,
                 };
-                let (ip, port) = (ip.octets(), addr.port().to_le_bytes());
+                let ip = ip.octets();
+                let port = addr.port().to_le_bytes();
                 [&[ADDR_REPLY], &token[..], &ip, &port].concat()
             }
         }

@@ -107,7 +107,8 @@ impl RelaySocket {
         segment_size: Option<usize>,
         ecn: Option<quinn::udp::EcnCodepoint>,
     ) -> io::Result<()> {
-        let (destination, src_ip) = (self.udp_addr(to.remote), to.local);
+        let destination = self.udp_addr(to.remote);
+        let src_ip = to.local;
         self.udp.try_send(&Transmit { destination, ecn, contents, segment_size, src_ip })
     }
 

@@ -85,7 +85,8 @@ impl SocketConfig {
             Ok(tcp) => (tcp, None),
             Err(error) => (None, Some(error)),
         };
-        let (has_tcp, has_unix) = (tcp.is_some(), unix.is_some());
+        let has_tcp = tcp.is_some();
+        let has_unix = unix.is_some();
         let accept = move |stream: io::Result<Stream>| {
             async move { self.accept_tls(link, socket, stream?).await }.boxed()
         };
@@ -222,8 +223,8 @@ async fn authenticate(
     transport: Transport,
     mut stream: Stream,
 ) -> io::Result<Socket> {
-    let (dialler, listener) =
-        (link.export(DIALLER_LABEL, number)?, link.export(LISTENER_LABEL, number)?);
+    let dialler = link.export(DIALLER_LABEL, number)?;
+    let listener = link.export(LISTENER_LABEL, number)?;
     for (proof, is_own) in [(dialler, link.dialled), (listener, !link.dialled)] {
         if is_own {
             stream.write_all(proof.as_bytes()).await?;

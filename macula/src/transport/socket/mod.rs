@@ -176,7 +176,8 @@ impl SocketSlot {
     /// Finishes a negotiation, and hands its socket to the link's task.
     pub(super) fn end_negotiation(&self, socket: Option<Socket>) {
         let mut state = self.state.lock();
-        (state.is_negotiating, state.offer.1) = (false, None);
+        state.is_negotiating = false;
+        state.offer.1 = None;
         let Some(Socket { number, transport, stream }) = socket else { return };
         let (received, acked, end) = Default::default();
         let progress = Arc::new(SocketProgress { number, transport, received, acked, end });
@@ -215,7 +216,8 @@ impl SocketSlot {
     pub(super) fn on_left(&self, number: u64, reason: SocketEnd) {
         let mut state = self.state.lock();
         if state.current.take_if(|current| current.number == number).is_some() {
-            (state.reader, state.ended) = (None, Some(reason));
+            state.reader = None;
+            state.ended = Some(reason);
             self.is_open.store(false, Relaxed);
         }
     }

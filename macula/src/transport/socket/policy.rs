@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use nebula_util::backoff::Backoff;
+
 /// The longest minimum RTT at which a socket is offered. On longer paths the CPU time is a small
 /// part of a call, and QUIC recovers better from loss.
 pub(crate) const MAX_ROUND_TRIP: Duration = Duration::from_millis(5);
@@ -17,8 +19,9 @@ const IDLE_LOAD: u64 = BUSY_LOAD / 10;
 const IDLE_SECONDS: u8 = 5;
 /// The policy advances with the health checks, every 50 ms.
 const TICKS_PER_SECOND: u8 = 20;
-/// The backoff between offers doubles from 1 s up to this many seconds.
-const MAX_BACKOFF_SECONDS: u8 = 32;
+/// The backoff between offers, and the level at which it reaches its maximum.
+const OFFER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
+const MAX_BACKOFF_LEVEL: u32 = 6;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SocketState {
@@ -39,9 +42,9 @@ pub(super) struct SocketPolicy {
     load: u64,
     ticks: u8,
     idle_seconds: u8,
-    /// The last backoff in seconds. Each second with an open socket halves it.
-    backoff: u8,
-    ticks_until_offer: u16,
+    /// Raised by each offer, and lowered by each second with an open socket. Level 0 has no delay.
+    backoff_level: u32,
+    ticks_until_offer: u64,
 }
 
 impl SocketPolicy {
@@ -56,20 +59,25 @@ impl SocketPolicy {
                 if self.ticks_until_offer > 0 || load < BUSY_LOAD {
                     return None;
                 }
-                self.backoff = (self.backoff * 2).clamp(1, MAX_BACKOFF_SECONDS);
-                self.ticks_until_offer = u16::from(self.backoff) * u16::from(TICKS_PER_SECOND);
+                self.set_backoff_level(self.backoff_level + 1);
                 self.idle_seconds = 0;
                 Some(SocketAction::Offer)
             }
             SocketState::Open if self.ticks == 0 => {
-                self.backoff /= 2;
-                self.ticks_until_offer = u16::from(self.backoff) * u16::from(TICKS_PER_SECOND);
+                self.set_backoff_level(self.backoff_level.saturating_sub(1));
                 self.idle_seconds =
                     if load < IDLE_LOAD { self.idle_seconds.saturating_add(1) } else { 0 };
                 (self.idle_seconds >= IDLE_SECONDS).then_some(SocketAction::Close)
             }
             SocketState::Open | SocketState::Negotiating => None,
         }
+    }
+
+    fn set_backoff_level(&mut self, level: u32) {
+        self.backoff_level = level.min(MAX_BACKOFF_LEVEL);
+        let delay =
+            level.checked_sub(1).map_or(Duration::ZERO, |retries| OFFER_BACKOFF.delay(retries));
+        self.ticks_until_offer = delay.as_secs() * u64::from(TICKS_PER_SECOND);
     }
 }
 

@@ -183,7 +183,8 @@ impl SocketWriter {
     }
 
     fn push_ack(&mut self) {
-        (self.reported, self.is_ack_due) = (self.progress.received.load(Relaxed), false);
+        self.reported = self.progress.received.load(Relaxed);
+        self.is_ack_due = false;
         self.unwritten.push_back(LinkMessage::Ack { offset: self.reported }.frame(0));
     }
 
@@ -192,7 +193,8 @@ impl SocketWriter {
         let acked = self.progress.acked.load(Relaxed).min(self.sent);
         if acked > self.acked {
             advance(&mut self.retained, (acked - self.acked) as usize);
-            (self.acked, self.stalled_ticks) = (acked, 0);
+            self.acked = acked;
+            self.stalled_ticks = 0;
         }
     }
 
@@ -239,7 +241,8 @@ impl SocketWriter {
                 self.next_heartbeat = now + HEARTBEAT;
                 self.heartbeat(quic)?;
             }
-            (self.is_ack_due, self.is_ticking) = (is_active, is_active);
+            self.is_ack_due = is_active;
+            self.is_ticking = is_active;
             let next = if is_active { now + TICK } else { self.next_heartbeat };
             self.timer.as_mut().reset(next);
         }

@@ -78,9 +78,11 @@ impl TunnelListener {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit =
             permit.map_err(|_| io::Error::other(format!("limit of {TUNNELS} tunnels reached")))?;
-        let (socket, tls) = (Arc::clone(&self.socket), self.tls.clone());
+        let socket = Arc::clone(&self.socket);
+        let tls = self.tls.clone();
         let serve = async move {
-            let (began, time) = (Instant::now(), socket.limits.admission_timeout);
+            let began = Instant::now();
+            let time = socket.limits.admission_timeout;
             // Boxed, so that an open tunnel does not retain the memory of its handshake.
             match timeout(time, upgrade(&socket, &tls, stream, peer).boxed()).await {
                 Ok(Ok((open, stream))) => {

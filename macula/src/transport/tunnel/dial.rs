@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::backoff::Backoff;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -24,10 +25,8 @@ use super::{TunnelId, http, websocket};
 use crate::identity::tunnel_tls;
 use crate::util::race::{Raced, race};
 
-/// Initial and maximum reconnect backoff: the minimum time between a tunnel's connections, which
-/// doubles after each failure.
-const RECONNECT_INTERVAL: (Duration, Duration) =
-    (Duration::from_millis(500), Duration::from_secs(4));
+/// The minimum time between a tunnel's connections, which doubles after each failure.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 /// A TCP port at which a relay may listen.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -49,9 +48,10 @@ impl TunnelTarget {
 
 impl fmt::Display for TunnelTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }
@@ -99,7 +99,8 @@ impl TunnelSocket {
         target: &TunnelTarget,
     ) -> io::Result<(SocketAddr, BoxFuture<'static, ()>)> {
         let first = self.connect(target, None).await?;
-        let (open, target) = (self.open(first.handshake.id, first.peer), target.clone());
+        let open = self.open(first.handshake.id, first.peer);
+        let target = target.clone();
         let addr = open.tunnel.addr;
         let run = async move {
             tokio::select! {
@@ -137,7 +138,8 @@ impl TunnelSocket {
                 let late = move |_| Err(io::Error::other(format!("timed out after {time:?}")));
                 upgraded.map(move |done| done.unwrap_or_else(late)).boxed()
             };
-            let (proxy, is_usable) = (self.proxy(&target.host), AtomicBool::new(false));
+            let proxy = self.proxy(&target.host);
+            let is_usable = AtomicBool::new(false);
             let (name, proxied) = match &proxy {
                 Ok(None) => return attempt(Route::Direct).await,
                 Ok(Some(proxy)) => (proxy.to_string(), attempt(Route::Proxy(proxy, &is_usable))),
@@ -267,13 +269,13 @@ impl OpenTunnel {
     /// QUIC continues if reconnection is fast enough.
     async fn keep_connected(&self, first: Connected, target: &TunnelTarget) {
         let handshake = first.handshake;
-        let (mut connected, mut interval) = (Ok(first), RECONNECT_INTERVAL.0);
+        let mut connected = Ok(first);
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
-            interval = match connected {
-                Ok(_) => RECONNECT_INTERVAL.0,
-                Err(_) => (interval * 2).min(RECONNECT_INTERVAL.1),
-            };
-            let next = Instant::now() + interval;
+            if connected.is_ok() {
+                backoff.reset();
+            }
+            let next = Instant::now() + backoff.next_delay();
             let error = match connected {
                 Ok(connected) => self.carry(connected.stream).await,
                 Err(error) => error,

@@ -223,7 +223,8 @@ impl Inbox {
 /// Moves the first datagram into `buf`, followed by any of equal length that fit. Returns the total
 /// length and the stride. An oversized first datagram is truncated, as by the kernel.
 fn fill(buf: &mut [u8], datagrams: &mut Bytes) -> (usize, usize) {
-    let (mut len, mut stride) = (0, 0);
+    let mut len = 0;
+    let mut stride = 0;
     while let Some((datagram, rest)) = first_datagram(datagrams) {
         if len == 0 {
             stride = datagram.len().min(buf.len());

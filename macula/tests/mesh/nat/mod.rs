@@ -218,9 +218,10 @@ async fn hole_punching_is_rare_while_idle_and_prompt_after_calls() {
         world.network.heal();
         sleep(100 * SECOND).await;
         assert!(matches!(a.path(&b.id()), Some(PeerPath::Relayed(_))));
-        match makes_calls {
-            true => drop(call_for(7 * SECOND, &a, &b).await),
-            false => sleep(210 * SECOND).await,
+        if makes_calls {
+            drop(call_for(7 * SECOND, &a, &b).await)
+        } else {
+            sleep(210 * SECOND).await
         }
         assert!(is_direct(&a, &b), "{makes_calls}");
         [&a, &b, &world.relays[0]].into_iter().for_each(Mesh::abort);

@@ -23,7 +23,8 @@ impl IncomingCall {
         }
         // Before the reply, or the caller's next call could be rejected because of this one.
         drop(permit);
-        let (headers, tail) = (self.control.end(), self.control.take_reply_tail());
+        let headers = self.control.end();
+        let tail = self.control.take_reply_tail();
         let limit = self.channel.server.limits.max_body;
         let (status, answer) = match ran {
             Ok(answer) if answer.body.len() + total_len(&tail) > limit => {
@@ -119,7 +120,8 @@ impl IncomingCall {
 
     /// Sends a large reply, unless the caller stops waiting for it.
     async fn send_on_stream(self, message: Message, tail: Vec<Bytes>) {
-        let (channel, control) = (&self.channel, &self.control);
+        let channel = &self.channel;
+        let control = &self.control;
         let sent = async {
             let arrived = match channel.link.send_on_stream(message, tail).await {
                 // If the link has closed, the caller sees the disconnect instead.
@@ -137,9 +139,10 @@ impl IncomingCall {
             if !arrived {
                 // The peer has stopped reading the reply. It may still wait until the deadline, if
                 // there is one, and the handler did run.
-                channel.leave_unanswered(match control.has_no_deadline() {
-                    true => Instant::now(),
-                    false => control.deadline(),
+                channel.leave_unanswered(if control.has_no_deadline() {
+                    Instant::now()
+                } else {
+                    control.deadline()
                 });
             }
         };

@@ -157,9 +157,10 @@ impl Model<'_> {
         let work = (self.scenario.work)(self.now.as_secs_f64(), &mut self.rng);
         self.calls.push(Call { request, work, state: State::Ended });
         self.requests[request].tries += 1;
-        let arrival = match self.scenario.has_limiter {
-            true => self.limiter.arrive(self.now, self.requests[request].flow, timeout, || call),
-            false => Arrival::Start(self.limiter.start(self.now, timeout)),
+        let arrival = if self.scenario.has_limiter {
+            self.limiter.arrive(self.now, self.requests[request].flow, timeout, || call)
+        } else {
+            Arrival::Start(self.limiter.start(self.now, timeout))
         };
         match arrival {
             Arrival::Start(ticket) => self.start(call, ticket),
