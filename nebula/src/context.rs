@@ -219,8 +219,10 @@ impl Context {
     /// lazily.
     pub(crate) fn local_clone(&self) -> Self {
         let &Self { term, off_thread, expendable, .. } = self;
-        let (caller, control) = (self.caller.clone(), self.control.clone());
-        let (headers, extras) = (self.headers.clone(), self.extras.clone());
+        let caller = self.caller.clone();
+        let control = self.control.clone();
+        let headers = self.headers.clone();
+        let extras = self.extras.clone();
         Self { caller, term, control, off_thread, expendable, headers, extras }
     }
 
@@ -250,7 +252,8 @@ impl Clone for Context {
         let off_thread = self.off_thread || self.shared_control().is_none();
         let control = OnceLock::from(self.control());
         let &Self { term, expendable, .. } = self;
-        let (headers, extras) = (self.headers.clone(), self.extras.clone());
+        let headers = self.headers.clone();
+        let extras = self.extras.clone();
         Self { caller: self.caller.clone(), term, control, off_thread, expendable, headers, extras }
     }
 }

@@ -118,7 +118,8 @@ pub(crate) struct CastCounters {
 impl CastCounters {
     /// If a warning about a failed cast is due, returns the total of failures including that cast.
     fn take_warning(&self) -> Option<u64> {
-        let (mut last, now) = (self.last_warning.lock(), Instant::now());
+        let mut last = self.last_warning.lock();
+        let now = Instant::now();
         last.is_none_or(|last| now >= last + WARNING_INTERVAL).then(|| {
             *last = Some(now);
             self.failed.load(Relaxed) + 1
@@ -127,7 +128,8 @@ impl CastCounters {
 
     pub(crate) fn read(&self) -> CastCounts {
         // Read the results before `begun`, so that there are never more results than calls.
-        let (answered, failed) = (self.answered.load(Relaxed), self.failed.load(Relaxed));
+        let answered = self.answered.load(Relaxed);
+        let failed = self.failed.load(Relaxed);
         CastCounts { begun: self.begun.load(Relaxed), answered, failed }
     }
 }

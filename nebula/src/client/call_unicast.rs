@@ -116,7 +116,8 @@ impl<'a, M: Method> IntoFuture for CallWithMetadata<'a, M> {
 
     fn into_future(mut self) -> Self::IntoFuture {
         async move {
-            let (metadata, began) = (self.0.spec.options.request_metadata(), Instant::now());
+            let metadata = self.0.spec.options.request_metadata();
+            let began = Instant::now();
             let value = Unicast::new(self.0).await?;
             Ok(metadata.reply(value, began.elapsed()))
         }

@@ -218,7 +218,8 @@ impl FailedCallLog {
         }
         let mut text = error.to_string();
         text.truncate(text.floor_char_boundary(MAX_ERROR_BYTES));
-        let (service, method) = (service.to_owned(), method.to_owned());
+        let service = service.to_owned();
+        let method = method.to_owned();
         let cause = outcome_of_error(error).to_owned();
         let failed = FailedCall { age: Duration::ZERO, service, method, error: text, cause };
         let mut failures = self.0.lock();

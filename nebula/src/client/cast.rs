@@ -128,25 +128,29 @@ async fn begin(
     may_begin.inspect_err(|error| spec.note_failure(error))?;
     if spec.policy().is_keyed() && spec.shared.within.is_none() {
         // A message to an actor inherits no deadline, or a chain of messages would end with it.
-        let (limits, options) = (&spec.defaults().limits, &spec.options);
+        let limits = &spec.defaults().limits;
+        let options = &spec.options;
         let own = limits.with(options.timeout, options.max_extensions);
         start.term = own.as_ref().unwrap_or(limits).term(start.started, None);
     }
     let mut plan = CallPlan::new(spec, start, spec.types(payload));
-    (plan.cancellation, plan.metadata) = (None, None);
+    plan.cancellation = None;
+    plan.metadata = None;
     let driver = match CallRoute::choose(spec) {
         CallRoute::Local { served, .. } => {
             CallDriver::local(plan, served.into_arc(), spec.node(), LocalStart::New(None), payload)
         }
         CallRoute::Cluster { local, .. } => {
             plan.local = local;
-            let (mut driver, mut pick) = (CallDriver::new(spec.node(), plan), spec.take_pick());
+            let mut driver = CallDriver::new(spec.node(), plan);
+            let mut pick = spec.take_pick();
             if driver.must_wait_in_line() {
                 return Ok(UnicastState::Searching(driver.wait_in_line()));
             }
-            match driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
-                true => driver,
-                false => driver.search(None, pick).await?,
+            if driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
+                driver
+            } else {
+                driver.search(None, pick).await?
             }
         }
     };

@@ -21,7 +21,8 @@ pub(crate) fn count(counter: &'static str, node: &str) {
 pub(crate) fn failed(node: &str, outcome: &Outcome) {
     #[cfg(feature = "metrics")]
     {
-        let (node, outcome) = (node.to_owned(), outcome_label(outcome));
+        let node = node.to_owned();
+        let outcome = outcome_label(outcome);
         let failed = metrics::counter!(
             "nebula_attempts_failed_total", "node" => node, "outcome" => outcome
         );

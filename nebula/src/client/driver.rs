@@ -218,7 +218,8 @@ impl CallDriver {
                         self.plan.router().inspect(|router| self.route.refund(router));
                     }
                     // The slower of two hedged attempts is not a cancelled call.
-                    (self.running, self.hedged) = (None, None);
+                    self.running = None;
+                    self.hedged = None;
                     Some(NextStep::End(Ok(())))
                 }
                 Some(Err(error)) => {
@@ -287,10 +288,8 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         task: &Context<'_>,
     ) -> Result<(), CallError> {
-        let began = match std::mem::take(&mut self.is_fresh) {
-            true => self.plan.started,
-            false => Instant::now(),
-        };
+        let began =
+            if std::mem::take(&mut self.is_fresh) { self.plan.started } else { Instant::now() };
         if began >= self.plan.term.deadline() {
             return Err(CallError::Deadline(self.log.take(&self.plan.method)));
         }

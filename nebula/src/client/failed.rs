@@ -132,8 +132,8 @@ fn consequences(failure: Failure, asked: &FailureContext) -> (Outcome, MakeCallE
     use Failure::Rpc;
 
     let incompatible = |theirs| {
-        let (ours, theirs) =
-            (SignatureKey::from_bytes(asked.key), SignatureKey::from_bytes(theirs));
+        let ours = SignatureKey::from_bytes(asked.key);
+        let theirs = SignatureKey::from_bytes(theirs);
         with(move |log| CallError::Incompatible { ours, theirs, log })
     };
     let too_large = |limit| with(move |log| CallError::TooLarge { limit, log });

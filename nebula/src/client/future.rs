@@ -258,8 +258,8 @@ fn begin<'a>(
         CallRoute::Cluster { own_node, local } => {
             let mut plan = CallPlan::new(spec, start, spec.types(payload));
             plan.local = local;
-            let (mut driver, mut pick) =
-                (CallDriver::new(Some(Arc::clone(own_node)), plan), spec.take_pick());
+            let mut driver = CallDriver::new(Some(Arc::clone(own_node)), plan);
+            let mut pick = spec.take_pick();
             if driver.must_wait_in_line() {
                 return ControlFlow::Continue(UnicastState::Searching(driver.wait_in_line()));
             }

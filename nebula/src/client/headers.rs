@@ -62,9 +62,10 @@ pub(crate) fn merge(
         merged.insert_optional(PRIORITY_HEADER, priority.as_str());
     }
     let own = call.and_then(|call| call.span);
-    match outer.is_empty() && own.is_none() {
-        true => (merged, fault),
-        false => (trace::propagate(merged, outer, own), fault),
+    if outer.is_empty() && own.is_none() {
+        (merged, fault)
+    } else {
+        (trace::propagate(merged, outer, own), fault)
     }
 }
 

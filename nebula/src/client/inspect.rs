@@ -98,7 +98,8 @@ impl CallSpec<'_> {
         self.inspect(|query, topology| match unknown(query.plan, topology) {
             Some(_) => Vec::new(),
             None if self.method.names().0.ends_with("@*") => {
-                let (ProviderQuery { own_node, plan }, view) = (query, query.own_node.mesh.view());
+                let ProviderQuery { own_node, plan } = query;
+                let view = query.own_node.mesh.view();
                 let bridges = Candidates::far(own_node, plan, &view).unwrap_or_default();
                 bridges.per_cluster(own_node, plan, &view).nodes
             }

@@ -35,13 +35,14 @@ pub fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
 
 #[cold]
 fn bad_key(is_given: bool) -> Refusal {
-    Refusal::Denied(match is_given {
-        true => Status::new("invalid_key", 400, "the actor key must be 1 to 256 bytes long"),
-        false => Status::new(
+    Refusal::Denied(if is_given {
+        Status::new("invalid_key", 400, "the actor key must be 1 to 256 bytes long")
+    } else {
+        Status::new(
             "key_required",
             400,
             "this service has one actor per key; send the key in the `nebula-key` header",
-        ),
+        )
     })
 }
 

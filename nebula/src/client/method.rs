@@ -58,15 +58,18 @@ impl CalledMethod {
     /// Creates the method with these wire names, with its contract if this process has it.
     pub(crate) fn named(service: &str, name: &str, contract: Option<MethodContract>) -> Self {
         let id = method_id(service, name);
-        let (service, name) = (service.into(), name.into());
+        let service = service.into();
+        let name = name.into();
         Self::Named(Arc::new(NamedMethod { service, name, id, contract, signature: None }))
     }
 
     /// Creates the method of a stored call. Without a contract it is treated as non-idempotent, so
     /// the call does not fail over while the first node may still be running it.
     pub(crate) fn stored(service: &str, name: &str, signature: StoredSignature) -> Self {
-        let (id, signature) = (method_id(service, name), Some(signature));
-        let (service, name) = (service.into(), name.into());
+        let id = method_id(service, name);
+        let signature = Some(signature);
+        let service = service.into();
+        let name = name.into();
         Self::Named(Arc::new(NamedMethod { service, name, id, contract: None, signature }))
     }
 

@@ -44,14 +44,16 @@ impl CallObservers {
         kind: &'static str,
     ) -> Option<Self> {
         let CallSpec { shared, method, options, .. } = call;
-        let (names, client_options) = (method.names(), &shared.options);
+        let names = method.names();
+        let client_options = &shared.options;
         let intercepted = shared.place.node().and_then(|own_node| {
             let outgoing = Outgoing { names, kind, options, client_options, args: payload.args() };
             own_node.interceptors.intercept(outgoing)
         });
-        let span = match span_enabled!(target: TARGET, Level::DEBUG) {
-            true => begin_span(kind, names, options, shared),
-            false => Span::none(),
+        let span = if span_enabled!(target: TARGET, Level::DEBUG) {
+            begin_span(kind, names, options, shared)
+        } else {
+            Span::none()
         };
         let is_wanted = !span.is_none() || intercepted.is_some();
         is_wanted.then_some(Self { span, intercepted, attempts: 0, outcome: None })
@@ -187,9 +189,10 @@ fn begin_span(
         (None, None) => TraceContext::current(),
     };
     let own = new_span(parent);
-    match options.continues_trace() {
-        true => options.set_header(trace::PARENT, &own.to_string()),
-        false => options.set_span(own),
+    if options.continues_trace() {
+        options.set_header(trace::PARENT, &own.to_string())
+    } else {
+        options.set_span(own)
     }
     span(kind, names, Some(own), parent)
 }

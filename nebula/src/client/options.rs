@@ -347,7 +347,8 @@ impl Options {
     /// Sets the actor key: `headers` holds only the key header, and `hash` is the key's hash.
     pub(crate) fn set_key(&mut self, headers: Headers, hash: StickyKey) {
         let extra = self.extra();
-        (extra.headers.headers, extra.policy) = (headers, Some(Policy::Keyed(hash)));
+        extra.headers.headers = headers;
+        extra.policy = Some(Policy::Keyed(hash));
     }
 
     pub(crate) fn refuse(&mut self, refusal: Refusal) {

@@ -320,7 +320,8 @@ impl CallStart {
     pub(crate) fn now(spec: &CallSpec<'_>) -> (Self, Result<(), CallError>) {
         let CallSpec { shared, options, .. } = spec;
         let limits = &spec.defaults().limits;
-        let (within, inherited) = (shared.within.as_ref(), OuterCall::now());
+        let within = shared.within.as_ref();
+        let inherited = OuterCall::now();
         let started = Instant::now();
         let outer = inherited.as_ref().map(|inherited| inherited.deadline);
         let outer = [outer, within.map(Context::deadline)];
@@ -340,12 +341,12 @@ impl CallStart {
             return (Self { started, term, headers: trace }, Ok(()));
         }
         let (headers, refused) = merge_headers(spec, &trace);
-        let may_begin = match is_cancelled {
-            true => Err(CallError::Cancelled(AttemptLog::default().take(&spec.method))),
-            false if term.deadline() <= started => {
-                Err(CallError::Deadline(AttemptLog::default().take(&spec.method)))
-            }
-            false => refused,
+        let may_begin = if is_cancelled {
+            Err(CallError::Cancelled(AttemptLog::default().take(&spec.method)))
+        } else if term.deadline() <= started {
+            Err(CallError::Deadline(AttemptLog::default().take(&spec.method)))
+        } else {
+            refused
         };
         (Self { started, term, headers }, may_begin)
     }

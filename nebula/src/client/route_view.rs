@@ -51,8 +51,10 @@ pub struct RouteCandidate {
 impl CallSpec<'_> {
     pub(crate) fn route_view(&self) -> RouteView {
         let candidates = self.inspect(|query, _| {
-            let (own_node, plan) = (query.own_node, query.plan);
-            let (found, nodes) = (Candidates::now(own_node, plan).ok()?, own_node.live.nodes());
+            let own_node = query.own_node;
+            let plan = query.plan;
+            let found = Candidates::now(own_node, plan).ok()?;
+            let nodes = own_node.live.nodes();
             let router = plan.router()?;
             let describe = |NodeRef { id, name }: &NodeRef| {
                 let peer = own_node.mesh.peer(id);

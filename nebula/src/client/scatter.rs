@@ -132,7 +132,8 @@ where
         let target: NodeRef = node.clone().into();
         let Call { mut spec, args, input, .. } = listed.insert(target.id).then(|| call(&node))?;
         // One missing node must not hold up the others.
-        (spec.target, spec.options) = (CallTarget::Node(target.id), spec.options.no_wait());
+        spec.target = CallTarget::Node(target.id);
+        spec.options = spec.options.no_wait();
         Some((target, spec, Box::new(CallValues::<M>::new(args, input))))
     });
     let calls = Vec::from_iter(calls);

@@ -144,7 +144,8 @@ impl MethodDefaults {
         options: &Options,
         contract: Option<MethodContract>,
     ) -> Self {
-        let (node, (service, method)) = (place.node(), contract.unzip());
+        let node = place.node();
+        let (service, method) = contract.unzip();
         let defaults = node.map(|node| node.defaults).unwrap_or_default();
         let timeout = options
             .timeout

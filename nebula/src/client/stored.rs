@@ -188,7 +188,8 @@ impl StoredCall {
         trace.remove(PRIORITY_HEADER);
         let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
         fault.map_or(Ok(()), Err)?;
-        let (defaults, now) = (spec.defaults().limits, Instant::now());
+        let defaults = spec.defaults().limits;
+        let now = Instant::now();
         let limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
         let term = limits.term(now, None);
         let (service, method) = spec.method.names();

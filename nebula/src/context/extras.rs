@@ -57,10 +57,12 @@ impl Context {
             .shared_control()
             .filter(|_| !self.off_thread)
             .ok_or(ReplyHeaderError::Elsewhere)?;
-        let (key, value) = (key.as_ref(), value.as_ref());
-        let said = match self.expendable {
-            true => control.reply_header_of_body(key, value)?,
-            false => control.reply_header(key, value)?,
+        let key = key.as_ref();
+        let value = value.as_ref();
+        let said = if self.expendable {
+            control.reply_header_of_body(key, value)?
+        } else {
+            control.reply_header(key, value)?
         };
         if said { Ok(()) } else { Err(ReplyHeaderError::Over) }
     }

@@ -189,7 +189,8 @@ fn named_args<'b>(
         return Err(Malformed::of(wrong_count(takes, given_names.len())));
     }
     let order = match_names(names, &given_names).ok_or_else(|| {
-        let (takes, given) = (names.join("`, `"), given_names.join("`, `"));
+        let takes = names.join("`, `");
+        let given = given_names.join("`, `");
         ReadError::new(format!("expected arguments `{takes}`, got `{given}`"))
     })?;
     Ok(order.into_iter().filter_map(|at| values.get(at).copied()).collect())
@@ -214,7 +215,8 @@ pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malf
     if given > MAX_ARGS {
         return Err(Malformed::of(format!("expected at most {MAX_ARGS} arguments, got {given}")));
     }
-    let (mut names, mut values) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut values = Vec::new();
     for _ in 0..given {
         let (name, value) = read::take::<String>(rest, Format::Cbor)?;
         let (IgnoredAny, after) = read::take(value, Format::Cbor)?;
@@ -285,8 +287,8 @@ pub(crate) fn complete_args(
     match codec {
         CallCodec::Postcard => Ok([&body[..], &vec![NONE; missing]].concat().into()),
         CallCodec::Cbor => {
-            let (common, own) =
-                (method.arguments().len().saturating_sub(missing), method.arguments());
+            let common = method.arguments().len().saturating_sub(missing);
+            let own = method.arguments();
             let (given, entries) = take_map_head(&body)?;
             if given > common {
                 let own = own.get(..common).unwrap_or_default();

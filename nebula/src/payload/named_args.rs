@@ -40,9 +40,10 @@ impl<'j> JsonArgs<'j> {
                 all.map_err(|error| error.to_string())?.into_iter().map(Some).collect()
             }
         };
-        match given.len() > takes {
-            true => Err(wrong_count(takes, given.len())),
-            false => Ok(Self { given, names, at: 0 }),
+        if given.len() > takes {
+            Err(wrong_count(takes, given.len()))
+        } else {
+            Ok(Self { given, names, at: 0 })
         }
     }
 
@@ -121,7 +122,8 @@ enum OpenContainer<'j> {
 /// Returns the path to the offending value in `json`, and the error message without its line and
 /// column.
 pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) {
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let text = error.to_string();
     let reason = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
     let lines = json.split_inclusive('\n').take(line.saturating_sub(1));
@@ -129,16 +131,19 @@ pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) 
     let read = json.get(..end).unwrap_or_default().trim_end();
     // A value of the wrong type is rejected before it is consumed. A validation error, such as from
     // `try_from`, is reported after the comma that follows the item.
-    let read = match reason.starts_with("invalid type") {
-        true => read,
-        false => read.strip_suffix(',').unwrap_or(read),
+    let read = if reason.starts_with("invalid type") {
+        read
+    } else {
+        read.strip_suffix(',').unwrap_or(read)
     };
     (path_at_end(read), reason.to_owned())
 }
 
 /// The path of the value that is being parsed at the end of this JSON prefix.
 fn path_at_end(read: &str) -> String {
-    let (mut open, mut text_from, mut is_escaped) = (Vec::new(), None, false);
+    let mut open = Vec::new();
+    let mut text_from = None;
+    let mut is_escaped = false;
     for (at, byte) in read.bytes().enumerate() {
         match (byte, text_from, open.last_mut()) {
             _ if is_escaped => is_escaped = false,

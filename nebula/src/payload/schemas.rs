@@ -82,8 +82,11 @@ impl MethodSchemas {
     }
 
     fn infer(info: &MethodInfo, types: &MethodTypes, definitions: &mut SchemaDefinitions) -> Self {
-        let (mut properties, mut required, mut gaps) = (Map::new(), Vec::new(), Vec::new());
-        let (method, derived) = (info.method_name(), &types.derived);
+        let mut properties = Map::new();
+        let mut required = Vec::new();
+        let mut gaps = Vec::new();
+        let method = info.method_name();
+        let derived = &types.derived;
         let name_of = |part: &str| pascal_case(&format!("{method} {part}"));
         let arguments = info.arguments().iter().zip(types.arguments.iter().copied());
         for (at, (name, mut read)) in arguments.enumerate() {

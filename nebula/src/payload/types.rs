@@ -92,7 +92,8 @@ fn look_up(
     let types = match hash {
         Ok(hash) => TypesKey::Known(hash.to_le_bytes()),
         Err(why) => {
-            let (service, method) = (info.service_name(), info.method_name());
+            let service = info.service_name();
+            let method = info.method_name();
             tracing::debug!(
                 target: "nebula::service::types",
                 service,

@@ -127,8 +127,12 @@ impl<M: Method> CallValues<M> {
     }
 
     pub(crate) fn boxed() -> Box<dyn TypedPayload> {
-        let (args, input, reply) = (None, Default::default(), None);
-        Box::new(Self { args, input, reply, is_deep: Cell::new(false) })
+        Box::new(Self {
+            args: None,
+            input: Default::default(),
+            reply: None,
+            is_deep: Cell::new(false),
+        })
     }
 
     #[inline]

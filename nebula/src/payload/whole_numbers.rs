@@ -10,7 +10,8 @@ const MAX_DIGITS: usize = 39;
 /// Rewrites all whole numbers in valid JSON as integers. Returns `None` if nothing changes.
 #[cold]
 pub(super) fn as_integers(json: &str) -> Option<String> {
-    let (mut out, mut rest) = (String::new(), json);
+    let mut out = String::new();
+    let mut rest = json;
     while let Some(at) = rest.find(|c: char| c == '"' || c.is_ascii_digit()) {
         let (before, from) = rest.split_at_checked(at)?;
         let length = match from.strip_prefix('"') {

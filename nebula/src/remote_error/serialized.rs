@@ -45,7 +45,8 @@ impl Serialize for RemoteError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let serialized = if is_public_reply() {
             let status = self.0.public.get_or_init(|| self.public());
-            let (message, status) = (status.message().into(), Some(status.clone()));
+            let message = status.message().into();
+            let status = Some(status.clone());
             Serialized { message, io_kind: None, status, causes: Vec::new() }
         } else {
             let Cause { message, io_kind } = Cause::new(self);

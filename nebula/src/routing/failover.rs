@@ -218,7 +218,8 @@ impl FailoverMachine {
         self.charged += u32::from(!is_free);
         if !has_next {
             self.round += 1;
-            (self.again, self.busy) = (false, None);
+            self.again = false;
+            self.busy = None;
         }
         step
     }

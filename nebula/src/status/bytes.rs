@@ -88,7 +88,10 @@ impl Status {
             });
         let data = pairs.map(|(key, value)| (key.clone(), value)).collect();
         let message = cut(message, MAX_MESSAGE_BYTES).into();
-        let (code, http, reference, internal) = (code.clone(), *http, *reference, *internal);
+        let code = code.clone();
+        let http = *http;
+        let reference = *reference;
+        let internal = *internal;
         Self(Box::new(StatusFields { code, http, message, data, reference, internal }))
     }
 }
@@ -155,8 +158,11 @@ struct Read {
 impl Serialize for Status {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let StatusFields { code, http, message, data, reference, internal } = &*self.0;
-        let (code, message) = (&**code, &**message);
-        let (http, reference, internal) = (*http, *reference, *internal);
+        let code = &**code;
+        let message = &**message;
+        let http = *http;
+        let reference = *reference;
+        let internal = *internal;
         if to.is_human_readable() {
             HumanReadableStatus { code, http, message, data, reference, internal }.serialize(to)
         } else {
@@ -177,7 +183,8 @@ impl<'de> Deserialize<'de> for Status {
         if !is_http(http) {
             return Err(D::Error::custom(MalformedStatus::Http(http)));
         }
-        let (code, message) = (Cow::Owned(code), Cow::Owned(message));
+        let code = Cow::Owned(code);
+        let message = Cow::Owned(message);
         let parts = StatusFields { code, http, message, data, reference, internal };
         Ok(Self(Box::new(parts)))
     }

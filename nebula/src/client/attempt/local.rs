@@ -147,8 +147,11 @@ impl LocalAttempt {
                 self.store_reply(values, plan, payload).map(|()| headers)
             }
             LocalOutcome::Opened(items, headers) => {
-                let (own_node, method) = (self.own_node.clone(), plan.method.clone());
-                let (node, path, began) = (self.node(), Path::Local, self.began);
+                let own_node = self.own_node.clone();
+                let method = plan.method.clone();
+                let node = self.node();
+                let path = Path::Local;
+                let began = self.began;
                 let tracked = self.tracked.take().map(|it| *it).or_else(|| self.track(plan));
                 let origin = StreamOrigin { own_node, method, node, path, began, tracked };
                 let idle = plan.streams.and_then(|streams| streams.idle);

@@ -62,7 +62,9 @@ impl UnadmittedCall {
             headers.remove(STREAM_HEADER);
         }
         let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
-        let (method, term, streams) = (plan.method.clone(), plan.term, plan.streams);
+        let method = plan.method.clone();
+        let term = plan.term;
+        let streams = plan.streams;
         Self { own_node, served, method, position, term, headers, codec, streams }
     }
 
@@ -114,8 +116,8 @@ impl UnadmittedCall {
         permit.observe(self.method.wire_id(), &deadline.control);
         let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
         record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
-        let (caller, control) =
-            (own_node.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
+        let caller = own_node.map(|own| Arc::clone(&own.caller));
+        let control = deadline.control.clone();
         let mut cx = Context::new(caller, term, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             let errors = ItemErrors::new(codec, &*values);
@@ -123,13 +125,14 @@ impl UnadmittedCall {
         });
         let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
         // A spawned handler may be waiting for a thread, and may start at any moment.
-        let (is_waiting, executed) =
-            (Arc::new(AtomicBool::new(is_spawned)), executed_while_pending(&served));
+        let is_waiting = Arc::new(AtomicBool::new(is_spawned));
+        let executed = executed_while_pending(&served);
         let call = Box::new(RunningCall::new(served, position, cx, true));
         let handler = AdmittedHandler { call, values, permit };
-        let mut handler = match is_spawned {
-            true => handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed(),
-            false => handler.run().boxed(),
+        let mut handler = if is_spawned {
+            handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed()
+        } else {
+            handler.run().boxed()
         };
         if let Some(streams) = streams {
             handler = streams.run(handler, control).boxed();

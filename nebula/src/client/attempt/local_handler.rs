@@ -89,7 +89,8 @@ impl DeadlineWatch {
         // A handler that exhausts the task's coop budget on every poll must not starve the
         // deadline. Unlike in `select!`, the handler is polled regardless of the remaining budget:
         // after an inline poll, the handler's next poll is a no-op, and that no-op must happen now.
-        let (mut handler, mut over) = (pin!(handler), pin!(unconstrained(self.over())));
+        let mut handler = pin!(handler);
+        let mut over = pin!(unconstrained(self.over()));
         poll_fn(move |task| match handler.as_mut().poll(task) {
             Poll::Pending => {
                 let failure = ready!(over.as_mut().poll(task));

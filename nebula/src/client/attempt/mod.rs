@@ -57,7 +57,8 @@ impl RunningAttempt {
                 // Arguments that cannot be encoded fail only an attempt on another node.
                 let _ = args.encode(payload, NegotiatedEncoding::first(plan.types).codec(), true);
             }
-            let (served, start) = (Arc::clone(served), LocalStart::New(args.replacing(payload)));
+            let served = Arc::clone(served);
+            let start = LocalStart::New(args.replacing(payload));
             let attempt =
                 LocalAttempt::new(own_node.cloned(), served, plan, options.began, start, payload);
             return Ok(Self::Local(attempt));

@@ -152,16 +152,18 @@ impl RemoteAttempt {
                 Ok(None) => return Poll::Ready(self.ended(response, plan, payload)),
                 Err(error) => return Poll::Ready(Err(error)),
             };
-            (self.request.encoding, self.request.term) = (next, response.term);
+            self.request.encoding = next;
+            self.request.term = response.term;
             if let Err(reason) = self.resend(plan, payload, task) {
                 return Poll::Ready(Err(self.failed(Failure::Unwritable(reason), plan)));
             }
         }
         let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
         ready!(cancelled.as_mut().poll(task));
-        let failure = match self.has_sent() {
-            true => Failure::Cancelled(Phase::Run, rpc::Executed::Unknown),
-            false => Failure::Cancelled(Phase::Dial, rpc::Executed::No),
+        let failure = if self.has_sent() {
+            Failure::Cancelled(Phase::Run, rpc::Executed::Unknown)
+        } else {
+            Failure::Cancelled(Phase::Dial, rpc::Executed::No)
         };
         Poll::Ready(Err(self.failed(failure, plan)))
     }

@@ -75,7 +75,8 @@ impl RemoteRequest {
         let value = if self.asks_for_load { WITH_LOAD } else { "" };
         self.asks_for_run_time =
             self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
-        let (mesh, node) = (&self.own_node.mesh, self.target.id);
+        let mesh = &self.own_node.mesh;
+        let node = self.target.id;
         Ok(match plan.streams {
             None => mesh.call_vectored(node, request, body.tail, now),
             Some(options) => {
@@ -118,7 +119,8 @@ impl RemoteRequest {
     /// Resolves when the target has received this node's earlier requests, or at the deadline.
     #[cold]
     pub(super) fn barrier(&self) -> BoxFuture<'static, ()> {
-        let (own_node, target) = (Arc::clone(&self.own_node), self.target.id);
+        let own_node = Arc::clone(&self.own_node);
+        let target = self.target.id;
         let deadline = self.term.deadline();
         Box::pin(in_runtime(Some(Arc::clone(&own_node)), async move {
             // The request reports the timeout.

@@ -75,7 +75,8 @@ impl Candidates {
         if !has_bridges(view) || plan.is_near_only {
             return None;
         }
-        let (query, (service, method)) = (ProviderQuery { own_node, plan }, plan.method.names());
+        let query = ProviderQuery { own_node, plan };
+        let (service, method) = plan.method.names();
         let id = bridged_method_id(service, method);
         let is_plain = plan.version.is_none() && matches!(plan.targets, TargetFilter::AnyNode);
         let key = plan.key.filter(|_| is_plain && plan.method.is_global()).map(|shape| (id, shape));
@@ -112,12 +113,14 @@ impl Candidates {
         plan: &CallPlan,
         view: &View,
     ) -> ClusterTargets {
-        let (query, (name, method)) = (ProviderQuery { own_node, plan }, plan.method.names());
+        let query = ProviderQuery { own_node, plan };
+        let (name, method) = plan.method.names();
         let prefix = name.strip_suffix('*');
         let is_called =
             |offered: &str| prefix.map_or(offered == name, |it| offered.starts_with(it));
         let bridges = self.providers(Some(own_node), plan).map(|it| Route::preview(&it));
-        let (mut targets, mut known) = (BTreeMap::new(), 0);
+        let mut targets = BTreeMap::new();
+        let mut known = 0;
         for record in
             bridges.iter().flatten().filter_map(|it| view.node(&it.node)?.record.as_deref())
         {

@@ -207,20 +207,18 @@ pub(crate) fn add_join_attempts(
 ) -> CandidateReport {
     let joining = own_node.mesh.joining();
     let joining = joining.borrow();
-    match joining.joined {
-        true => {
-            // The mesh may have met a node just now.
-            let alone = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
-            let why = if alone { why.alone() } else { why };
-            joining
-                .tried
-                .iter()
-                .fold(why, |why, tried| why.failed_address(&tried.target, &tried.outcome))
-        }
-        false if joining.tried.is_empty() => why.joining("its seeds", "no answer yet"),
-        false => {
-            let tried = joining.tried.iter();
-            tried.fold(why, |why, tried| why.joining(&tried.target, &tried.outcome))
-        }
+    if joining.joined {
+        // The mesh may have met a node just now.
+        let alone = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
+        let why = if alone { why.alone() } else { why };
+        joining
+            .tried
+            .iter()
+            .fold(why, |why, tried| why.failed_address(&tried.target, &tried.outcome))
+    } else if joining.tried.is_empty() {
+        why.joining("its seeds", "no answer yet")
+    } else {
+        let tried = joining.tried.iter();
+        tried.fold(why, |why, tried| why.joining(&tried.target, &tried.outcome))
     }
 }

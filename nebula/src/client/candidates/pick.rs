@@ -24,7 +24,8 @@ impl RepeatedPick {
         let infos = |keep: fn(&&Offer) -> bool| {
             Vec::from_iter(offers.iter().filter(keep).map(|offer| offer.info.clone()))
         };
-        let (healthy, all) = (infos(|offer| offer.candidate.is_available()), infos(|_| true));
+        let healthy = infos(|offer| offer.candidate.is_available());
+        let all = infos(|_| true);
         let fallback = (healthy.len() < all.len()).then_some(all);
         let sets = [healthy].into_iter().chain(fallback).filter(|set| !set.is_empty());
         let chosen = sets.map(Nodes::new).find_map(&mut self.choose);
@@ -44,7 +45,8 @@ struct Offer {
 /// Ejected nodes stay in the snapshot, because the closure may need one of them, but lose every
 /// comparison of load, CPU or memory. Unresponsive nodes are found only by lookups.
 fn single_snapshot(offers: Vec<Offer>) -> Nodes {
-    let (mut listed, mut unresponsive) = (Vec::new(), Vec::new());
+    let mut listed = Vec::new();
+    let mut unresponsive = Vec::new();
     for Offer { info, candidate } in offers {
         match candidate.health {
             _ if candidate.is_unreachable => unresponsive.push(info),
@@ -120,7 +122,8 @@ impl Candidates {
 
     /// Returns the candidates with their live load and their health.
     fn offers(&self, own_node: &CallingNode, plan: &CallPlan) -> Vec<Offer> {
-        let (mesh, snapshot) = (&own_node.mesh, own_node.live.nodes());
+        let mesh = &own_node.mesh;
+        let snapshot = own_node.live.nodes();
         let view = mesh.view();
         let infos = self.nodes.iter().filter_map(|node| {
             snapshot.get(node.id).or_else(|| unlisted(own_node, view.node(&node.id)?))

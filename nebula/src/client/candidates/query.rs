@@ -164,7 +164,8 @@ impl ProviderQuery<'_> {
         record: &NodeRecord,
     ) -> Option<String> {
         let Self { own_node, plan } = self;
-        let (service, is_here) = (plan.method.names().0, known.id == own_node.id());
+        let service = plan.method.names().0;
+        let is_here = known.id == own_node.id();
         if let Some(clause) = plan.targets.rejects(record) {
             return Some(clause);
         }
@@ -306,9 +307,10 @@ fn describe<'n>(mut others: impl Iterator<Item = &'n str>) -> String {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    match named.is_empty() {
-        true => "does not serve it".to_owned(),
-        false => format!("serves this contract only as {}{more}", named.join(", ")),
+    if named.is_empty() {
+        "does not serve it".to_owned()
+    } else {
+        format!("serves this contract only as {}{more}", named.join(", "))
     }
 }
 

@@ -42,9 +42,10 @@ fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: In
         ProviderWaitLimit::Briefly => {
             let changed = own_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
             let started = own_node.started + STARTUP_WINDOW;
-            match started > began && lacks_nodes(own_node, plan, view) {
-                true => started.max(changed),
-                false => changed,
+            if started > began && lacks_nodes(own_node, plan, view) {
+                started.max(changed)
+            } else {
+                changed
             }
         }
     }

@@ -148,7 +148,8 @@ impl CallDriver {
     /// Fails the call with this attempt's error.
     fn end(&mut self, error: FailedAttempt) -> NextStep {
         let log = self.log.take(&self.plan.method);
-        (self.running, self.hedged) = (None, None);
+        self.running = None;
+        self.hedged = None;
         NextStep::End(Err(error.into_call_error(&self.plan.method, log)))
     }
 }

@@ -44,8 +44,8 @@ impl Attempt {
         elapsed: Duration,
         (phase, outcome, executed): (Phase, Outcome, Executed),
     ) -> Self {
-        let (node, name) = (node.node(), Arc::clone(&node.name));
-        Self { node, name, path, phase, elapsed, outcome, executed }
+        let name = Arc::clone(&node.name);
+        Self { node: node.node(), name, path, phase, elapsed, outcome, executed }
     }
 
     /// Creates an attempt that sent nothing. `by` is the calling node, if any.

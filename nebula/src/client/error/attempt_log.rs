@@ -93,7 +93,8 @@ impl AttemptLog {
     /// Takes the log, and labels it with the method name for error messages.
     #[cold]
     pub(crate) fn take(&mut self, method: &CalledMethod) -> Self {
-        let ((service, name), mut log) = (method.names(), std::mem::take(self));
+        let (service, name) = method.names();
+        let mut log = std::mem::take(self);
         let kept = log.0.get_or_insert_default();
         kept.method = Some(format!("{service}.{name}").into());
         kept.is_keyed = method.contract().is_some_and(|(service, _)| service.is_keyed());

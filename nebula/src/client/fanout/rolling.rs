@@ -136,7 +136,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Rolling<'a, T, E> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let mut call = self.begin().await?;
-            let (mut entries, mut reply_headers) = (Vec::new(), ReplyHeadersByNode::default());
+            let mut entries = Vec::new();
+            let mut reply_headers = ReplyHeadersByNode::default();
             while let Some((index, entry, headers)) = call.next().await {
                 reply_headers.put(entry.node.id, headers);
                 entries.push((index, entry));

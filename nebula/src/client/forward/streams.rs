@@ -142,7 +142,8 @@ impl ForwardedAttempt<'_> {
         has_moved: &AtomicBool,
     ) -> Result<(), Interrupted<E>> {
         // The first write starts the result stream, even if it carries no item yet.
-        let (mut buffer, mut is_first) = (ItemBuffer::default(), true);
+        let mut buffer = ItemBuffer::default();
+        let mut is_first = true;
         loop {
             let mut bytes = 0;
             let gather = poll_fn(|task| {

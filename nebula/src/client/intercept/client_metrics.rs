@@ -82,11 +82,10 @@ impl ClientMetrics {
         let series = DurationSeries::register(names, call);
         let seconds = series.seconds.clone();
         let mut methods = self.methods.write();
-        let all = match is_named {
-            true => {
-                methods.named.entry(names.0.into()).or_default().entry(names.1.into()).or_default()
-            }
-            false => &mut methods.unnamed,
+        let all = if is_named {
+            methods.named.entry(names.0.into()).or_default().entry(names.1.into()).or_default()
+        } else {
+            &mut methods.unnamed
         };
         if !all.iter().any(|series| series.is_of(call)) {
             all.push(series);
@@ -109,7 +108,8 @@ impl SeriesByMethod {
 
     /// Adds the method of a call, if it is missing. Returns false if it may not be added.
     fn name(&mut self, call: &FinishedCall<'_>) -> bool {
-        let (service, method) = (call.service(), call.method());
+        let service = call.service();
+        let method = call.method();
         if self.series(service, method).is_some() {
             return true;
         }
@@ -137,7 +137,8 @@ impl Interceptor for ClientMetrics {
 
 impl DurationSeries {
     fn register((service, method): (&str, &str), call: &FinishedCall<'_>) -> Self {
-        let (kind, outcome) = (call.kind(), call.outcome());
+        let kind = call.kind();
+        let outcome = call.outcome();
         let seconds = histogram!(
             NAME,
             "service" => service.to_owned(),

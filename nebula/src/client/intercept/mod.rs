@@ -120,8 +120,10 @@ impl InterceptorChain {
         if let Some(refused) = refused {
             call.options.refuse(refused);
         }
-        let (names, kind) = ((call.names.0.into(), call.names.1.into()), call.kind);
-        let (interceptors, metadata) = (self.clone(), call.options.request_metadata());
+        let names = (call.names.0.into(), call.names.1.into());
+        let kind = call.kind;
+        let interceptors = self.clone();
+        let metadata = call.options.request_metadata();
         Some(Box::new(InterceptedCall { interceptors, passed, names, kind, began, metadata }))
     }
 
@@ -165,7 +167,8 @@ impl InterceptedCall {
     /// Runs the `after` hooks of the interceptors that allowed the call, in reverse order.
     pub(crate) fn run_after_hooks(&self, outcome: &str) {
         let Self { names, kind, metadata, .. } = self;
-        let (names, elapsed) = ((&*names.0, &*names.1), self.began.elapsed());
+        let names = (&*names.0, &*names.1);
+        let elapsed = self.began.elapsed();
         let made = FinishedCall { names, kind, outcome, elapsed, metadata: Some(metadata) };
         for interceptor in self.interceptors.0.iter().take(self.passed).rev() {
             let shown = catch_unwind(AssertUnwindSafe(|| interceptor.after(&made)));

@@ -277,7 +277,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let target = multicast::target(to);
         let spec =
             CallSpec { options, target, wants_stream, ..CallSpec::new(&shared, method.clone()) };
-        let (mut call, mut payload) = (UnicastState::New(spec), JsonPayload::new(Some(args)));
+        let mut call = UnicastState::New(spec);
+        let mut payload = JsonPayload::new(Some(args));
         match poll_fn(|task| call.poll(&mut payload, task)).await {
             Ok(()) => Ok((payload, metadata)),
             Err(CallError::NoProvider(why)) => {

@@ -40,7 +40,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
         Multicast::new(Some(own_node.clone()), decode::<V>, move |goal| {
             let prepare = async move {
                 let shared = ClientState::by_name(own_node, &method);
-                let (options, target) = (options.header(HEADER, JSON), target(to));
+                let options = options.header(HEADER, JSON);
+                let target = target(to);
                 let spec = CallSpec { options, target, ..CallSpec::new(&shared, method) };
                 let empty = || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
                 let payload = Box::new(JsonPayload::new(Some(args)));
@@ -71,7 +72,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
 
     fn inspect<R>(&self, query: fn(&CallSpec<'_>) -> R) -> R {
         let shared = ClientState::by_name(self.own_node, &self.method);
-        let (options, target) = (self.options.clone(), target(self.to.clone()));
+        let options = self.options.clone();
+        let target = target(self.to.clone());
         query(&CallSpec { options, target, ..CallSpec::new(&shared, self.method.clone()) })
     }
 }

@@ -151,7 +151,8 @@ fn extend(
     cause: FailureCause,
     message: &mut dyn FnMut() -> String,
 ) {
-    let (now, start) = (calls.at, calls.at.checked_sub(calls.took).unwrap_or(calls.at));
+    let now = calls.at;
+    let start = calls.at.checked_sub(calls.took).unwrap_or(calls.at);
     let mut message = || {
         let mut text = message();
         text.truncate(text.floor_char_boundary(MAX_MESSAGE_BYTES));
@@ -174,7 +175,9 @@ fn extend(
     episode.last_start = episode.last_start.max(start);
     episode.last_end = now;
     if now >= episode.message_at + MESSAGE_INTERVAL {
-        (episode.cause, episode.message, episode.message_at) = (cause, message(), now);
+        episode.cause = cause;
+        episode.message = message();
+        episode.message_at = now;
     }
 }
 

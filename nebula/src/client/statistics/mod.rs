@@ -92,7 +92,8 @@ pub(crate) struct FlushedCalls {
 impl CallStatistics {
     pub(crate) fn new(own_id: NodeId, own_name: &str) -> Arc<Self> {
         let shared = SharedState { own_id, own_name: own_name.into(), edges: AtomicUsize::new(0) };
-        let (methods, now) = (Mutex::default(), Instant::now());
+        let methods = Mutex::default();
+        let now = Instant::now();
         Arc::new(Self { methods, shared: Arc::new(shared), windows: Mutex::new((now, now)) })
     }
 
@@ -103,7 +104,8 @@ impl CallStatistics {
         (service, method): (&str, &str),
         is_typed: bool,
     ) -> Option<Arc<MethodStatistics>> {
-        let (id, mut methods) = (method_id(service, method), self.methods.lock());
+        let id = method_id(service, method);
+        let mut methods = self.methods.lock();
         let fits = is_typed || methods.len() < MAX_METHODS || methods.contains_key(&id);
         if is_internal_service(service) || !fits {
             return None;
@@ -201,8 +203,8 @@ impl MethodStatistics {
         if state.local_samples.is_empty() {
             return;
         }
-        let (samples, mut left) =
-            (std::mem::take(&mut state.local_samples), self.local_successes.swap(0, Relaxed));
+        let samples = std::mem::take(&mut state.local_samples);
+        let mut left = self.local_successes.swap(0, Relaxed);
         let target = Some((self.shared.own_id, &self.shared.own_name));
         for (remaining, (origin, took)) in (1..=samples.len() as u64).rev().zip(samples) {
             let count = left / remaining;

@@ -74,7 +74,8 @@ impl CallRecorder<'_> {
         if !matches!(cause, FailureCause::NoProvider | FailureCause::Cancelled)
             && attempt.outcome != Outcome::Declined
         {
-            let (ending, at) = (CallEnding::Unanswered(cause), Instant::now());
+            let ending = CallEnding::Unanswered(cause);
+            let at = Instant::now();
             let calls = EndedCalls { ending, count: 1, took: attempt.elapsed, at };
             self.record(target_of(attempt), calls, &mut || attempt.to_string());
         }

@@ -143,7 +143,8 @@ impl<T, E: fmt::Debug> fmt::Debug for AgreementError<T, E> {
                 let groups =
                     groups.iter().map(|it| Vec::from_iter(it.iter().map(|it| &it.node.name)));
                 let failures = failures.iter().map(|it| (&it.node.name, it.result.as_ref().err()));
-                let (groups, failures) = (Vec::from_iter(groups), Vec::from_iter(failures));
+                let groups = Vec::from_iter(groups);
+                let failures = Vec::from_iter(failures);
                 f.debug_tuple("NotReached").field(&groups).field(&failures).finish()
             }
         }
@@ -221,9 +222,10 @@ impl<T, E> AgreementMachine<T, E> {
         let Self { pending, mut answers, largest, .. } = self;
         answers.failures.extend(pending.into_iter().flatten().map(unanswered));
         answers.groups.sort_by_key(|group| Reverse(group.len()));
-        match largest >= answers.required.max(1) {
-            true => Ok(Agreement(answers)),
-            false => Err(AgreementError::NotReached(answers)),
+        if largest >= answers.required.max(1) {
+            Ok(Agreement(answers))
+        } else {
+            Err(AgreementError::NotReached(answers))
         }
     }
 }

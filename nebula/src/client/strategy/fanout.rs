@@ -108,9 +108,10 @@ impl<T, E> FanoutMachine<T, E> {
         targets: Vec<NodeRef>,
         why: impl FnOnce() -> CandidateReport,
     ) -> Result<Self, FirstError<T, E>> {
-        match targets.is_empty() {
-            true => Err(FirstError::NoTarget(why())),
-            false => Ok(Self::new(targets, Some(1))),
+        if targets.is_empty() {
+            Err(FirstError::NoTarget(why()))
+        } else {
+            Ok(Self::new(targets, Some(1)))
         }
     }
 
@@ -120,9 +121,10 @@ impl<T, E> FanoutMachine<T, E> {
         required: usize,
     ) -> Result<Self, QuorumError<T, E>> {
         let machine = Self::new(targets, Some(required));
-        match (1..=machine.open).contains(&required) {
-            true => Ok(machine),
-            false => Err(QuorumError::Unreachable { workers: machine.open, required }),
+        if (1..=machine.open).contains(&required) {
+            Ok(machine)
+        } else {
+            Err(QuorumError::Unreachable { workers: machine.open, required })
         }
     }
 
@@ -159,9 +161,10 @@ impl<T, E> FanoutMachine<T, E> {
         });
         let can_reach =
             self.open >= self.lacking() && self.sets.iter().all(|set| set.open >= set.lacking);
-        self.decision = match is_reached {
-            true => Some(FanoutDecision::Reached),
-            false => (!can_reach).then_some(FanoutDecision::CannotReach),
+        self.decision = if is_reached {
+            Some(FanoutDecision::Reached)
+        } else {
+            (!can_reach).then_some(FanoutDecision::CannotReach)
         };
         self.decision
     }

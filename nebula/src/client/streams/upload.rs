@@ -58,8 +58,9 @@ async fn send_input(
     idle: Option<Duration>,
     call: &mut CallInput,
 ) -> Result<(), UploadError> {
-    let (mut buffer, mut idle, mut has_begun) =
-        (ItemBuffer::default(), IdleTimer::new(idle), false);
+    let mut buffer = ItemBuffer::default();
+    let mut idle = IdleTimer::new(idle);
+    let mut has_begun = false;
     let sent = poll_fn(|task| {
         let sent = poll_send(&mut *items, codec, &mut buffer, &mut call.writer, task);
         let has_items = sent.is_ready() || !buffer.is_empty() || call.writer.has_sent();
@@ -97,12 +98,11 @@ async fn send_input(
 /// handler. Once the handler sends items itself, both sides may be idle.
 fn poll_idle(idle: &mut IdleTimer, call: &CallInput, task: &mut Context<'_>) -> Poll<UploadError> {
     ready!(idle.poll(call.writer.progress(), task));
-    match call.awaits_reply() {
-        true => Poll::Ready(UploadError::Idle),
-        false => {
-            idle.reset();
-            idle.poll(call.writer.progress(), task).map(|()| UploadError::Idle)
-        }
+    if call.awaits_reply() {
+        Poll::Ready(UploadError::Idle)
+    } else {
+        idle.reset();
+        idle.poll(call.writer.progress(), task).map(|()| UploadError::Idle)
     }
 }
 

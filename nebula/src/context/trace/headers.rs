@@ -131,7 +131,8 @@ fn read(text: &[u8]) -> Option<TraceContext> {
         return None;
     }
     let [flags] = hex(known.get(53..55)?)?;
-    let (trace, span) = (hex(known.get(3..35)?)?, hex(known.get(36..52)?)?);
+    let trace = hex(known.get(3..35)?)?;
+    let span = hex(known.get(36..52)?)?;
     let read = TraceContext::from_ids(trace, span, false)?;
     Some(TraceContext { flags: flags & FLAGS, ..read })
 }

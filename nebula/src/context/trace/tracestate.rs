@@ -12,7 +12,8 @@ const MAX_VALUE_LEN: usize = 256;
 
 /// Whether the header is valid and may be forwarded.
 pub(super) fn is_valid(text: &str) -> bool {
-    let (mut keys, mut members) = (BTreeSet::new(), 0);
+    let mut keys = BTreeSet::new();
+    let mut members = 0;
     for member in text.split(',') {
         members += 1;
         let member = member.trim_matches([' ', '\t']);

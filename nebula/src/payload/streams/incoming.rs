@@ -333,11 +333,11 @@ impl<T: Send + 'static> Stream for Incoming<T> {
         assert!(!self.calls.is_empty(), "input stream failed: {reason}");
         // The call's task has been woken and will drop the handler.
         ready!(self.poll_over(task));
-        match cfg!(panic = "unwind") {
+        if cfg!(panic = "unwind") {
             // Bypasses the panic hook, because this is not a local fault.
-            true => resume_unwind(Box::new(format!("input stream aborted: {reason}"))),
-            false => Poll::Pending,
+            resume_unwind(Box::new(format!("input stream aborted: {reason}")));
         }
+        Poll::Pending
     }
 }
 

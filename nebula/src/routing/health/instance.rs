@@ -82,8 +82,13 @@ pub(in crate::routing) struct MethodState {
 
 impl Instance {
     pub(super) fn new(first_seen: Instant) -> Self {
-        let (errors, breaker) = Default::default();
-        Self { first_seen, errors, breaker, recovered: None, methods: Vec::new() }
+        Self {
+            first_seen,
+            errors: ErrorRate::default(),
+            breaker: Breaker::default(),
+            recovered: None,
+            methods: Vec::new(),
+        }
     }
 
     pub(super) fn find(&self, id: u64) -> Option<&MethodState> {

@@ -80,7 +80,8 @@ impl RemoteAttempt {
         if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
             self.keep_encoding(plan);
         }
-        let (args, now) = (self.args.get_or_insert_default(), (Instant::now(), task.waker()));
+        let args = self.args.get_or_insert_default();
+        let now = (Instant::now(), task.waker());
         self.calling = self.request.send(plan, (args, payload), false, Some(now))?;
         self.is_registered = self.calling.is_sent();
         Ok(())

@@ -120,9 +120,10 @@ impl RemoteAttempt {
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
-        let codec = match headers.get(HEADER) == Some(CBOR) {
-            true => CallCodec::Cbor,
-            false => self.request.encoding.codec(),
+        let codec = if headers.get(HEADER) == Some(CBOR) {
+            CallCodec::Cbor
+        } else {
+            self.request.encoding.codec()
         };
         headers.remove(HEADER);
         if let Some(history) = self.history.as_ref().filter(|_| self.request.asks_for_run_time) {

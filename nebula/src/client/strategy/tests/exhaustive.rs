@@ -72,10 +72,8 @@ impl Model for QuorumModel {
             None => FinalResult::Silent,
         };
         // A node that timed out, on either side's timer, could have succeeded.
-        let kind = match nodes - (failures - late) >= self.0 {
-            true => Kind::Deadline,
-            false => Kind::NotReached,
-        };
+        let kind =
+            if nodes - (failures - late) >= self.0 { Kind::Deadline } else { Kind::NotReached };
         list_all(kind, nodes, arrived, rest)
     }
 }

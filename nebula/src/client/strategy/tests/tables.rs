@@ -88,9 +88,10 @@ fn run(mut machine: Strategy, events: &str) -> String {
 }
 
 fn describe(end: End, when: &str) -> String {
-    let names = |said: Vec<(usize, u32)>| match said.is_empty() {
-        true => "none".to_owned(),
-        false => {
+    let names = |said: Vec<(usize, u32)>| {
+        if said.is_empty() {
+            "none".to_owned()
+        } else {
             said.iter().map(|(index, _)| letter(*index).to_string()).collect::<Vec<_>>().join(" ")
         }
     };

@@ -55,9 +55,10 @@ fn check(said: &[NodeResult], order: &[usize], required: usize) {
         (Some((FanoutDecision::CannotReach, step)), Err(QuorumError::NotReached(replies))) => {
             for (index, entry) in replies.iter().enumerate() {
                 assert_eq!(entry.node, node(index as u8));
-                let expected = match order[..step].contains(&index) {
-                    true => said[index].result(index).0,
-                    false => Err(CallError::Cancelled(AttemptLog::default())),
+                let expected = if order[..step].contains(&index) {
+                    said[index].result(index).0
+                } else {
+                    Err(CallError::Cancelled(AttemptLog::default()))
                 };
                 assert_eq!(entry.result, expected);
             }
