@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::sync::Mutex;
+use nebula_util::log_throttle::LogThrottle;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -107,23 +108,29 @@ pub struct CastCounts {
 }
 
 /// The atomic counters behind [`CastCounts`].
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct CastCounters {
     begun: AtomicU64,
     answered: AtomicU64,
     failed: AtomicU64,
-    last_warning: Mutex<Option<Instant>>,
+    warnings: Mutex<LogThrottle>,
+}
+
+impl Default for CastCounters {
+    fn default() -> Self {
+        Self {
+            begun: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            warnings: Mutex::new(LogThrottle::new(1, WARNING_INTERVAL)),
+        }
+    }
 }
 
 impl CastCounters {
     /// If a warning about a failed cast is due, returns the total of failures including that cast.
     fn take_warning(&self) -> Option<u64> {
-        let mut last = self.last_warning.lock();
-        let now = Instant::now();
-        last.is_none_or(|last| now >= last + WARNING_INTERVAL).then(|| {
-            *last = Some(now);
-            self.failed.load(Relaxed) + 1
-        })
+        self.warnings.lock().may_log(Instant::now()).map(|_| self.failed.load(Relaxed) + 1)
     }
 
     pub(crate) fn read(&self) -> CastCounts {
@@ -184,7 +191,9 @@ impl CastCountGuard {
 
 impl Drop for CastCountGuard {
     fn drop(&mut self) {
-        if let (true, Some(counts)) = (self.open, &self.counts) {
+        if self.open
+            && let Some(counts) = &self.counts
+        {
             counts.failed.fetch_add(1, Relaxed);
         }
     }

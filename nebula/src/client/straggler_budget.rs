@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use crate::client::reply::NodeRef;
@@ -15,11 +16,17 @@ pub(crate) const DEFAULT_STRAGGLER_BUDGET: usize = 32 << 20;
 const ATTEMPT_BYTES: usize = 4096;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct StragglerBudget {
     /// The bytes in use. A destination without stragglers has no entry.
     used: Mutex<BTreeMap<NodeId, usize>>,
-    last_warning: Mutex<Option<Instant>>,
+    warnings: Mutex<LogThrottle>,
+}
+
+impl Default for StragglerBudget {
+    fn default() -> Self {
+        Self { used: Mutex::default(), warnings: Mutex::new(LogThrottle::new(1, WARNING_INTERVAL)) }
+    }
 }
 
 /// Releases its bytes when it is dropped.
@@ -46,9 +53,7 @@ impl StragglerBudget {
             return Some(StragglerPermit { budget: Arc::clone(self), node: node.id, bytes });
         }
         drop(all);
-        let mut last = self.last_warning.lock();
-        if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
-            *last = Some(Instant::now());
+        if self.warnings.lock().may_log(Instant::now()).is_some() {
             tracing::warn!(
                 target: "nebula::client::fanout",
                 %node,

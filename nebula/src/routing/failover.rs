@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use macula::rpc::{Executed, RpcError};
+use nebula_util::backoff::{Backoff, jitter};
 use rand::{Rng, RngExt};
 
 /// The maximum number of attempts of one call, including the first.
@@ -238,9 +239,7 @@ pub(crate) fn may_retry(executed: Executed, idempotent: bool) -> bool {
 /// between zero and 10 ms, 20 ms, 40 ms … 500 ms. The jitter keeps callers that failed together
 /// from retrying together.
 pub(crate) fn backoff(round: u32, rng: &mut impl Rng) -> Duration {
-    let doubled = BACKOFF_BASE.saturating_mul(2_u32.saturating_pow(round));
-    let most = doubled.min(BACKOFF_CAP).as_micros() as u64;
-    Duration::from_micros(rng.random_range(0..=most))
+    jitter(Backoff::new(BACKOFF_BASE, BACKOFF_CAP).delay(round), 1.0, rng.random())
 }
 
 /// Retry budget: limits the retries of a service's calls to a share of the traffic, so that they cannot

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use nebula_util::backoff::Backoff;
 use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
@@ -92,7 +93,7 @@ impl Breaker {
             return None;
         }
         let repeats = self.ejection.as_ref().map_or(0, |last| last.repeats.saturating_add(1));
-        let time = MIN_EJECTION.saturating_mul(2_u32.saturating_pow(repeats)).min(MAX_EJECTION);
+        let time = Backoff::new(MIN_EJECTION, MAX_EJECTION).delay(repeats);
         // Jitter keeps callers from returning simultaneously.
         let time = time * rng.random_range(900..=1100) / 1000;
         let ejection = Ejection { cause, repeats, at: now, until: now + time, probe: None };
