@@ -55,6 +55,7 @@ pub use client_metrics::ClientMetrics;
 
 /// The former name of [`FinishedCall`].
 #[deprecated(note = "use `FinishedCall`")]
+#[doc(hidden)]
 pub type Made<'c> = FinishedCall<'c>;
 
 /// Client-side middleware for a node's outgoing calls: see
