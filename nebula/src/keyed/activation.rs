@@ -81,8 +81,9 @@ impl<T: Send + 'static> Actors<T> {
         if Arc::strong_count(&site.reactivations) > site.settings.max_objects {
             return;
         }
-        let (objects, key, permits) =
-            (Arc::clone(self), key.to_owned(), site.reactivations.clone());
+        let objects = Arc::clone(self);
+        let key = key.to_owned();
+        let permits = site.reactivations.clone();
         let reactivate = async move {
             let mut backoff = REACTIVATION_BACKOFF;
             for retry in 0..=MAX_REACTIVATION_RETRIES {
@@ -108,9 +109,11 @@ impl<T: Send + 'static> Activation<T> {
 
     /// Returns whether the activation has failed for a reason that may be transient.
     async fn run(mut self, request: ActivationRequest) -> bool {
-        let (objects, id) = (Arc::clone(&self.objects), self.turn.id);
+        let objects = Arc::clone(&self.objects);
+        let id = self.turn.id;
         let Some(key) = objects.with_table(|table| table.begin_claim(id)) else { return false };
-        let (now, timeout) = (Instant::now(), objects.table.lock().settings().activation_timeout);
+        let now = Instant::now();
+        let timeout = objects.table.lock().settings().activation_timeout;
         let deadline = match timeout {
             Some(timeout) => now + timeout.min(TIMEOUT_MAX),
             None => request.latest_deadline.unwrap_or(now).max(now + MIN_DEFAULT_TIMEOUT),
@@ -150,7 +153,8 @@ async fn load<T: Send + 'static>(
     let _slot = take_slot(&objects.loaders, &headers, deadline).await?;
     let token = lock.as_ref().map(|lock| lock.token());
     let key = ActorKey(Key::of_actor(Arc::clone(text), token, objects));
-    let (scope, own) = (objects.scope(text, deadline, headers), key.0.clone());
+    let scope = objects.scope(text, deadline, headers);
+    let own = key.0.clone();
     let make = async { (objects.make)(own).await };
     match supervise(scope, (deadline, lock.clone()), make).await {
         Ok(Ok(value)) => Ok(ActiveActor { value, is_single_use: key.0.is_discarded(), key, lock }),
@@ -199,7 +203,8 @@ impl<T: Send + 'static> Actors<T> {
         let service = site.host.service();
         site.mesh.note_incident_with_cause(IncidentKind::ActivationFailed, cause, service, reason);
         if site.failure_log.lock().may_log(Instant::now()).is_some() {
-            let (key, reason) = (Safe(key), Safe(reason));
+            let key = Safe(key);
+            let reason = Safe(reason);
             tracing::warn!(target: "nebula::keyed::objects", service, %key, %reason, "activation failed");
         }
     }

@@ -71,7 +71,8 @@ impl RunningMethod {
         if polled.is_ready() || self.stop.is_some() {
             return polled;
         }
-        let (lock, limit) = (self.lock.clone(), self.limit);
+        let lock = self.lock.clone();
+        let limit = self.limit;
         let stopped = objects.site().map(|site| site.stopped.clone());
         let stop = async move {
             tokio::select! {
@@ -116,7 +117,8 @@ impl<T: Send + 'static> KeyedHandler<T> {
             outlive_caller();
         }
         let limit = self.cx.extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
-        let (lock, input) = (turn.lock(), &mut Input::start(self.cx.local_clone(), values));
+        let lock = turn.lock();
+        let input = &mut Input::start(self.cx.local_clone(), values);
         Poll::Ready(match (self.start)(turn, self.method, input).0 {
             DispatchResult::Handler(future) => {
                 Ok(RunningMethod { future, _slot, stop: None, lock, limit })
@@ -159,7 +161,8 @@ impl<T: Send + 'static> KeyedHandler<T> {
             let method = poll_fn(|task| running.poll(&objects, task, &mut *values));
             let method = tokio::time::timeout_at(control.deadline(), in_scope(scope, method));
             if let Ok(Err(panicked)) = method.await {
-                let (key, method) = (Safe(&key), info.map(|info| info.method_name()));
+                let key = Safe(&key);
+                let method = info.map(|info| info.method_name());
                 tracing::error!(
                     target: "nebula::keyed::objects",
                     service = objects.info.service_name(), method, %key, cause = %panicked,

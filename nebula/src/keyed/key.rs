@@ -63,12 +63,11 @@ impl Key {
         token: Option<FencingToken>,
         home: Option<(Host, Weak<dyn Any + Send + Sync>)>,
     ) -> Self {
-        let (is_discarded, deactivated) = Default::default();
         Self(Arc::new(KeyState {
             text,
             token,
-            is_discarded,
-            deactivated,
+            is_discarded: AtomicBool::new(false),
+            deactivated: CancellationToken::new(),
             home: home.map(AssertUnwindSafe),
         }))
     }

@@ -76,7 +76,8 @@ pub(super) struct WaitingCall {
 
 impl WaitingCall {
     fn new(cx: &Context, method: u16) -> Self {
-        let (timeout, deadline) = (cx.remaining(), cx.deadline());
+        let timeout = cx.remaining();
+        let deadline = cx.deadline();
         Self { method, timeout, deadline, headers: cx.inherited_headers() }
     }
 }
@@ -212,7 +213,8 @@ impl<T: Send + 'static> Actors<T> {
         let mut queued = None;
         let mut arrive = |table: &mut ObjectTable<T>| {
             let mut waiter = || {
-                let ((sender, grant), call) = (oneshot::channel(), WaitingCall::new(cx, method));
+                let (sender, grant) = oneshot::channel();
+                let call = WaitingCall::new(cx, method);
                 queued = Some((grant, call.clone()));
                 Waiting { sender, kind: WaiterKind::Call(call) }
             };
@@ -258,8 +260,8 @@ impl<T: Send + 'static> Actors<T> {
             }
             _ => return Err(not_hosted_here()),
         };
-        let (gate, until) =
-            (Arc::clone(gate), call.deadline - (call.timeout / 20).min(REJECTION_MARGIN));
+        let gate = Arc::clone(gate);
+        let until = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
         let admit = async move {
             let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;
             let slot = take_slot(&gate, &call.headers, call.deadline).await?;

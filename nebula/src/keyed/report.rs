@@ -71,7 +71,8 @@ pub(crate) trait ErasedActors: Send + Sync {
 impl<T: Send + 'static> ErasedActors for Actors<T> {
     fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport {
         let table = self.table.lock();
-        let (now, most) = (table.now(), most.min(MAX_LISTED));
+        let now = table.now();
+        let most = most.min(MAX_LISTED);
         let wanted = table.entries().filter(|entry| key.is_none_or(|key| *entry.key == *key));
         let mut ranked: Vec<_> = wanted
             .map(|entry| ((Reverse(entry.recent_calls(now).0), entry.unused(now)), entry))

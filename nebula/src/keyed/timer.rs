@@ -108,12 +108,15 @@ impl Key {
         T: Send + 'static,
         F: for<'a> TimerMethod<'a, T> + Send + Sync + 'static,
     {
-        let (key, stop) = (self.clone(), self.deactivated().child_token());
+        let key = self.clone();
+        let stop = self.deactivated().child_token();
         let Some(objects) = self.actors() else { return Timer(stop) };
         let Ok(objects) = objects.downcast::<Actors<T>>() else {
             panic!("cannot start a timer: the actor of this key is not a `{}`", type_name::<T>())
         };
-        let (timer, actors, start) = (Timer(stop.clone()), Arc::clone(&objects), Instant::now());
+        let timer = Timer(stop.clone());
+        let actors = Arc::clone(&objects);
+        let start = Instant::now();
         let run = async move {
             let mut next = start.checked_add(delay);
             while let Some(due) = next {
@@ -153,7 +156,8 @@ impl<T: Send + 'static> Actors<T> {
 
     async fn fire<F: for<'a> TimerMethod<'a, T>>(&self, mut turn: Turn<T>, key: &Key, method: &F) {
         let deadline = Instant::now() + self.info.default_timeout().unwrap_or(TIMEOUT_DEFAULT);
-        let (scope, lock) = (self.scope(key.as_str(), deadline, Headers::new()), turn.lock());
+        let scope = self.scope(key.as_str(), deadline, Headers::new());
+        let lock = turn.lock();
         let actor = turn.begin();
         match supervise(scope, (deadline, lock), async move { method(actor).await }).await {
             Ok(()) => turn.end(),

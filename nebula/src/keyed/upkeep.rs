@@ -109,7 +109,8 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         if let Some(extensions) = host.extensions() {
             extensions.insert(ActorList::new(&self.objects));
         }
-        let (objects, began) = (Arc::clone(&self.objects), self.began);
+        let objects = Arc::clone(&self.objects);
+        let began = self.began;
         let upkeep = Mutex::new(Some(MaintenanceTask { objects, site, began }));
         Ok(Children::new().child("objects", Restart::Never, move |stop| {
             let upkeep = upkeep.lock().take();
@@ -144,7 +145,8 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
 impl<T: Send + 'static> KeyedPlugin<T> {
     fn site(&self, host: &Host) -> crate::error::Result<Site> {
         let node = host.node().ok_or_else(|| Error::msg("the node has stopped"))?;
-        let (name, settings) = (host.service(), *self.settings.lock());
+        let name = host.service();
+        let settings = *self.settings.lock();
         if name.len() > MAX_NAME_BYTES {
             let advice =
                 format!("a keyed service name must be at most {MAX_NAME_BYTES} bytes long");
@@ -181,7 +183,8 @@ impl<T: Send + 'static> Actors<T> {
     /// Records in the actor table whether the service accepts calls, and returns whether it does.
     pub(super) fn read_status(&self) -> bool {
         let service = self.site().and_then(|site| {
-            let (node, name) = (site.host.node()?, site.host.service());
+            let node = site.host.node()?;
+            let name = site.host.service();
             Some((node.service(name)?, node.served(name)?, node))
         });
         self.with_table(|table| {
@@ -240,9 +243,11 @@ impl<T: Send + 'static> MaintenanceTask<T> {
 
     /// Keeps the table up to date, and hands actors off to the nodes that rank higher for them.
     async fn follow(&self) {
-        let (mut changes, mut ticks) = (self.site.mesh.watch_view(), interval(TICK));
+        let mut changes = self.site.mesh.watch_view();
+        let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut notices, mut told) = (FuturesUnordered::new(), Vec::new());
+        let mut notices = FuturesUnordered::new();
+        let mut told = Vec::new();
         let mut life = incarnation(&self.site.mesh);
         self.read_directory();
         loop {
@@ -327,12 +332,14 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     async fn leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
         let lock = turn.lock();
         let Some(object) = turn.object.as_mut().filter(|object| object.is_usable()) else { return };
-        let (key, now) = (object.key.0.clone(), Instant::now());
+        let key = object.key.0.clone();
+        let now = Instant::now();
         // Casts of `on_leave` may outlast it, so they inherit no deadline.
         let scope = self.objects.scope(key.as_str(), now + TIMEOUT_MAX, Headers::new());
         let leave = async { (self.objects.leave)(&mut object.value, reason).await };
         if let Err(cause) = supervise(scope, (now + ON_LEAVE_TIMEOUT, lock), leave).await {
-            let (service, key) = (self.site.host.service(), Safe(key.as_str()));
+            let service = self.site.host.service();
+            let key = Safe(key.as_str());
             tracing::error!(
                 target: "nebula::keyed::upkeep",
                 service, %key, %cause,
@@ -359,7 +366,8 @@ impl<T: Send + 'static> MaintenanceTask<T> {
             }
             Some(node) => {
                 if let Err(error) = self.site.send::<()>(node, Message::Activate(key)).await {
-                    let (service, key) = (self.site.host.service(), Safe(key));
+                    let service = self.site.host.service();
+                    let key = Safe(key);
                     tracing::warn!(
                         target: "nebula::keyed::upkeep",
                         service, %key, %node, %error,

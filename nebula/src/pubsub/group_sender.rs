@@ -52,7 +52,8 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             return;
         }
     };
-    let (mut calls, mut questions) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let mut calls = FuturesUnordered::new();
+    let mut questions = FuturesUnordered::new();
     let mut workers = WorkerBalancer::default();
     let mut health = WorkerHealth::new(&node, topic.info.name, &group);
     let start = |worker: WorkerId, job, workers: &mut WorkerBalancer, health: &WorkerHealth| {
@@ -82,7 +83,8 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 Some((job, Some(worker))) => calls.push(start(worker, job, &mut workers, &health)),
                 Some((job, None)) => {
                     if !job.is_withdrawn() {
-                        let (event, error) = (topic.info.name, &job.error);
+                        let event = topic.info.name;
+                        let error = &job.error;
                         tracing::warn!(
                             target: "nebula::pubsub::group_sender",
                             event,
@@ -101,9 +103,10 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             (group.has_workers, group.queue.has_next(), group.queue.has_unreadable())
         });
         let Some((has_workers, mut has_next, has_unreadable)) = state else { return };
-        ends_at = match has_workers {
-            true => None,
-            false => ends_at.or_else(|| Some(Instant::now() + WORKER_TIMEOUT)),
+        ends_at = if has_workers {
+            None
+        } else {
+            ends_at.or_else(|| Some(Instant::now() + WORKER_TIMEOUT))
         };
         let end = async {
             match ends_at {
@@ -220,7 +223,8 @@ async fn dispatch(
     if job.receipt.as_ref().is_some_and(|receipt| !receipt.begin()) {
         return JobOutcome { worker, has_room: true, length, job: None };
     }
-    let (info, group) = (queue.topic.info, queue.group);
+    let info = queue.topic.info;
+    let group = queue.group;
     let mut call =
         client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
     if let Some(cluster) = job.event.cluster() {

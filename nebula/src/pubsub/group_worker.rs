@@ -215,9 +215,10 @@ impl WorkerService {
             None => return HandleReply::Busy,
         };
         if *body == *CAPACITY_PROBE {
-            return match self.slots.keep(publisher.id).await {
-                true => HandleReply::Unreadable("no event".to_owned()),
-                false => HandleReply::Busy,
+            return if self.slots.keep(publisher.id).await {
+                HandleReply::Unreadable("no event".to_owned())
+            } else {
+                HandleReply::Busy
             };
         }
         let is_older = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;

@@ -185,7 +185,8 @@ fn set_subscribing_nodes(topic: &Arc<Topic>, node: &Node, version: u64, now: &Su
     let new = topic.outbox.lock().set_subscribing_nodes(version, now, topic.types);
     topic.update_needs();
     for (destination, wake) in new {
-        let (topic, owned) = (Arc::clone(topic), node.clone());
+        let topic = Arc::clone(topic);
+        let owned = node.clone();
         match destination {
             EventDestination::Node(peer) => spawn(node, send_events(topic, owned, peer, wake)),
             EventDestination::Group(group) => spawn(node, call_workers(topic, owned, group, wake)),
@@ -258,7 +259,8 @@ impl EventSource for PublisherService {
         event: String,
         wanted: Option<Vec<Interest>>,
     ) -> Option<KeptEvents> {
-        let (topic, caller) = (self.topic(&event)?, cx.caller()?);
+        let topic = self.topic(&event)?;
+        let caller = cx.caller()?;
         let peer =
             topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
         let peer = peer.filter(|peer| !peer.is_older);
@@ -318,7 +320,8 @@ impl Topic {
         filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
         let outbox = self.outbox.lock();
         let (mut events, forgotten) = outbox.last_events(|key| filter.passes(key));
-        let (run, next) = (outbox.run(), outbox.next());
+        let run = outbox.run();
+        let next = outbox.next();
         drop(outbox);
         if !knows_origins {
             events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());

@@ -66,7 +66,8 @@ impl OpaqueEvent {
     }
 
     fn from_frame(frame: &EventFrame<'_>, run: u64) -> Option<Self> {
-        let (key, body) = (Bytes::copy_from_slice(frame.key), Bytes::copy_from_slice(frame.body));
+        let key = Bytes::copy_from_slice(frame.key);
+        let body = Bytes::copy_from_slice(frame.body);
         let trace = frame.trace.map(|trace| trace.to_string());
         let event = Self { run, number: frame.number, time: frame.time, key, body, trace };
         (frame.format == Format::Cbor).then_some(event)
@@ -172,7 +173,8 @@ impl OpaqueEvents {
         let info = EventInfo::new(name, 1);
         let topic = hub.topic_of::<OpaqueEvent>(info, || {
             let mut topic = Topic::new::<OpaqueEvent>(node);
-            (topic.info, topic.service) = (info, info.service());
+            topic.info = info;
+            topic.service = info.service();
             // Other nodes then exchange all events unfiltered, encoded with field names.
             topic.types = EventTypeKeys::default();
             topic.metrics = TopicMetrics::new(node.name(), name);
@@ -286,7 +288,8 @@ impl OpaqueEvents {
         // A publishing loop must yield to the tasks that send events.
         tokio::task::coop::consume_budget().await;
         self.start_publishing().await?;
-        let (now, wait) = (Instant::now(), wait.min(DEFAULT_TIMEOUT));
+        let now = Instant::now();
+        let wait = wait.min(DEFAULT_TIMEOUT);
         let cluster = self.cluster.as_deref();
         let isolates = self.node.server().has_overload_protection;
         let republish = async {
@@ -314,7 +317,8 @@ impl OpaqueEvents {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (topic, end) = (Arc::clone(&self.topic), self.topic.outbox.lock().next());
+        let topic = Arc::clone(&self.topic);
+        let end = self.topic.outbox.lock().next();
         async move {
             loop {
                 let changed = topic.changed.notified();
@@ -347,14 +351,17 @@ impl Topic {
     /// Passes a batch to the observers. Returns whether there are other subscriptions.
     pub(super) fn notify_observers(&self, publisher: &NodeRef, in_order: &OrderedBatch) -> bool {
         let subscribers = self.subscribers.read();
-        let (observers, all) = (subscribers.observers(), subscribers.len());
+        let observers = subscribers.observers();
+        let all = subscribers.len();
         drop(subscribers);
-        let (head, frames) = (in_order.batch.head, frames::read(&in_order.batch.events));
+        let head = in_order.batch.head;
+        let frames = frames::read(&in_order.batch.events);
         let frames = frames.unwrap_or_default();
         if !observers.is_empty() && frames.iter().all(|frame| frame.origin.is_none()) {
             let frames = frames.iter().filter(|frame| frame.number >= in_order.from);
             let events = frames.filter_map(|frame| OpaqueEvent::from_frame(frame, head.run));
-            let (publisher, events) = (publisher.clone(), Vec::from_iter(events));
+            let publisher = publisher.clone();
+            let events = Vec::from_iter(events);
             self.metrics.received(events.len() as u64);
             let batch = OpaqueBatch {
                 publisher,

@@ -56,6 +56,11 @@ struct Options {
     timeout: Duration,
 }
 
+impl Options {
+    const DEFAULT: Self =
+        Self { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
+}
+
 /// A summary of where an event was sent.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
@@ -80,9 +85,7 @@ impl<'n, E: Event> Publish<'n, E> {
 
     /// Creates a builder from an event, or from the error that prevents publishing it.
     pub(super) fn checked(node: &'n Node, event: Result<E, PublishError>) -> Self {
-        let options =
-            Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
-        Self { node, event, options }
+        Self { node, event, options: Options::DEFAULT }
     }
 
     /// Waits for capacity if a queue is full, instead of dropping the oldest events.
@@ -185,7 +188,8 @@ fn publish_now<E: Event>(
     };
     let topic = &topic.0;
     let later = |event: SharedEvent| {
-        let (topic, encode) = (Arc::clone(topic), encode_shared::<E>);
+        let topic = Arc::clone(topic);
+        let encode = encode_shared::<E>;
         PendingPublish { topic, event, encode, options }
     };
     let needs_time = options.acknowledged || options.at_least > 0;
@@ -237,8 +241,7 @@ pub(super) async fn publish_encoded(
 ) -> Result<(), PublishError> {
     // A publishing loop must yield to the tasks that send events.
     tokio::task::coop::consume_budget().await;
-    let options =
-        Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
+    let options = Options::DEFAULT;
     PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
 }
 

@@ -75,13 +75,12 @@ pub enum SomeKeys {}
 impl<'n, E: Event> Subscribe<'n, E> {
     pub(super) fn new(node: &'n Node) -> Self {
         let wanted = Ok(KeySelection::Everything);
-        let (is_lossless, skips_own) = (false, false);
         Self {
             node,
             wanted,
             buffer: DEFAULT_BUFFER_CAPACITY,
-            is_lossless,
-            skips_own,
+            is_lossless: false,
+            skips_own: false,
             kind: PhantomData,
         }
     }
@@ -333,8 +332,10 @@ impl SubscriptionGuard {
 
     /// Seeds the subscription with the newest retained event of each key across all publishers.
     fn begin_with(&self, all: Vec<(NodeRef, KeptEvents)>) {
-        let (mut begins, mut not_kept) = (BTreeMap::new(), Vec::new());
-        let (mut last, mut newest) = (Vec::new(), BTreeMap::new());
+        let mut begins = BTreeMap::new();
+        let mut not_kept = Vec::new();
+        let mut last = Vec::new();
+        let mut newest = BTreeMap::new();
         for (publisher, kept) in all {
             let publisher = Arc::new(publisher);
             begins.insert(publisher.id, (kept.run, kept.next));
@@ -357,7 +358,8 @@ impl SubscriptionGuard {
                 let known = newest.entry(key.clone()).or_insert(time);
                 *known = time.max(*known);
                 let bytes = frame.key.len() + frame.body.len();
-                let (publisher, number) = (Arc::clone(&publisher), frame.number);
+                let publisher = Arc::clone(&publisher);
+                let number = frame.number;
                 let trace = frame.trace.map(Box::new);
                 let cluster = frame.cluster.map(Arc::from);
                 let event = BufferedEvent { publisher, number, event, trace, cluster, bytes };
@@ -386,7 +388,8 @@ impl Drop for SubscriptionGuard {
         self.topic.update_needs();
         // Publishers may have been blocked on this subscription.
         self.topic.notify_changed();
-        let (topic, node) = (Arc::clone(&self.topic), self.node.clone());
+        let topic = Arc::clone(&self.topic);
+        let node = self.node.clone();
         // Publishers detect a departing node on their own.
         if (narrows || is_last) && !node.mesh().is_draining() {
             let ending = topic.endings.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;

@@ -90,8 +90,12 @@ impl LocalSubscription {
         max_events: usize,
     ) -> Self {
         let buffer = SubscriptionBuffer::new(max_events, BUFFER_BYTES, is_lossless);
-        let (waker, begins, is_closed) = (None, BTreeMap::new(), false);
-        let state = Mutex::new(SubscriptionState { buffer, waker, begins, is_closed });
+        let state = Mutex::new(SubscriptionState {
+            buffer,
+            waker: None,
+            begins: BTreeMap::new(),
+            is_closed: false,
+        });
         Self { wanted, is_lossless, skipped, observer: None, state }
     }
 
@@ -113,7 +117,8 @@ impl LocalSubscription {
             if self.skipped == Some(publisher.id) || is_before_begin {
                 continue;
             }
-            let (publisher, event) = (Arc::clone(publisher), Arc::clone(event));
+            let publisher = Arc::clone(publisher);
+            let event = Arc::clone(event);
             let event = BufferedEvent {
                 publisher,
                 number,

@@ -146,7 +146,8 @@ impl<E> Deref for Received<E> {
 
 impl<E> Clone for Received<E> {
     fn clone(&self) -> Self {
-        let (event, publisher) = (Arc::clone(&self.event), Arc::clone(&self.publisher));
+        let event = Arc::clone(&self.event);
+        let publisher = Arc::clone(&self.publisher);
         Self { event, publisher, trace: self.trace.clone(), cluster: self.cluster.clone() }
     }
 }

@@ -81,7 +81,8 @@ impl EventTap {
     pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER);
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
-        let (hub, topics) = (EventHub::for_node(node), Vec::new());
+        let hub = EventHub::for_node(node);
+        let topics = Vec::new();
         let last = wanted.begins_with_last.then(VecDeque::new);
         let mut tap = Self { hub, wanted, topics, sender, events: receiver, last };
         tap.attach_to_new_types();

@@ -173,7 +173,9 @@ impl Topic {
         }
         let queued = outbox.publish(outgoing, needs_receipts);
         let here = event.map_or(0, |event| {
-            let (publisher, run, number) = (&self.this_node, outbox.run(), queued.number);
+            let publisher = &self.this_node;
+            let run = outbox.run();
+            let number = queued.number;
             let bytes = outgoing.len();
             let delivered =
                 DeliveredEvent { publisher, run, number, key, event, trace, cluster: None, bytes };

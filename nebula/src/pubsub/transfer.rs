@@ -75,7 +75,8 @@ impl EventReceiver for EventReceiverService {
         if head.opened.is_some() {
             link.has_same_keys.store(head.type_key.is_some(), Ordering::SeqCst);
             link.sessions.fetch_add(1, Ordering::SeqCst);
-            let (topic, node) = (Arc::clone(&self.topic), self.node.clone());
+            let topic = Arc::clone(&self.topic);
+            let node = self.node.clone();
             spawn(&self.node, announce_to(topic, node, publisher.id));
         }
         let batch = EventBatch { head, events };
@@ -156,7 +157,8 @@ impl Topic {
         for DecodedEvent { frame, key, event } in &decoded {
             if let (Some(event), Some(key)) = (event, key) {
                 let &EventFrame { number, trace, cluster, .. } = frame;
-                let (run, bytes) = (head.run, frame.key.len() + frame.body.len());
+                let run = head.run;
+                let bytes = frame.key.len() + frame.body.len();
                 events.push(DeliveredEvent {
                     publisher,
                     run,

@@ -102,7 +102,8 @@ impl WorkerSlots {
     pub(super) async fn keep(self: &Arc<Self>, publisher: NodeId) -> bool {
         let permit = timeout(MAX_PROBE_WAIT, Arc::clone(&self.free).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return false };
-        let (slots, until) = (Arc::clone(self), Instant::now() + RESERVATION_TIMEOUT);
+        let slots = Arc::clone(self);
+        let until = Instant::now() + RESERVATION_TIMEOUT;
         slots.kept.lock().insert(publisher, (until, permit));
         tokio::spawn(
             async move {

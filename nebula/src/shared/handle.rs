@@ -122,7 +122,8 @@ pub(super) struct ObjectHandle<S: ExchangeProtocol> {
 impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// Calls `work` with the state and the object's keys, as decoded by this program's key type.
     pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
-        let (id, keys) = (&self.id, self.key_forms());
+        let id = &self.id;
+        let keys = self.key_forms();
         // This runs application code, which must not use the object itself.
         let mut keys = keys.lock();
         loop {

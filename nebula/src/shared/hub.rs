@@ -52,12 +52,15 @@ pub(super) struct ObjectHub<S: ExchangeProtocol> {
 
 impl<S: ExchangeProtocol> ObjectHub<S> {
     pub(super) fn new(state: S, node: &Node, kind: &'static str) -> Self {
-        let (changed, progress) = (watch::Sender::default(), watch::Sender::default());
-        let (closed, stopping) = (OnceLock::new(), CancellationToken::new());
+        let changed = watch::Sender::default();
+        let progress = watch::Sender::default();
+        let closed = OnceLock::new();
+        let stopping = CancellationToken::new();
         if node.mesh().is_draining() {
             let _ = closed.set(SharedError::NodeStopped);
         }
-        let (state, metrics) = (Mutex::new(state), SharedMetrics::new(node.name(), kind));
+        let state = Mutex::new(state);
+        let metrics = SharedMetrics::new(node.name(), kind);
         Self { state, keys: Mutex::default(), changed, progress, closed, stopping, metrics }
     }
 
@@ -65,7 +68,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     pub(super) fn with<R>(&self, work: impl FnOnce(&mut S) -> R) -> R {
         let mut state = self.state.lock();
         let result = work(&mut state);
-        let (wakers, stats) = (state.objects().take_wakers(), state.stats());
+        let wakers = state.objects().take_wakers();
+        let stats = state.stats();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
         self.metrics.set(stats);

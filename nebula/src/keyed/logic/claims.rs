@@ -86,7 +86,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Returns the next step for the call that has exclusive access to this entry.
     pub(crate) fn claim(&mut self, id: u32, has_lock: bool) -> Claim<N> {
-        let ((me, life), epoch) = (self.me, self.epoch);
+        let (me, life) = self.me;
+        let epoch = self.epoch;
         let entry = self.slots.get(id as usize).and_then(Option::as_ref);
         let Some(entry) = entry.filter(|entry| entry.leaving.is_none()) else {
             return Claim::Refuse;
@@ -182,7 +183,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     fn meet(&mut self, (id, life): (N, u64), source: Source) {
-        let (me, slots) = (self.me.0, &self.slots);
+        let me = self.me.0;
+        let slots = &self.slots;
         let keys_ahead = || slots.iter().flatten().filter(|it| id.is_ahead(me, it.place)).count();
         if id != me {
             self.peers.meet((id, life), source, self.now, keys_ahead);

@@ -76,6 +76,7 @@ impl<N: Member, O, W> Entry<N, O, W> {
 
     pub(super) fn touch(&mut self, now: Duration, calls: u32) {
         let [present, last] = self.calls_at(now);
-        (self.calls, self.used) = ([present.saturating_add(calls), last], now);
+        self.calls = [present.saturating_add(calls), last];
+        self.used = now;
     }
 }

@@ -86,7 +86,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Records that the claim of this entry has skipped a peer, which may still have its actor.
     pub(super) fn bypass(&mut self, id: u32, peer: N) {
-        let (me, is_exclusive) = (self.me.0, self.settings.is_exclusive);
+        let me = self.me.0;
+        let is_exclusive = self.settings.is_exclusive;
         let entry = self.entry(id).filter(|it| !is_exclusive && peer.is_ahead(me, it.place));
         let Some(key) = entry.map(|entry| Arc::clone(&entry.key)) else { return };
         if let Some(peer) = self.peers.get(peer) {
@@ -111,7 +112,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     fn end_all_after_outage(&mut self) {
         let times = self.renewed_at.zip(self.reunited_at);
         if times.is_some_and(|(one, other)| one.abs_diff(other) <= OUTAGE_WINDOW) {
-            (self.renewed_at, self.reunited_at) = (None, None);
+            self.renewed_at = None;
+            self.reunited_at = None;
             if !self.settings.is_exclusive {
                 self.end_active(0..self.slots.len() as u32);
             }

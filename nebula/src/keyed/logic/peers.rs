@@ -122,7 +122,9 @@ impl<N: Member> Peers<N> {
         }
         let Some(peer) = self.get(id) else { return };
         if life > peer.life {
-            (peer.life, peer.since, peer.was_listed) = (life, now, false);
+            peer.life = life;
+            peer.since = now;
+            peer.was_listed = false;
         }
         peer.mentioned = now;
         if source == Source::Itself {
@@ -136,7 +138,8 @@ impl<N: Member> Peers<N> {
         self.0.iter_mut().for_each(|peer| (peer.is_listed, peer.serves) = (false, false));
         for listing in listed {
             if let Some(peer) = self.get(listing.id) {
-                (peer.is_listed, peer.serves) = (true, listing.serves);
+                peer.is_listed = true;
+                peer.serves = listing.serves;
                 peer.was_listed |= listing.life >= peer.life;
             }
         }
@@ -144,7 +147,8 @@ impl<N: Member> Peers<N> {
 
     pub(super) fn forget_old(&mut self, now: Duration) {
         for peer in self.0.iter_mut().filter(|peer| peer.is_listed) {
-            (peer.seen, peer.mentioned) = (Some(now), now);
+            peer.seen = Some(now);
+            peer.mentioned = now;
         }
         self.0.retain(|peer| now < peer.mentioned + PEER_RETENTION);
     }

@@ -164,12 +164,14 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Prepares a start of the service. No actor is activated before
     /// [`peers_are_known`](Self::peers_are_known).
     pub(crate) fn start(&mut self, me: (N, u64), settings: Settings) {
-        (self.me, self.settings, self.knows_peers) = (me, settings, false);
+        self.me = me;
+        self.settings = settings;
+        self.knows_peers = false;
     }
 
     pub(crate) fn set_availability(&mut self, availability: Availability) {
-        let (did_serve, before) =
-            (self.serves(), std::mem::replace(&mut self.availability, availability));
+        let did_serve = self.serves();
+        let before = std::mem::replace(&mut self.availability, availability);
         // Other nodes take over this node's keys while it is not serving.
         if did_serve != self.serves() {
             self.epoch += 1;
@@ -209,7 +211,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if !self.serves() {
             return Arrival::NotServing;
         }
-        let (now, Some(id)) = (self.now, self.find(key)) else { return self.insert(key, place()) };
+        let now = self.now;
+        let Some(id) = self.find(key) else { return self.insert(key, place()) };
         let arrival = self.join(id, waiter);
         if let (Arrival::Turn(..) | Arrival::Queued, Some(entry)) = (&arrival, self.entry(id)) {
             entry.touch(now, 1);
@@ -221,9 +224,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Like [`arrive`](Self::arrive), but neither activates an actor nor keeps it alive.
     pub(crate) fn arrive_for_timer(&mut self, key: &str, waiter: W) -> Arrival<O> {
         let Some(id) = self.find(key).filter(|_| self.serves()) else { return Arrival::NotServing };
-        match self.entry(id).is_some_and(|entry| entry.leaving.is_none()) {
-            true => self.join(id, || waiter),
-            false => Arrival::Moving,
+        if self.entry(id).is_some_and(|entry| entry.leaving.is_none()) {
+            self.join(id, || waiter)
+        } else {
+            Arrival::Moving
         }
     }
 
@@ -238,7 +242,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     #[inline]
     fn join(&mut self, id: u32, waiter: impl FnOnce() -> W) -> Arrival<O> {
-        let (now, capacity) = (self.now, self.settings.mailbox);
+        let now = self.now;
+        let capacity = self.settings.mailbox;
         let Some(entry) = self.entry(id) else { return Arrival::Moving };
         let leaving = entry.leaving;
         if leaving.is_none()
@@ -263,10 +268,11 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     #[inline]
     fn set_idle(&mut self, id: u32, is_idle: bool) {
         if self.entry(id).is_some_and(|it| std::mem::replace(&mut it.is_idle, is_idle) != is_idle) {
-            match is_idle {
-                true => self.idle.insert(id),
-                false => self.idle.remove(&id),
-            };
+            if is_idle {
+                self.idle.insert(id);
+            } else {
+                self.idle.remove(&id);
+            }
         }
     }
 
@@ -287,9 +293,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
         if object.is_some() && entry.leaving.is_some() {
             entry.object = object;
-            match entry.is_wanted {
-                true => self.endings.push_front(id),
-                false => self.endings.push_back(id),
+            if entry.is_wanted {
+                self.endings.push_front(id);
+            } else {
+                self.endings.push_back(id);
             }
             return None;
         }
@@ -303,12 +310,14 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
                 Some((waiter, Some(object)))
             }
             (Some(waiter), None) => {
-                (entry.agreed, entry.is_wanted) = (Some(Vec::new()), false);
+                entry.agreed = Some(Vec::new());
+                entry.is_wanted = false;
                 self.leaving -= usize::from(self.entry(id)?.leaving.take().is_some());
                 Some((waiter, None))
             }
             (None, Some(object)) => {
-                (entry.object, entry.mailbox) = (Some(object), None);
+                entry.object = Some(object);
+                entry.mailbox = None;
                 self.set_idle(id, true);
                 None
             }
@@ -322,7 +331,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Deactivates an actor after its current call.
     pub(crate) fn end(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
-        let (earlier, is_free) = (entry.leaving, entry.object.is_some());
+        let earlier = entry.leaving;
+        let is_free = entry.object.is_some();
         entry.leaving = earlier.filter(|earlier| earlier.gives_up_key()).or(Some(reason));
         if reason.gives_up_key() {
             entry.mailbox = None;

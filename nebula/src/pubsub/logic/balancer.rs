@@ -113,10 +113,8 @@ impl WorkerBalancer {
     pub(crate) fn finished(&mut self, id: WorkerId, has_room: bool) {
         let Some(worker) = self.all.get_mut(&id) else { return };
         worker.events = worker.events.saturating_sub(1);
-        worker.waiting = match has_room {
-            true => MAX_WAITING.min(worker.waiting + 1),
-            false => worker.waiting / 2,
-        };
+        worker.waiting =
+            if has_room { MAX_WAITING.min(worker.waiting + 1) } else { worker.waiting / 2 };
         match (has_room, worker.state) {
             (true, _) => worker.state = WorkerState::Free,
             (false, WorkerState::Free) => worker.state = WorkerState::Busy,

@@ -49,7 +49,8 @@ pub(crate) struct SubscriptionBuffer<E> {
 impl<E> SubscriptionBuffer<E> {
     pub(crate) fn new(max_events: usize, max_bytes: usize, is_lossless: bool) -> Self {
         let max_events = max_events.max(1);
-        let (lost_before, entries) = (Vec::new(), VecDeque::new());
+        let lost_before = Vec::new();
+        let entries = VecDeque::new();
         Self { lost_before, entries, bytes: 0, max_events, max_bytes, is_lossless }
     }
 
@@ -132,9 +133,10 @@ impl<E> SubscriptionBuffer<E> {
         self.lost_before.retain(|missed| !begins.contains_key(&missed.publisher.id));
         not_kept.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
         for (time, event) in last.into_iter().rev() {
-            match time == 0 || missing.contains(&id(&event)) {
-                true => self.entries.push_front(Ok(event)),
-                false => replaced.push_back(Ok(event)),
+            if time == 0 || missing.contains(&id(&event)) {
+                self.entries.push_front(Ok(event));
+            } else {
+                replaced.push_back(Ok(event));
             }
         }
         self.bytes = self.entries.iter().flatten().map(|event| event.bytes).sum();

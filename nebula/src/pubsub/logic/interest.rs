@@ -131,7 +131,8 @@ impl NodeInterests {
     /// Removes a subscription's interests. Returns whether the publishers' filters should be
     /// narrowed.
     pub(crate) fn remove(&mut self, wanted: &KeySelection, lossless: bool) -> bool {
-        let (before, epoch) = (self.mode(), self.epoch);
+        let before = self.mode();
+        let epoch = self.epoch;
         self.lossless -= usize::from(lossless);
         match wanted {
             KeySelection::Everything => self.everything = self.everything.saturating_sub(1),
@@ -184,7 +185,8 @@ impl NodeInterests {
         let from = known.map_or(0, |known| known.length);
         let added = self.order.get(from..).unwrap_or_default();
         let only = (!everything).then(|| added.to_vec());
-        let (replaces, lossless) = (known.is_none(), self.lossless > 0);
+        let replaces = known.is_none();
+        let lossless = self.lossless > 0;
         Some((FilterUpdate { epoch: self.epoch, since: 0, replaces, lossless, only }, now))
     }
 }
@@ -206,12 +208,14 @@ impl KeyFilter {
         }
         self.lossless = update.lossless;
         let Some(interests) = update.only else {
-            (self.epoch, self.only) = (update.epoch, None);
+            self.epoch = update.epoch;
+            self.only = None;
             return;
         };
         // A retried update may be reordered within its epoch, and must not undo a newer update.
         if update.replaces && (update.epoch > self.epoch || self.only.is_none()) {
-            (self.epoch, self.only) = (update.epoch, Some(Default::default()));
+            self.epoch = update.epoch;
+            self.only = Some(Default::default());
         }
         // Without a filter, all events pass already.
         let Some((keys, patterns)) = &mut self.only else { return };

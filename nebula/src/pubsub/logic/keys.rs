@@ -77,7 +77,8 @@ impl Pattern {
                 _ => {
                     let Some((rest, start)) = &mut after_hash else { return false };
                     start.next();
-                    (pattern, key) = (rest.clone(), start.clone());
+                    pattern = rest.clone();
+                    key = start.clone();
                 }
             }
         }

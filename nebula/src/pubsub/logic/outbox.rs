@@ -251,7 +251,8 @@ impl Outbox {
         self.next += 1;
         let mut queued = PublishSummary { number, ..PublishSummary::default() };
         let imported = cluster.map_or_else(|| event.clone(), |name| event.with_cluster(name));
-        let (key, with_origin) = (event.key(), imported.with_origin(origin));
+        let key = event.key();
+        let with_origin = imported.with_origin(origin);
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(&key)) {
             match (peer.subscribing_node.knows_origins, delivery) {
                 (true, _) => queued.dropped += peer.queue.push(number, with_origin.clone(), None),
@@ -343,12 +344,14 @@ impl Outbox {
         });
         for other in &now.nodes {
             self.peers.entry(other.node.id).or_insert_with(|| {
-                let (type_key, knows_times) = (other.common_type(types), !other.is_older);
+                let type_key = other.common_type(types);
+                let knows_times = !other.is_older;
                 let session =
                     SendSession { run: self.run, start: self.next, type_key, knows_times };
                 let kept = self.last.as_ref().map(|last| last.passing(|_| true));
                 let queue = PeerQueue::new(session, kept.unwrap_or_default());
-                let (needs_names, wake) = (other.needs_names(types), Arc::new(Notify::new()));
+                let needs_names = other.needs_names(types);
+                let wake = Arc::new(Notify::new());
                 new.push((EventDestination::Node(other.node.clone()), Arc::clone(&wake)));
                 let pace = Pace::default();
                 RemoteSubscriber { subscribing_node: other.clone(), needs_names, queue, pace, wake }

@@ -79,9 +79,10 @@ impl UnencodedBatch {
     /// Concatenates the events.
     pub(crate) fn encode(self) -> EventBatch {
         let Self { head, knows_times, events, encoded } = self;
-        let events = match events.is_empty() {
-            true => encoded,
-            false => frames::write_all(&events, knows_times).into(),
+        let events = if events.is_empty() {
+            encoded
+        } else {
+            frames::write_all(&events, knows_times).into()
         };
         EventBatch { head, events }
     }
@@ -317,7 +318,8 @@ impl PeerQueue {
 
     /// Dequeues events for a batch. The first batch contains all retained events.
     fn build_batch(&mut self) -> UnencodedBatch {
-        let (mut events, mut length) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut length = 0;
         let mut end = self.session.start.max(self.covered);
         while let Some(QueuedEvent { number, event, .. }) = self.events.front() {
             let fits = length + event.len() <= self.max_batch;

@@ -75,7 +75,8 @@ impl BatchSequencer {
             }
             (Some(session), _) => session,
             (None, Some(_)) => {
-                let (next, early) = (batch.head.first, BTreeMap::new());
+                let next = batch.head.first;
+                let early = BTreeMap::new();
                 let session = self.0.insert(ReceiveSession { run, next, early });
                 return Ok(vec![session.take(batch, 0)]);
             }

@@ -66,9 +66,10 @@ impl SubscribingNode {
     /// are sent with field names. Without a shared type key, the subscriber cannot compare the
     /// event keys that it receives.
     pub(crate) fn common_type(&self, ours: EventTypeKeys) -> Option<u64> {
-        match self.needs_names(ours) {
-            false => ours.event,
-            true => ours.key.filter(|_| self.has_same_keys(ours)),
+        if self.needs_names(ours) {
+            ours.key.filter(|_| self.has_same_keys(ours))
+        } else {
+            ours.event
         }
     }
 }
@@ -109,8 +110,8 @@ pub(crate) fn read_subscribing_nodes(
                 let types =
                     EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
-                let (is_older, since) =
-                    (service.metadata.get(KEY_TYPE_METADATA).is_none(), service.started);
+                let is_older = service.metadata.get(KEY_TYPE_METADATA).is_none();
+                let since = service.started;
                 let knows_origins = service.metadata.get(ORIGINS_METADATA).is_some();
                 known.nodes.push(SubscribingNode { node, types, is_older, knows_origins, since });
             }

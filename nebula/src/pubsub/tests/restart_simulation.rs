@@ -183,10 +183,11 @@ impl World {
             if !self.rng.random_bool(probability) {
                 continue;
             }
-            match is_stopping {
-                true => known.remove(&id.node),
-                false => known.insert(id.node, *id),
-            };
+            if is_stopping {
+                known.remove(&id.node);
+            } else {
+                known.insert(id.node, *id);
+            }
         }
         self.processes[at].set_known(known);
     }
@@ -267,25 +268,27 @@ impl World {
         match content {
             Content::HandledJob(worker, job) => {
                 target.is_handling &= !is_there;
-                let answer = match is_lost {
-                    true => Err(UnansweredJob::MayHaveRun { is_over: false }),
-                    false => Ok(HandleReply::Done),
+                let answer = if is_lost {
+                    Err(UnansweredJob::MayHaveRun { is_over: false })
+                } else {
+                    Ok(HandleReply::Done)
                 };
                 self.worker_answers(from, worker, job, answer);
             }
             // The sender's connections closed when it exited.
             _ if !has_sender => {}
             Content::Job(worker, job) => {
-                let answer = match target.is_stopping || target.is_handling {
-                    _ if !arrives => Err(UnansweredJob::MayHaveRun { is_over: false }),
-                    false => {
-                        target.is_handling = true;
-                        *self.got.entry((None, event_of(&job.event.body()))).or_default() += 1;
-                        let content = Content::HandledJob(worker, job);
-                        return self.messages.push(Message { from, to, content });
-                    }
-                    true if target.is_stopping => Err(UnansweredJob::NotRun),
-                    true => Ok(HandleReply::Busy),
+                let answer = if !arrives {
+                    Err(UnansweredJob::MayHaveRun { is_over: false })
+                } else if target.is_stopping {
+                    Err(UnansweredJob::NotRun)
+                } else if target.is_handling {
+                    Ok(HandleReply::Busy)
+                } else {
+                    target.is_handling = true;
+                    *self.got.entry((None, event_of(&job.event.body()))).or_default() += 1;
+                    let content = Content::HandledJob(worker, job);
+                    return self.messages.push(Message { from, to, content });
                 };
                 self.worker_answers(from, worker, job, answer);
             }

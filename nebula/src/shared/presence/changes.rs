@@ -117,7 +117,9 @@ impl LocalEntries {
         value: impl Fn(&EntryLocation) -> Option<Encoded>,
     ) -> Batch {
         let after = if after < self.forgotten || after > self.last { 0 } else { after };
-        let (mut changes, mut bytes, mut until) = (Vec::new(), 0, self.last);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut until = self.last;
         for (&number, LocalChange { place, is_removal }) in self.changes.range(after + 1..) {
             // A peer that starts from scratch needs no tombstones.
             if after == 0 && *is_removal {

@@ -77,7 +77,8 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     /// Fails if the key exceeds 1 KiB, the value exceeds 16 KiB, the entries of all nodes total 64
     /// MiB, or the node has stopped.
     pub fn track(&self, key: impl IntoKey<K>, value: V) -> Result<Tracked<V>, SharedError> {
-        let (key, value) = (key.with_key(Encoded::key)?, Encoded::value(&value)?);
+        let key = key.with_key(Encoded::key)?;
+        let value = Encoded::value(&value)?;
         let object = Arc::clone(&self.object);
         object.check_key(&key)?;
         let id = object.hub.change(|state| state.add(&object.id, key, value))?.id;
@@ -216,7 +217,8 @@ fn decode<K: Wire, V: Wire>(name: &str, key: &Encoded, values: &[Encoded]) -> Op
 
 impl<K: Wire, V: Wire> OpenObject for Presence<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let (hub, reader) = (presence_hub(node), KeyReader::for_entries::<K, V>());
+        let hub = presence_hub(node);
+        let reader = KeyReader::for_entries::<K, V>();
         let object = ObjectHandle { hub, id: key.name().into(), reader };
         Self { node: node.clone(), object: Arc::new(object), types: PhantomData }
     }

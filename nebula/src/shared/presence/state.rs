@@ -63,8 +63,9 @@ pub(super) enum Answer {
 
 impl PresenceState {
     pub(super) fn new(this_node: NodeRef, run: u64) -> Self {
-        let (own, table, peers) =
-            (LocalEntries::default(), PresenceTable::default(), ExchangePeers::default());
+        let own = LocalEntries::default();
+        let table = PresenceTable::default();
+        let peers = ExchangePeers::default();
         Self { this_node: Arc::new(this_node), run, own, table, peers, sent: 0, received: 0 }
     }
 
@@ -195,7 +196,8 @@ impl ExchangeProtocol for PresenceState {
     }
 
     fn stats(&self) -> ExchangeStats {
-        let (entries, bytes) = (self.table.entries(), self.table.bytes());
+        let entries = self.table.entries();
+        let bytes = self.table.bytes();
         ExchangeStats {
             entries,
             bytes,

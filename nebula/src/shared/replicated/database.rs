@@ -148,7 +148,8 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
 /// Reads the content as a delta from the empty state.
 fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     let transaction = database.begin_read()?;
-    let (mut seen, mut values) = (Seen::default(), DeltaBuilder::default());
+    let mut seen = Seen::default();
+    let mut values = DeltaBuilder::default();
     // A new file has no tables.
     if transaction.list_tables()?.next().is_none() {
         return Ok(values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new())));

@@ -117,7 +117,8 @@ impl DiskCopy {
             saved.seen = before;
             return Ok(());
         }
-        let (file, dir) = (saved.file.take(), self.dir.clone());
+        let file = saved.file.take();
+        let dir = self.dir.clone();
         let written = spawn_blocking(move || {
             let file = file.map_or_else(|| StoredFile::open(&dir), Ok)?;
             file.write(&changes)?;
@@ -148,9 +149,11 @@ impl DiskCopy {
             }
             state.replica.store.count_unsaved()
         });
-        let (hub, is_short) = (Arc::clone(&self.hub.hub), left <= STEP);
+        let hub = Arc::clone(&self.hub.hub);
+        let is_short = left <= STEP;
         let take = move || {
-            let (mut values, mut seen) = (Vec::new(), Seen::default());
+            let mut values = Vec::new();
+            let mut seen = Seen::default();
             // A key that changes again is reread, so the last step yields a point-in-time snapshot.
             let mut step = |state: &mut ReplicatedState| {
                 state.end_hold_if_written();
@@ -169,9 +172,10 @@ impl DiskCopy {
             latest.extend(values);
             (latest, seen)
         };
-        match is_short {
-            true => Ok(take()),
-            false => spawn_blocking(take).await.map_err(|_| SharedError::NodeStopped),
+        if is_short {
+            Ok(take())
+        } else {
+            spawn_blocking(take).await.map_err(|_| SharedError::NodeStopped)
         }
     }
 

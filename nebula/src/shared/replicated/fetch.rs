@@ -236,7 +236,8 @@ struct OutgoingTransfer {
 impl OutgoingTransfers {
     /// Starts a transfer to a peer. Returns its id and the first chunk.
     fn begin(&self, to: NodeId, bytes: Bytes) -> (u64, Bytes) {
-        let (id, first) = (rand::random(), bytes.slice(..bytes.len().min(CHUNK_BYTES)));
+        let id = rand::random();
+        let first = bytes.slice(..bytes.len().min(CHUNK_BYTES));
         if first.len() < bytes.len() {
             self.0.lock().insert(to, OutgoingTransfer { id, bytes, last_used: Instant::now() });
         }

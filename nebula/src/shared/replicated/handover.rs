@@ -79,7 +79,8 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> 
     hub.notify_changed();
     let mut progress = hub.watch_progress(node);
     let began = Instant::now();
-    let (mut before, mut last_progress) = (None, began);
+    let mut before = None;
+    let mut last_progress = began;
     loop {
         let mut lagging_peers = lagging_peers(hub, node, has_values);
         lagging_peers.retain(|peer| !silent.contains(peer));
@@ -88,7 +89,8 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> 
         }
         let now = Some((lagging_peers.len(), hub.with(|state| state.fetches)));
         if now != before {
-            (before, last_progress) = (now, Instant::now());
+            before = now;
+            last_progress = Instant::now();
         }
         if last_progress.elapsed() > STALL_TIMEOUT || began.elapsed() > PHASE_TIMEOUT {
             let nodes: Vec<_> = lagging_peers.iter().map(ToString::to_string).collect();
@@ -112,9 +114,10 @@ fn lagging_peers(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<Node
     let lagging_peers = records.filter(|record| {
         let takes_part = record.services.iter().any(|service| service.name == SERVICE);
         record.status == NodeStatus::Serving
-            && match takes_part {
-                true => !hub.with(|state| state.has_handed_over(record.node)),
-                false => has_values && is_recent(record.incarnation),
+            && if takes_part {
+                !hub.with(|state| state.has_handed_over(record.node))
+            } else {
+                has_values && is_recent(record.incarnation)
             }
     });
     lagging_peers

@@ -105,9 +105,12 @@ impl ReplicatedObject {
             let is_stored = |key: &Encoded| !store.objects.get(&*self.handle.id, key).is_empty();
             let entries = store.entries(&self.handle.id);
             let entries = entries.filter(|(key, _)| keys.is_first(key, is_stored));
-            let value = |key, value| match keys.are_unique() {
-                true => value,
-                false => store.get_any(&self.handle.id, keys.readable(key)).unwrap_or(value),
+            let value = |key, value| {
+                if keys.are_unique() {
+                    value
+                } else {
+                    store.get_any(&self.handle.id, keys.readable(key)).unwrap_or(value)
+                }
             };
             entries.map(|(key, known)| (key.clone(), value(key, known).clone())).collect()
         })
@@ -118,15 +121,16 @@ impl ReplicatedObject {
             let view = node.mesh().view();
             let is_there = |node| view.node(&node).is_some();
             let others = others_serving(node, SERVICE);
-            hub.with(|state| match state.is_synced {
-                true => {
+            hub.with(|state| {
+                if state.is_synced {
                     let mut missing = state.sources.expected(is_there);
                     // Another node may have a copy of the lost state.
                     let lost = state.sources.lost(is_there).filter(|_| !others.is_empty());
                     missing.extend(lost);
                     Some(missing).filter(|missing| !missing.is_empty())
+                } else {
+                    Some(others.clone())
                 }
-                false => Some(others.clone()),
             })
         };
         let result = Arc::clone(&self.hub.hub).synced(&self.node, missing).await;

@@ -70,8 +70,8 @@ impl ReplicatedHub {
         if is_new {
             let stop = StopHook::new("CloseOnStop", &hub, finish);
             let service = Service::new(ReplicaService(Arc::clone(&hub), node.weak())).plugin(stop);
-            let (client, run) =
-                (ReplicaContractClient::new(node), hub.with(|state| state.replica.writer()));
+            let client = ReplicaContractClient::new(node);
+            let run = hub.with(|state| state.replica.writer());
             spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
             spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
             spawn(node, run_upkeep(Arc::clone(&hub), node.clone()));

@@ -63,7 +63,8 @@ impl ReplicatedHub {
         if delta.len() <= STEP {
             return self.with(|state| state.merge(delta));
         }
-        let (hub, count) = (Arc::clone(&self.hub), if in_steps { STEP } else { usize::MAX });
+        let hub = Arc::clone(&self.hub);
+        let count = if in_steps { STEP } else { usize::MAX };
         let merged = spawn_blocking(move || {
             let _merging = merging;
             let seen = hub.with(|state| state.replica.seen().clone());

@@ -53,12 +53,11 @@ impl World {
     }
 
     pub(super) fn reply(&mut self, node: usize, call: Call, has_run: bool) {
-        match self.reaches(call, node) {
-            true => {
-                let delay = self.delay();
-                self.after(delay, Event::Reply { call, has_run });
-            }
-            false => self.lose(call),
+        if self.reaches(call, node) {
+            let delay = self.delay();
+            self.after(delay, Event::Reply { call, has_run });
+        } else {
+            self.lose(call)
         }
     }
 

@@ -136,12 +136,12 @@ impl World {
 
     pub(super) fn set_serves(&mut self, node: usize, serves: bool) {
         self.nodes[node].record.serves = serves;
-        let availability = match serves {
-            true => Availability::Serving,
-            false if !self.nodes[node].is_shutting_down && self.rng.random() => {
-                Availability::Suspended
-            }
-            false => Availability::Stopped,
+        let availability = if serves {
+            Availability::Serving
+        } else if !self.nodes[node].is_shutting_down && self.rng.random() {
+            Availability::Suspended
+        } else {
+            Availability::Stopped
         };
         self.nodes[node].table().set_availability(availability);
         self.announce(node, 0);

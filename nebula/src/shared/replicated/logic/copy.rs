@@ -118,7 +118,8 @@ impl DeltaCopy {
                     return;
                 }
                 self.add(place, version);
-                (after, count) = (version.change.number, count - 1);
+                after = version.change.number;
+                count = count - 1;
             }
         }
     }

@@ -189,10 +189,12 @@ impl ReplicatedState {
     /// Starts the handover of the state that must outlive this node. With `only_sends`, peers can
     /// no longer fetch it. Returns whether there is anything to hand over.
     pub(crate) fn begin_hand_over(&mut self, only_sends: bool) -> bool {
-        let (own, seen) = (self.replica.writer(), self.replica.seen());
+        let own = self.replica.writer();
+        let seen = self.replica.seen();
         let new = || HandOverState { seen: seen.of_others(own), ..HandOverState::default() };
         let all = self.hand_over.get_or_insert_with(new);
-        (all.last, all.only_sends) = (self.replica.last(), only_sends);
+        all.last = self.replica.last();
+        all.only_sends = only_sends;
         seen.len() > 0
     }
 
@@ -305,7 +307,8 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn stats(&self) -> ExchangeStats {
-        let (entries, bytes) = (self.replica.store.len(), self.replica.store.bytes());
+        let entries = self.replica.store.len();
+        let bytes = self.replica.store.bytes();
         let is_storage_failing = self.storage_error.is_some();
         ExchangeStats {
             entries,

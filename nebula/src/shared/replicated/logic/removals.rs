@@ -73,7 +73,8 @@ impl RemovalLog {
             let Removal { by, of } = *removal;
             self.by.remove(&(by, of));
             self.of.remove(&(of, by));
-            let (by, of) = (rename(by), rename(of));
+            let by = rename(by);
+            let of = rename(of);
             self.by.insert((by, of));
             self.of.insert((of, by));
             *removal = Removal { by, of };

@@ -36,8 +36,9 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn new(writer: u64) -> Self {
-        let (seen, removals, store) =
-            (Seen::default(), RemovalLog::default(), VersionStore::default());
+        let seen = Seen::default();
+        let removals = RemovalLog::default();
+        let store = VersionStore::default();
         Self { writer, inherited: 0, seen, removals, is_merging: false, store }
     }
 
@@ -81,7 +82,8 @@ impl Replica {
     /// Switches to the unused id `fresh`. Returns the last change under the former id.
     pub(crate) fn retire(&mut self, fresh: u64) -> Option<ChangeId> {
         let last = ChangeId { writer: self.writer, number: self.last() };
-        (self.writer, self.inherited) = (fresh, 0);
+        self.writer = fresh;
+        self.inherited = 0;
         (last.number > 0).then_some(last)
     }
 
@@ -172,7 +174,8 @@ impl Replica {
     /// some removals may have been discarded, in which case the peer needs a
     /// [`delta`](Self::delta).
     pub(crate) fn own_changes(&self, after: u64) -> Option<Delta> {
-        let (mut values, mut bytes) = (DeltaBuilder::default(), 0);
+        let mut values = DeltaBuilder::default();
+        let mut bytes = 0;
         for (place, version) in self.store.written_after(self.writer, after) {
             bytes += VALUE_BYTES + place.key.len() + version.value.len();
             if bytes > MAX_PUSH_BYTES {
@@ -184,7 +187,8 @@ impl Replica {
         if bytes + VALUE_BYTES * removals.len() > MAX_PUSH_BYTES {
             return None;
         }
-        let (mut since, mut until) = (Seen::default(), Seen::default());
+        let mut since = Seen::default();
+        let mut until = Seen::default();
         since.add(self.writer, after);
         until.add(self.writer, self.last());
         Some(values.into_delta(since, until, Removed::These(removals)))

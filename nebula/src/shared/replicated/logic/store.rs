@@ -132,7 +132,8 @@ impl VersionStore {
     fn edit(&mut self, place: &ValueLocation, edit: impl FnOnce(&mut Vec<Version>)) {
         let ValueLocation { object, key } = place;
         let value = |versions: &[Version]| winner(versions).map(|version| version.value.clone());
-        let (mut before, mut after) = (None, None);
+        let mut before = None;
+        let mut after = None;
         self.objects.edit(object, key, |versions| {
             before = value(versions);
             edit(versions);

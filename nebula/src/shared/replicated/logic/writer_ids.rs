@@ -79,7 +79,8 @@ impl ReplicatedState {
         if self.writer_ids.is_retired {
             return false;
         }
-        let (seen, own) = (self.replica.seen(), self.replica.writer());
+        let seen = self.replica.seen();
+        let own = self.replica.writer();
         let usable = ids.iter().filter(|last| last.writer != own && is_last(seen, **last));
         self.writer_ids.spare.extend(usable.map(|last| (last.writer, last.number)));
         true

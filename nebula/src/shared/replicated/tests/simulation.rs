@@ -91,10 +91,12 @@ impl World {
     fn send(&mut self, from: usize, to: usize, only_own: bool) {
         let seen = self.nodes[to].1.seen();
         let (writer, node) = &self.nodes[from];
-        let delta = match only_own {
-            true if seen.last(*writer) == node.last() => None,
-            true => node.own_changes(seen.last(*writer)),
-            false => node.delta(seen),
+        let delta = if !only_own {
+            node.delta(seen)
+        } else if seen.last(*writer) == node.last() {
+            None
+        } else {
+            node.own_changes(seen.last(*writer))
         };
         self.delayed.extend(delta.map(|delta| (to, delta)));
     }
