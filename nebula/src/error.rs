@@ -68,7 +68,8 @@ impl Error {
 
     /// Creates an error with the short and the alternate (`{:#}`) message of `error`.
     pub(crate) fn from_display(error: &impl fmt::Display) -> Self {
-        let (sentence, full) = (error.to_string(), format!("{error:#}"));
+        let sentence = error.to_string();
+        let full = format!("{error:#}");
         Self(Box::new(ErrorInner { sentence, full, source: None, origin: None }))
     }
 

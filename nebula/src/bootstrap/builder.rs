@@ -396,9 +396,10 @@ impl NodeBuilder {
     }
 
     pub(crate) fn serve_erased(mut self, service: Arc<dyn Dispatch>) -> Self {
-        match service.info().is_singleton() {
-            true => self.managed.push(Service::from_erased(service)),
-            false => self.services.push(service),
+        if service.info().is_singleton() {
+            self.managed.push(Service::from_erased(service));
+        } else {
+            self.services.push(service);
         }
         self
     }

@@ -104,7 +104,8 @@ impl Node {
 
     #[deprecated(note = "use `node.cluster().instances(..)`, and `node.nodes()` for their nodes")]
     pub fn nodes_serving(&self, service: &str) -> Vec<NodeInfo> {
-        let (snapshot, view) = (self.nodes(), self.mesh().view());
+        let snapshot = self.nodes();
+        let view = self.mesh().view();
         let known = |instance: ServiceInstance| {
             snapshot.get(instance.node).or_else(|| {
                 // The node has joined after the snapshot.

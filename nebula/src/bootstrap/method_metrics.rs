@@ -28,8 +28,12 @@ impl MethodMetrics {
         describe_gauge!("nebula_method_running", "running calls of a method");
         let oldest = "age of the oldest running call of a method without streams";
         describe_gauge!("nebula_method_oldest_seconds", Unit::Seconds, oldest);
-        let (served, outgoing, running) = Default::default();
-        Self { node: node.to_owned(), served, outgoing, running }
+        Self {
+            node: node.to_owned(),
+            served: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+            running: BTreeMap::new(),
+        }
     }
 
     /// Sets the counters of served calls to these totals.
@@ -38,7 +42,8 @@ impl MethodMetrics {
         for MethodCalls { service, method, counts, .. } in methods {
             let succeeded = counts.ended.saturating_sub(counts.failed + counts.errors);
             let totals = [succeeded, counts.errors, counts.failed + counts.refused];
-            let (name, method) = ("nebula_method_calls_total", (service, method));
+            let name = "nebula_method_calls_total";
+            let method = (service, method);
             let counters = counters(&mut self.served, name, &self.node, method);
             counters.iter().zip(totals).for_each(|(counter, total)| counter.absolute(total));
         }
@@ -46,7 +51,8 @@ impl MethodMetrics {
 
     /// Adds outgoing calls: the successes, the method errors and the failures.
     pub(super) fn add_outgoing(&mut self, service: &str, method: &str, outcomes: [u64; 3]) {
-        let (name, method) = ("nebula_outgoing_calls_total", (service.into(), method.into()));
+        let name = "nebula_outgoing_calls_total";
+        let method = (service.into(), method.into());
         let counters = counters(&mut self.outgoing, name, &self.node, method);
         counters.iter().zip(outcomes).for_each(|(counter, count)| counter.increment(count));
     }

@@ -74,7 +74,8 @@ impl NodeMonitor {
                 }
                 let gate = served.gate(info.position());
                 let Some(limit) = gate.adaptive_limit(info.wire_id()) else { continue };
-                let (service, method) = (served.info().service_name(), info.method_name());
+                let service = served.info().service_name();
+                let method = info.method_name();
                 self.limited.insert((service, method));
                 if !before.remove(&(service, method)) {
                     tracing::warn!(
@@ -93,9 +94,11 @@ impl NodeMonitor {
 
 impl ClusterObserver for NodeMonitor {
     fn flush_calls(&mut self, history: &ServedCallHistory) {
-        let (now, mut running) = (Instant::now(), BTreeMap::new());
+        let now = Instant::now();
+        let mut running = BTreeMap::new();
         for served in self.application_services() {
-            let (service, activity) = (served.info().service_name(), served.activity());
+            let service = served.info().service_name();
+            let activity = served.activity();
             let by_position = activity.running(now);
             for info in served.info().methods() {
                 let mut counts = CallCounts::default();

@@ -79,9 +79,10 @@ pub(crate) fn boot(
         return NodeStartDecision::Serve;
     }
     let why = mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
-    match generic_on_mismatch {
-        true => NodeStartDecision::Generic { why },
-        false => NodeStartDecision::Refuse { why },
+    if generic_on_mismatch {
+        NodeStartDecision::Generic { why }
+    } else {
+        NodeStartDecision::Refuse { why }
     }
 }
 
@@ -93,7 +94,8 @@ fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
     let remedy = match missing {
         [] => ", which has none of these as a tag or name; add one as a tag or name".to_owned(),
         _ => {
-            let (roles, features) = (list(missing), missing.join(","));
+            let roles = list(missing);
+            let features = missing.join(",");
             format!(" with role {roles}; add `--features {features}` to the build")
         }
     };

@@ -69,7 +69,8 @@ impl Node {
             let SharedNodeState { calls, server, .. } = &*self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
             let CallingNode { mesh, slots, follower, background, .. } = &**calls;
-            let (began, actors) = (Instant::now(), self.drain_keyed_services(*grace).await);
+            let began = Instant::now();
+            let actors = self.drain_keyed_services(*grace).await;
             let grace_left = grace.saturating_sub(began.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             crate::shared::hand_over(&self).await;
             let over = deadline_after(grace_left);

@@ -46,7 +46,8 @@ impl ServedCallHistory {
 
     /// Returns the calls of each method since its service started.
     pub(crate) fn totals(&self, mesh: &Mesh) -> Vec<MethodCalls> {
-        let (mut calls, mut unseen) = (mesh.served_calls(), self.unseen.lock().by_service.clone());
+        let mut calls = mesh.served_calls();
+        let mut unseen = self.unseen.lock().by_service.clone();
         for method in &mut calls {
             let local = unseen.get_mut(&method.service).and_then(|it| it.remove(&method.method));
             method.counts.add(&local.unwrap_or_default());
@@ -107,12 +108,13 @@ impl CallMetricsSampler {
         mesh: &Mesh,
         history: &ServedCallHistory,
     ) {
-        let (counts, now) =
-            (mesh.all_served_calls(|service| !is_internal_service(service)), time::Instant::now());
-        let mut calls = match counts.ended < self.before.ended {
+        let counts = mesh.all_served_calls(|service| !is_internal_service(service));
+        let now = time::Instant::now();
+        let mut calls = if counts.ended < self.before.ended {
             // A service was removed, and its calls are no longer counted.
-            true => CallCounts::default(),
-            false => counts.since(&self.before),
+            CallCounts::default()
+        } else {
+            counts.since(&self.before)
         };
         calls.add(&std::mem::take(&mut history.unseen.lock().since_last_sample));
         let seconds = now.duration_since(self.at).as_secs_f64().max(0.1);
@@ -121,11 +123,13 @@ impl CallMetricsSampler {
         sample.calls_per_second = per_second(calls.ended);
         sample.failed_per_second = per_second(calls.failed);
         sample.errors_per_second = per_second(calls.errors);
-        (sample.latency_p50, sample.latency_p99) = (calls.percentile(50), calls.percentile(99));
+        sample.latency_p50 = calls.percentile(50);
+        sample.latency_p99 = calls.percentile(99);
         let links = |transport| u8::try_from(mesh.connections_on(transport)).unwrap_or(u8::MAX);
         sample.tcp_links = links(macula::Transport::Tcp);
         sample.unix_links = links(macula::Transport::Unix);
-        (self.before, self.at) = (counts, now);
+        self.before = counts;
+        self.at = now;
         history.store(mesh, now);
     }
 }

@@ -51,7 +51,8 @@ fn quota(root: &Path) -> Option<(f64, Duration)> {
             let mut words = max.split_whitespace();
             // `max` means no quota, and does not parse as a number.
             let mut next = || words.next()?.parse::<f64>().ok();
-            let (quota, period) = (next()?, next()?);
+            let quota = next()?;
+            let period = next()?;
             let stat = read("cpu.stat")?;
             let used = stat.lines().find_map(|line| line.strip_prefix("usage_usec "))?;
             (quota, period, Duration::from_micros(used.trim().parse().ok()?))

@@ -240,11 +240,10 @@ impl fmt::Display for MissingServices {
             write!(f, " and {more} more")?;
         }
         write!(f, " after {:?}: ", self.waited)?;
-        f.write_str(match self.stopped {
-            false => {
-                "check that their nodes are running and have joined this cluster, or wait longer"
-            }
-            true => "this node has been shut down",
+        f.write_str(if self.stopped {
+            "this node has been shut down"
+        } else {
+            "check that their nodes are running and have joined this cluster, or wait longer"
         })
     }
 }

@@ -257,7 +257,8 @@ pub(crate) async fn follow(
     let mut changed = mesh.watch_view();
     let mut period = tokio::time::interval(REFRESH_INTERVAL);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut sampler, mut calls) = (UsageSampler::new(), CallMetricsSampler::new());
+    let mut sampler = UsageSampler::new();
+    let mut calls = CallMetricsSampler::new();
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     loop {
         tokio::select! {
@@ -323,7 +324,8 @@ pub(crate) fn info(
     let mut facts = NodeFacts::new(record.node, record.name.clone());
     facts.is_self = record.node == mesh.id();
     facts.tags = record.tags.clone();
-    (facts.addr, facts.needs_relay) = (record.addr(), record.needs_relay());
+    facts.addr = record.addr();
+    facts.needs_relay = record.needs_relay();
     facts.is_relay = record.is_relay();
     facts.draining = record.status != NodeStatus::Serving;
     facts.services = record.services.iter().map(|service| service.name.clone()).collect();

@@ -117,9 +117,10 @@ impl Share {
     }
 
     fn checked(group: ShareGroup, fraction: f64) -> Result<Self, ShareError> {
-        match (0.0..=1.0).contains(&fraction) {
-            true => Ok(Self { group, fraction }),
-            false => Err(ShareError(fraction)),
+        if (0.0..=1.0).contains(&fraction) {
+            Ok(Self { group, fraction })
+        } else {
+            Err(ShareError(fraction))
         }
     }
 

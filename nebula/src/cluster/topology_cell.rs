@@ -180,9 +180,12 @@ fn check_tags(name: &str, own: &BTreeSet<String>, topology: &Topology) -> Result
     if declared == own {
         return Ok(());
     }
-    let list = |tags: &BTreeSet<String>| match tags.is_empty() {
-        true => "none".to_owned(),
-        false => tags.iter().map(|tag| format!("`{tag}`")).collect::<Vec<_>>().join(", "),
+    let list = |tags: &BTreeSet<String>| {
+        if tags.is_empty() {
+            "none".to_owned()
+        } else {
+            tags.iter().map(|tag| format!("`{tag}`")).collect::<Vec<_>>().join(", ")
+        }
     };
     Err(Error::msg(format!(
         "the tags of node `{name}` do not match the topology: the node has {}, the topology \

@@ -82,9 +82,10 @@ pub(crate) fn bridged_method_id(service: &str, method: &str) -> u64 {
 /// Whether bridges offer `service` under the name `offered`.
 pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
     let service = without_wildcard(service);
-    match service.contains('@') {
-        true => offered == service,
-        false => offered.strip_prefix(ANY_CLUSTER) == Some(service),
+    if service.contains('@') {
+        offered == service
+    } else {
+        offered.strip_prefix(ANY_CLUSTER) == Some(service)
     }
 }
 
@@ -110,7 +111,8 @@ impl CallHints {
         let letters = header.unwrap_or("s");
         let is_idempotent = letters.contains('i');
         let leaves_if_silent = is_idempotent && letters.contains('l');
-        let (has_streams, can_use_names) = (letters.contains('s'), letters.contains('n'));
+        let has_streams = letters.contains('s');
+        let can_use_names = letters.contains('n');
         Self { is_idempotent, leaves_if_silent, has_streams, can_use_names }
     }
 

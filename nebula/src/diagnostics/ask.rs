@@ -70,7 +70,8 @@ pub(crate) async fn route_view(
     if from == node.id() {
         return Ok(super::calls::route_view(node, service, method, on.cloned()));
     }
-    let (client, on) = (NodeDiagnosticsClient::new(node), on.map(Selector::to_string));
+    let client = NodeDiagnosticsClient::new(node);
+    let on = on.map(Selector::to_string);
     client.route_view(service.to_owned(), method.to_owned(), on).to(from).no_wait().await
 }
 
@@ -135,7 +136,8 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     let tell = |other: NodeInfo| {
         client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
     };
-    let (mut others, mut calls) = (witnesses(node).into_iter(), FuturesUnordered::new());
+    let mut others = witnesses(node).into_iter();
+    let mut calls = FuturesUnordered::new();
     node.live().forget(name);
     let mut was_known = node.history().table.lock().forget(name);
     loop {

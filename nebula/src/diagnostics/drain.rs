@@ -54,10 +54,11 @@ async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
     };
     let withdraw = async |DrainedService { name, is_singleton }| {
         let service = node.service(&name)?;
-        let has_ended = match is_singleton {
+        let has_ended = if is_singleton {
             // A singleton releases its lock only when deactivated.
-            true => matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(()))),
-            false => service.drain(within).await.is_ok(),
+            matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(())))
+        } else {
+            service.drain(within).await.is_ok()
         };
         (!has_ended).then_some(name)
     };

@@ -86,12 +86,15 @@ impl fmt::Debug for EventWatch {
 async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
     let mut publishers = crate::builtin::watch_providers(&node, PUBLISHER.into());
     let mut listed = BTreeMap::<NodeId, NodeRef>::new();
-    let (mut followed, mut streams) = (BTreeMap::new(), JoinSet::new());
+    let mut followed = BTreeMap::new();
+    let mut streams = JoinSet::new();
     loop {
         for (id, publisher) in &listed {
             followed.entry(*id).or_insert_with(|| {
-                let (node, wanted) = (node.clone(), wanted.clone());
-                let (publisher, events) = (publisher.clone(), events.clone());
+                let node = node.clone();
+                let wanted = wanted.clone();
+                let publisher = publisher.clone();
+                let events = events.clone();
                 let stream = async move {
                     if let Err(error) = follow(&node, &publisher, wanted, events).await {
                         tracing::debug!(
@@ -136,9 +139,10 @@ async fn follow(
     } else {
         let WantedEvents { name, key, begins_with_last } = wanted;
         let client = NodeDiagnosticsClient::new(node);
-        let last = match begins_with_last {
-            true => Some(client.last_events(name.clone()).to(publisher.id).no_wait().await),
-            false => None,
+        let last = if begins_with_last {
+            Some(client.last_events(name.clone()).to(publisher.id).no_wait().await)
+        } else {
+            None
         };
         match last {
             // Nodes of 0.1.0-beta send only what they publish from now on.

@@ -67,13 +67,12 @@ impl HistoryRecorder {
             let keep = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
             tokio::spawn(keep.boxed());
         }
-        let (vanished, newcomers) = (Vec::new(), Vec::new());
         Self {
             history,
             node,
             seen: None,
-            vanished,
-            newcomers,
+            vanished: Vec::new(),
+            newcomers: Vec::new(),
             digest,
             differs_since: None,
             patience: MIN_SYNC_DELAY,
@@ -107,7 +106,8 @@ impl HistoryRecorder {
         if mesh.is_hidden() || mesh.is_draining() {
             return;
         }
-        let (view, now) = (mesh.view(), self.history.now());
+        let view = mesh.view();
+        let now = self.history.now();
         self.record_vanished(mesh, |(_, at)| now.saturating_sub(*at) >= FINAL_RECORD_TIMEOUT);
         // A view may be newer than the snapshot, so an unchanged view does not prove that nothing
         // has changed.
@@ -137,13 +137,15 @@ impl HistoryRecorder {
     }
 
     fn record_departures(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
-        let (now, mut gone) = (self.history.now(), Vec::new());
+        let now = self.history.now();
+        let mut gone = Vec::new();
         for node in before.iter().filter(|node| nodes.get(node.id()).is_none()) {
             let has_left = has_left(mesh, &node);
             gone.push(Departure::new(&node, has_left));
-            match has_left {
-                true => note(mesh, IncidentKind::Left, &node),
-                false => self.vanished.push((node, now)),
+            if has_left {
+                note(mesh, IncidentKind::Left, &node);
+            } else {
+                self.vanished.push((node, now));
             }
         }
         if !gone.is_empty() {
@@ -183,7 +185,8 @@ impl HistoryRecorder {
     /// Merges the departures of a peer whose digest differs, since the peer may have been running
     /// while this node was down.
     fn sync_departures(&mut self, node: Node) {
-        let (own, now) = (short(*self.digest.borrow()), self.history.now());
+        let own = short(*self.digest.borrow());
+        let now = self.history.now();
         let knows_others = |other: &NodeInfo| {
             let digest = other.runtime().map_or(0, |runtime| runtime.departures_digest);
             digest != 0 && digest != own && !other.is_self() && other.path().is_some()
@@ -191,7 +194,8 @@ impl HistoryRecorder {
         let oldest = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
         let others = self.seen.iter().flat_map(|(_, nodes)| nodes.connected());
         let Some(other) = others.filter(knows_others).max_by_key(oldest) else {
-            (self.differs_since, self.patience) = (None, MIN_SYNC_DELAY);
+            self.differs_since = None;
+            self.patience = MIN_SYNC_DELAY;
             return;
         };
         // An empty table means that this node has just started. Otherwise wait longer, because this
@@ -200,7 +204,8 @@ impl HistoryRecorder {
         if now.saturating_sub(*self.differs_since.get_or_insert(now)) < patience {
             return;
         }
-        (self.differs_since, self.patience) = (None, (2 * self.patience).min(MAX_SYNC_DELAY));
+        self.differs_since = None;
+        self.patience = (2 * self.patience).min(MAX_SYNC_DELAY);
         let history = Arc::clone(&self.history);
         let ask = async move {
             match fetch_departures(&node, &other).await {

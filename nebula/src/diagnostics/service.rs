@@ -165,8 +165,8 @@ impl NodeReport {
 
 /// This node's recent activity.
 pub(super) fn report(node: &Node) -> NodeReport {
-    let ((window, methods), (outgoing_window, outgoing)) =
-        (served_calls(node), outgoing_calls(node));
+    let (window, methods) = served_calls(node);
+    let (outgoing_window, outgoing) = outgoing_calls(node);
     let refused_calls = node.mesh().refused_calls().into_iter().filter(|(_, count)| *count > 0);
     let refused_peers = node.mesh().refusals_with_causes().into_iter().rev();
     let events = published_events(node).into_iter();
@@ -204,7 +204,8 @@ pub(super) fn report(node: &Node) -> NodeReport {
 }
 
 fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
-    let (status, served) = (service.status(), node.served(service.name()));
+    let status = service.status();
+    let served = node.served(service.name());
     let state = match status.running {
         _ if service.stands_by() => "stands by",
         ServiceState::Running if status.draining => "draining",

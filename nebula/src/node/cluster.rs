@@ -220,10 +220,11 @@ impl ClusterHandle<'_> {
         let told = record.into_iter().flat_map(|record| &record.services);
         let mut names: BTreeSet<_> = told.map(|service| service.name.clone()).collect();
         for known in self.0.local_services() {
-            match known.accepts_calls() {
-                true => names.insert(known.name().to_owned()),
-                false => names.remove(known.name()),
-            };
+            if known.accepts_calls() {
+                names.insert(known.name().to_owned());
+            } else {
+                names.remove(known.name());
+            }
         }
         names
     }

@@ -64,7 +64,8 @@ impl ClusterHandle<'_> {
                 None => route,
             }
         });
-        let (topology, none) = (self.0.topology(), Topology::new());
+        let topology = self.0.topology();
+        let none = Topology::new();
         let topology: &Topology = match &topology {
             Some(topology) => topology,
             None => &none,

@@ -71,9 +71,10 @@ impl Node {
                 return Ok(());
             }
             if self.has_stopped() || !self.has_changes(&mut changes, over).await {
-                return Err(Error::msg(match self.has_stopped() {
-                    true => format!("this node was shut down while waiting for {count} nodes"),
-                    false => describe_missing_nodes(&view, count),
+                return Err(Error::msg(if self.has_stopped() {
+                    format!("this node was shut down while waiting for {count} nodes")
+                } else {
+                    describe_missing_nodes(&view, count)
                 }));
             }
         }
@@ -96,7 +97,8 @@ fn describe_missing_nodes(view: &View, count: usize) -> String {
         names.extend((more > 0).then(|| format!("{more} more")));
         Safe(&names.join(", ")).to_string()
     };
-    let (nodes, name) = (view.nodes(), |node: &NodeView| Some(node.record.as_ref()?.name.clone()));
+    let nodes = view.nodes();
+    let name = |node: &NodeView| Some(node.record.as_ref()?.name.clone());
     if nodes.len() < count {
         let names = nodes.iter().map(|node| name(node).unwrap_or_else(|| node.addr.to_string()));
         return format!(

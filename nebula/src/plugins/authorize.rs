@@ -214,7 +214,8 @@ impl Plugin for Authorize {
         let what = format_args!("`{}/{}`", call.service(), call.method());
         Err(match caller {
             Some(node) => {
-                let (name, id) = (&node.name, node.id);
+                let name = &node.name;
+                let id = node.id;
                 Refusal::denied(format!("node `{name}` ({id:?}) may not call {what}: {why}"))
             }
             None => {

@@ -161,7 +161,8 @@ impl Cache {
     }
 
     fn with_config(config: CacheConfig) -> Self {
-        let (settings, clock) = (PluginSettings::new(config), ElapsedClock::default());
+        let settings = PluginSettings::new(config);
+        let clock = ElapsedClock::default();
         Self(Arc::new(ReplyCacheInner { settings, clock, state: Mutex::default() }))
     }
 

@@ -75,7 +75,8 @@ impl Metrics {
 
 impl MethodMetrics {
     fn register(method: &'static MethodInfo) -> Self {
-        let (service, method) = (method.service_name(), method.method_name());
+        let service = method.service_name();
+        let method = method.method_name();
         Self {
             ended: OUTCOMES.map(|outcome| {
                 counter!(TOTAL, "service" => service, "method" => method, "outcome" => outcome)

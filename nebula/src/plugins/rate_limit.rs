@@ -129,7 +129,8 @@ impl Plugin for RateLimit {
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
         let config = self.settings.current();
         let caller = if config.per_caller { call.caller().map(|caller| caller.id) } else { None };
-        let (rate, now) = (config.rate(), self.clock.nanos());
+        let rate = config.rate();
+        let now = self.clock.nanos();
         let mut buckets = self.buckets.lock();
         buckets.take(caller, &rate, now).map_err(|wait| {
             // The wire format has microsecond resolution. Round up, so that a retry is not too

@@ -114,7 +114,9 @@ const TARGET: &str = "nebula::call";
 /// Creates the span of a call. Its parent is the current span, which is `nebula.serve` if that is
 /// enabled. Otherwise the span of a remote call has no parent.
 fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
-    let (service, method, caller) = (call.service(), call.method(), call.caller());
+    let service = call.service();
+    let method = call.method();
+    let caller = call.caller();
     let span = at_level!(
         level,
         span!(
@@ -213,9 +215,12 @@ impl Plugin for Tracing {
         // Some rejected calls have no span.
         let Ended::Refused(refusal) = call.ended() else { return };
         let level = self.settings.current().level;
-        let (service, method, caller) = (call.service(), call.method(), call.caller());
+        let service = call.service();
+        let method = call.method();
+        let caller = call.caller();
         let caller = caller.map(|node| &*node.name);
-        let (outcome, error) = (outcome(call.ended()), reason(refusal));
+        let outcome = outcome(call.ended());
+        let error = reason(refusal);
         at_level!(level, event!(service, method, caller, outcome, error, "call rejected"), ());
     }
 }

@@ -256,7 +256,8 @@ impl Domain {
 
     fn wrong_type<T>(&self, key: &str, any_value: &ErasedValue) -> ValueError {
         let (domain, key) = self.place(key);
-        let (found, expected) = (any_value.type_name(), std::any::type_name::<T>());
+        let found = any_value.type_name();
+        let expected = std::any::type_name::<T>();
         ValueError::WrongType { domain, key, found, expected }
     }
 

@@ -59,7 +59,8 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
             let values = served.dispatch().empty_values(method.position()).ok()?;
             Some((*method, values.schema_types()?))
         });
-        let (methods, description) = (methods.collect(), plain.clone());
+        let methods = methods.collect();
+        let description = plain.clone();
         let found = tokio::task::spawn_blocking(|| with_schemas(description, methods));
         async move {
             let found = found.await.ok().flatten();

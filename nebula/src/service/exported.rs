@@ -188,7 +188,8 @@ impl ExportedService {
 
     /// Returns an empty container for the values of a method.
     fn values(&self, method: usize) -> Option<Box<dyn TypedPayload>> {
-        let (served, position) = (self.open()?, *self.indices.get(method)?);
+        let served = self.open()?;
+        let position = *self.indices.get(method)?;
         served.dispatch().empty_values(position).ok()
     }
 
@@ -203,9 +204,8 @@ impl ExportedService {
     /// Determines a call's encoding from its headers and from `key`, the signature key or types key
     /// that the caller sent.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
-        let by_position = |own: Option<[u8; 8]>| match own == Some(key) {
-            true => CallEncoding::SameTypes,
-            false => CallEncoding::OldRelease,
+        let by_position = |own: Option<[u8; 8]>| {
+            if own == Some(key) { CallEncoding::SameTypes } else { CallEncoding::OldRelease }
         };
         if call.headers.is_empty() {
             let types = self.types.get(call.method).and_then(OnceLock::get);

@@ -83,7 +83,8 @@ pub(super) fn start_call(
         let call = RunningCall::new(served, position, cx, false);
         return Ok(unpolled(answer(Box::new(call), control, encoding, values), waker));
     };
-    let (scope, task) = (cx.scope(), &mut task::Context::from_waker(waker));
+    let scope = cx.scope();
+    let task = &mut task::Context::from_waker(waker);
     match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
         Ok(headers) => {
             if values.is_error() {
@@ -112,7 +113,9 @@ fn start_streaming(
     encoding: CallEncoding,
     mut values: Box<dyn TypedPayload>,
 ) -> rpc::HandlerFuture {
-    let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
+    let control = cx.control();
+    let codec = encoding.codec();
+    let position = method.position();
     let dropped_fields = served.dropped_fields().cloned();
     values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
     let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));

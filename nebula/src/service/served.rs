@@ -75,14 +75,16 @@ impl ServedService {
 
     /// Like `new`, but takes the service name from `info`, which may be a renamed contract.
     pub(crate) fn named(service: Arc<dyn Dispatch>, info: &'static ServiceInfo) -> Arc<Self> {
-        let (contract, dispatch) = (service.contract(), service.lent());
+        let contract = service.contract();
+        let dispatch = service.lent();
         let core = Arc::new(ServiceCore::new(service));
         Arc::new(Self { dispatch, contract, info, core, chain: PluginChain::default() })
     }
 
     /// Returns the same service with other plugins.
     pub(crate) fn with(&self, chain: PluginChain) -> Arc<Self> {
-        let (dispatch, core) = (Arc::clone(&self.dispatch), Arc::clone(&self.core));
+        let dispatch = Arc::clone(&self.dispatch);
+        let core = Arc::clone(&self.core);
         Arc::new(Self { dispatch, contract: self.contract, info: self.info, core, chain })
     }
 
@@ -287,23 +289,23 @@ impl ServedService {
 impl ServiceCore {
     fn new(service: Arc<dyn Dispatch>) -> Self {
         let info = service.info();
-        let (gates, order) = match info.is_keyed() {
-            true => (ServiceGates::before_mailboxes(info), Some(Arc::default())),
-            false => (ServiceGates::new(info), None),
+        let (gates, order) = if info.is_keyed() {
+            (ServiceGates::before_mailboxes(info), Some(Arc::default()))
+        } else {
+            (ServiceGates::new(info), None)
         };
         let positions = info.methods().last().map_or(0, |last| usize::from(last.position()) + 1);
         let closed = AtomicU8::new(0);
         let owner = Mutex::new(Some(service));
-        let (closing, version, grace) = (Notify::new(), OnceLock::new(), OnceLock::new());
         Self {
             gates,
             order,
             activity: ServiceActivity::new(positions),
             closed,
-            closing,
+            closing: Notify::new(),
             owner,
-            version,
-            grace,
+            version: OnceLock::new(),
+            grace: OnceLock::new(),
             dropped_fields: OnceLock::new(),
             #[cfg(feature = "json")]
             description: OnceLock::new(),

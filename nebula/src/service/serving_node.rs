@@ -45,9 +45,10 @@ pub(crate) struct ServingNode {
 impl ServingNode {
     /// Reserves a name for a service.
     pub(crate) fn reserve(&self, name: &Arc<str>) -> Result<NameReservation<'_>, ServiceError> {
-        match self.mesh.is_draining() {
-            true => Err(ServiceError::NodeStopped),
-            false => self.services.reserve(name),
+        if self.mesh.is_draining() {
+            Err(ServiceError::NodeStopped)
+        } else {
+            self.services.reserve(name)
         }
     }
 

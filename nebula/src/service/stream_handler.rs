@@ -34,10 +34,12 @@ impl StreamingCall {
         let begun = poll_fn(|task| {
             let polled = self.poll(task);
             let has_begun = self.items.lock().has_begun;
-            match has_begun {
-                true => Poll::Ready(Ok(polled)),
-                false if polled.is_ready() => polled.map(Err),
-                false => self.poll_stop(None, task).map(|stopped| Err(Err(stopped))),
+            if has_begun {
+                Poll::Ready(Ok(polled))
+            } else if polled.is_ready() {
+                polled.map(Err)
+            } else {
+                self.poll_stop(None, task).map(|stopped| Err(Err(stopped)))
             }
         });
         let polled = match begun.await {
@@ -76,7 +78,8 @@ impl StreamingCall {
         writer: &mut ItemWriter,
         polled: Poll<Result<Headers, HandlerError>>,
     ) -> Result<(), HandlerError> {
-        let (mut idle, mut polled) = (IdleTimer::new(self.idle), Some(polled));
+        let mut idle = IdleTimer::new(self.idle);
+        let mut polled = Some(polled);
         let mut ended = None;
         poll_fn(|task| {
             for _ in 0..BUFFERS_PER_TURN {

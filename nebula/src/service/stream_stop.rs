@@ -41,7 +41,8 @@ impl StopRule {
         input: Option<Arc<dyn InputSlot>>,
     ) -> Self {
         let idle = served.info().at(position).and_then(|method| method.idle_timeout());
-        let (served, grace) = (Arc::clone(served), served.grace());
+        let grace = served.grace();
+        let served = Arc::clone(served);
         Self {
             input,
             unread: IdleTimer::new(idle.map(|idle| idle.max(MIN_UNREAD_TIMEOUT))),

@@ -131,7 +131,8 @@ impl Cluster {
 
     /// The links between two nodes, in both directions.
     pub fn link(&self, a: &TestNode, b: &TestNode) -> Links<'_> {
-        let (a, b) = (self.addr(a), self.addr(b));
+        let a = self.addr(a);
+        let b = self.addr(b);
         Links::new(self.network(), LinkSelection::These(vec![(a, b), (b, a)]))
     }
 
@@ -410,7 +411,8 @@ impl fmt::Debug for Cluster {
 /// Detects a paused clock by busy-waiting: a running clock advances meanwhile, whereas a paused
 /// clock advances only when all tasks are idle.
 fn clock_is_paused() -> bool {
-    let (real, seen) = (std::time::Instant::now(), Instant::now());
+    let real = std::time::Instant::now();
+    let seen = Instant::now();
     while real.elapsed() < CLOCK_CHECK {
         std::hint::spin_loop();
     }

@@ -135,7 +135,8 @@ impl TestNodeBuilder {
     ///
     /// If the future is dropped, the new node shuts down in the background.
     pub async fn start(self) -> TestNode {
-        let (shared, place) = (self.shared.clone(), self.place);
+        let shared = self.shared.clone();
+        let place = self.place;
         let started = self.try_start().await;
         started.unwrap_or_else(|error| shared.panic_on_start_error(place, &error))
     }
@@ -158,7 +159,8 @@ impl TestNodeBuilder {
             ));
         }
         self.shared.machine(self.place, |machine| {
-            (machine.base, machine.services) = (self.builder, self.services);
+            machine.base = self.builder;
+            machine.services = self.services;
         });
         self.shared.launch(self.place).await
     }

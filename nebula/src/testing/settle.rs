@@ -98,7 +98,8 @@ fn groups(reach: &[Vec<bool>]) -> Vec<usize> {
     for (from, row) in reach.iter().enumerate() {
         for (to, open) in row.iter().enumerate() {
             if *open && groups[from] != groups[to] {
-                let (kept, gone) = (groups[from], groups[to]);
+                let kept = groups[from];
+                let gone = groups[to];
                 groups.iter_mut().filter(|group| **group == gone).for_each(|group| *group = kept);
             }
         }

@@ -226,7 +226,8 @@ impl NodeSettings {
         let schema = Schema::new(SettingOverrides::default()).section(&SectionId::Service)?;
         let mut changes =
             vec![ConfigChange::Sections(SectionDefinitions::from([(SectionId::Service, schema)]))];
-        let (file, prefix) = (self.config_file.as_deref(), self.config_env.as_deref());
+        let file = self.config_file.as_deref();
+        let prefix = self.config_env.as_deref();
         changes.extend(read_layers(file, prefix, variables)?);
         if let Some(config) = ConfigCell::new(changes)?.get::<SettingOverrides>(&SectionId::Service)
         {

@@ -88,12 +88,11 @@ impl NodeBuilder {
             if settings.memory.is_none() {
                 signals.watch_if_first_process()?;
             }
-            let settings = match settings.has_config() {
-                false => settings,
-                true => {
-                    let configured = tokio::task::spawn_blocking(|| settings.configured()).await;
-                    configured.map_err(Error::new)??
-                }
+            let settings = if settings.has_config() {
+                let configured = tokio::task::spawn_blocking(|| settings.configured()).await;
+                configured.map_err(Error::new)??
+            } else {
+                settings
             };
             check(&settings)?;
             let mut services = table(services, &settings.name)?;
@@ -137,7 +136,8 @@ impl NodeBuilder {
             let diagnostics = NodeCell::default();
             if !settings.hidden {
                 let service = DiagnosticsService(Arc::clone(&diagnostics)).erase();
-                let (served, slot) = (ServedService::new(service), Arc::<ServiceSlot>::default());
+                let served = ServedService::new(service);
+                let slot = Arc::<ServiceSlot>::default();
                 slot.put(Arc::clone(&served));
                 let options = ExportOptions {
                     advertised: false,
@@ -158,7 +158,8 @@ impl NodeBuilder {
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
             let history = Arc::new(NodeHistory::new());
-            let (node, key_file) = (Arc::clone(&diagnostics), settings.identity.as_deref());
+            let node = Arc::clone(&diagnostics);
+            let key_file = settings.identity.as_deref();
             let recorder = HistoryRecorder::start(Arc::clone(&history), node, &mesh, key_file);
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());

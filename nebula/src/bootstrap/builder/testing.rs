@@ -8,7 +8,8 @@ impl NodeBuilder {
     /// A copy of the builder with the same settings and services.
     pub(crate) fn again(&self) -> Self {
         // Services with a lifecycle cannot be copied: the caller adds them again.
-        let (settings, services) = (self.settings.clone(), self.services.clone());
+        let settings = self.settings.clone();
+        let services = self.services.clone();
         Self { settings, services, managed: Vec::new() }
     }
 

@@ -74,7 +74,8 @@ impl ContractConflicts {
             return Vec::new();
         }
         self.current = find(&view, itself, &contracts);
-        (self.view, self.contracts) = (view, contracts);
+        self.view = view;
+        self.contracts = contracts;
         let is_new = |it: &&ContractConflict| {
             let key = [&it.service, &it.module, &it.other_module].map(String::clone);
             self.logged.len() < MAX_LOGGED && self.logged.insert(key)

@@ -96,11 +96,9 @@ impl Topology {
             decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
         };
         let text = read().map_err(|source| TopologyError::Read { path: path.into(), source })?;
-        let declared =
-            Self::from_toml(&text).and_then(|topology| match topology.nodes.is_empty() {
-                true => Err(TopologyError::Empty),
-                false => Ok(topology),
-            });
+        let declared = Self::from_toml(&text).and_then(|topology| {
+            if topology.nodes.is_empty() { Err(TopologyError::Empty) } else { Ok(topology) }
+        });
         declared
             .map_err(|error| TopologyError::InFile { path: path.into(), error: Box::new(error) })
     }

@@ -260,15 +260,15 @@ impl LiveRoutesInput<'_> {
             tags.is_some_and(|tags| selector.matches(name, tags))
         });
         let has_record = name == self.node || column.members.iter().any(|m| m.record.is_some());
-        match has_record {
-            true if declared => RouteCell::WorkerDown,
-            true => RouteCell::NotServed,
+        if has_record {
+            if declared { RouteCell::WorkerDown } else { RouteCell::NotServed }
+        } else if !column.members.is_empty() || !self.joined {
             // The node is live but its record has not arrived, or this node has not joined yet.
-            false if !column.members.is_empty() || !self.joined => RouteCell::Unknown,
-            false if declared || self.seen.get(name).is_some_and(|ids| ids.contains(&id)) => {
-                RouteCell::Down
-            }
-            false => RouteCell::NotServed,
+            RouteCell::Unknown
+        } else if declared || self.seen.get(name).is_some_and(|ids| ids.contains(&id)) {
+            RouteCell::Down
+        } else {
+            RouteCell::NotServed
         }
     }
 }

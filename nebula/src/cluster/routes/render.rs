@@ -67,9 +67,10 @@ impl<'a> RoutesPainter<'a> {
     }
 
     fn styled(&self, style: AnsiStyle, text: &str) -> String {
-        match self.coloured && style != AnsiStyle::Plain && !text.is_empty() {
-            true => format!("\x1b[{}m{text}\x1b[0m", style as u8),
-            false => text.to_owned(),
+        if self.coloured && style != AnsiStyle::Plain && !text.is_empty() {
+            format!("\x1b[{}m{text}\x1b[0m", style as u8)
+        } else {
+            text.to_owned()
         }
     }
 
@@ -126,7 +127,8 @@ impl<'a> RoutesPainter<'a> {
                 NodeState::Itself => AnsiStyle::Bold,
                 _ => rail_style(*is_idle),
             };
-            let (tags, notes) = (tags(node), notes(map, node, *is_idle));
+            let tags = tags(node);
+            let notes = notes(map, node, *is_idle);
             let corner = self.styled(rail_style(*is_idle), "┌");
             let name = self.styled(style, &safe(name));
             writeln!(
@@ -169,9 +171,10 @@ impl<'a> RoutesPainter<'a> {
         let map = self.map;
         let occurring: BTreeSet<RouteCell> =
             map.methods.iter().flat_map(|route| &route.cells).copied().collect();
-        let unknown = occurring.contains(&RouteCell::Unknown).then_some(match map.joined {
-            true => "unknown: a node has not announced its services yet",
-            false => "unknown: this node has not joined",
+        let unknown = occurring.contains(&RouteCell::Unknown).then_some(if map.joined {
+            "unknown: a node has not announced its services yet"
+        } else {
+            "unknown: this node has not joined"
         });
         let known = CELLS.iter().filter(|(cell, ..)| occurring.contains(cell));
         let signs = known

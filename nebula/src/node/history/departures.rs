@@ -98,12 +98,11 @@ impl Departure {
     /// Whether a new node has the same role as the departed node. Only an operator can replace a
     /// voter.
     fn is_like(&self, node: &NodeInfo) -> bool {
-        let does_the_same = match self.services.is_empty() {
-            true => {
-                let is_no_script = node.runtime().is_some_and(|it| it.uptime >= SHORT_RUN);
-                is_no_script && own_services(node).next().is_none()
-            }
-            false => own_services(node).any(|name| self.services.iter().any(|own| own == name)),
+        let does_the_same = if self.services.is_empty() {
+            let is_no_script = node.runtime().is_some_and(|it| it.uptime >= SHORT_RUN);
+            is_no_script && own_services(node).next().is_none()
+        } else {
+            own_services(node).any(|name| self.services.iter().any(|own| own == name))
         };
         let is_same_kind = self.was_relay == node.is_relay() && self.tags.iter().eq(node.tags());
         does_the_same && is_same_kind && !self.was_voter

@@ -55,7 +55,8 @@ impl MetricsLog {
                 self.steps.pop_front();
             }
             self.steps.push_back(PastFigures::default());
-            (self.step, self.samples) = (step, 0.0);
+            self.step = step;
+            self.samples = 0.0;
         }
         let Some(last) = self.steps.back_mut() else { return };
         let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);

@@ -93,7 +93,8 @@ impl NodeHistory {
 
 /// Merges the histories of this node and others. `living` are the current members.
 pub(crate) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
-    let (mut table, mut incidents) = (DepartureTable::default(), Vec::<Incident>::new());
+    let mut table = DepartureTable::default();
+    let mut incidents = Vec::<Incident>::new();
     let witnesses = histories.len().saturating_sub(1);
     for history in histories {
         table.merge(history.departures, KEPT_FOR);

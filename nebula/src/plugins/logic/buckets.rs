@@ -97,9 +97,10 @@ impl<K: Ord> KeyedTokenBuckets<K> {
             self.own.retain(|_, bucket| !bucket.is_full(now));
             self.sweep = now.saturating_add(SWEEP_INTERVAL);
         }
-        match self.own.len() < MAX_BUCKETS {
-            true => self.own.entry(key).or_default().take(rate, now),
-            false => self.shared.take(rate, now),
+        if self.own.len() < MAX_BUCKETS {
+            self.own.entry(key).or_default().take(rate, now)
+        } else {
+            self.shared.take(rate, now)
         }
     }
 }

@@ -154,7 +154,8 @@ impl Instance {
         }
         {
             let mut plugin_set = self.plugin_set.lock();
-            (plugin_set.requested, plugin_set.entries) = (requested, entries.clone());
+            plugin_set.requested = requested;
+            plugin_set.entries = entries.clone();
         }
         self.close_until_ready(&new);
         self.set_chain(&entries);
@@ -227,10 +228,7 @@ impl Instance {
     /// Acquires the change lock, which serializes operations on the service.
     pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
         let change_guard = self.change_lock.lock().await;
-        match self.is_removed() {
-            true => Err(LifecycleError::Stopped.into()),
-            false => Ok(change_guard),
-        }
+        if self.is_removed() { Err(LifecycleError::Stopped.into()) } else { Ok(change_guard) }
     }
 }
 
@@ -260,7 +258,8 @@ fn check_not_needed(
     match others.find(|other| other.order().needs(gone.kind())) {
         None => Ok(()),
         Some(other) => {
-            let (name, by) = (gone.name().into_owned(), other.name().into_owned());
+            let name = gone.name().into_owned();
+            let by = other.name().into_owned();
             Err(ServiceError::Needed { name, by })
         }
     }

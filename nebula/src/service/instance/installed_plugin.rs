@@ -48,14 +48,14 @@ impl InstalledPlugin {
         reporter: &FailureReporter,
     ) -> Result<(), String> {
         let HostedPlugin { plugin, host } = &self.link;
-        let children = match self.has(Hooks::START) {
-            true => {
-                let started = hook_scope.call(limit, async { plugin.start(host).await }).await?;
-                started.map_err(|error| format!("{error:#}"))?
-            }
-            false => Default::default(),
+        let children = if self.has(Hooks::START) {
+            let started = hook_scope.call(limit, async { plugin.start(host).await }).await?;
+            started.map_err(|error| format!("{error:#}"))?
+        } else {
+            Default::default()
         };
-        let (name, reporter) = (Arc::clone(self.name()), reporter.clone());
+        let name = Arc::clone(self.name());
+        let reporter = reporter.clone();
         let reports_failures = Arc::new(AtomicBool::new(true));
         let is_reporting = Arc::clone(&reports_failures);
         let gave_up = move |why: String| {

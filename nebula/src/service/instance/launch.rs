@@ -57,7 +57,8 @@ impl Service {
         served: Arc<ServedService>,
         node: &Arc<ServingNode>,
     ) -> Result<(), ServiceError> {
-        let (info, contract) = (served.info(), served.contract());
+        let info = served.info();
+        let contract = served.contract();
         let service = Self::with_defaults(info, contract, ImplementationSource::Served(served));
         service.launch(node)?.started().await
     }
@@ -91,15 +92,17 @@ impl Service {
             sections.insert(SectionId::Service, schema.section(&SectionId::Service)?);
         }
         let mut changes = vec![ConfigChange::Sections(sections)];
-        let (file, prefix) = (self.file.as_deref(), self.environment.as_deref());
+        let file = self.file.as_deref();
+        let prefix = self.environment.as_deref();
         changes.extend(read_layers(file, prefix, std::env::vars_os())?);
         if let Some(patch) = self.patch {
             changes.push(ConfigChange::Layer(LayerValues::start(patch)?));
         }
         let config = ConfigCell::new(changes)?;
         let now = SystemTime::now();
-        let (service, changes, events) =
-            (Arc::clone(&name), node.changes.clone(), Arc::clone(&node.events));
+        let service = Arc::clone(&name);
+        let changes = node.changes.clone();
+        let events = Arc::clone(&node.events);
         let cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
             changes.send_replace(());
             events.send(&service, old, new);

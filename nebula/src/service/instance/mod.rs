@@ -270,7 +270,8 @@ impl ManagedService for Instance {
         new: &ServiceStatus,
         limit: Duration,
     ) -> BoxFuture<'_, ()> {
-        let (old, new) = (old.clone(), new.clone());
+        let old = old.clone();
+        let new = new.clone();
         async move {
             for entry in self.entries().iter().filter(|entry| entry.has(Hooks::STATUS)) {
                 let HostedPlugin { plugin, host } = &entry.link;

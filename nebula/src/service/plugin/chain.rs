@@ -48,7 +48,8 @@ impl PluginChain {
         };
         let mut after = having(Hooks::AFTER);
         after.reverse();
-        let (before, around) = (having(Hooks::BEFORE), having(Hooks::AROUND));
+        let before = having(Hooks::BEFORE);
+        let around = having(Hooks::AROUND);
         Self { before: before.into(), around: around.into(), after: after.into() }
     }
 
@@ -74,7 +75,8 @@ impl PluginChain {
         for HostedPlugin { plugin, host } in &self.before {
             let mut call = Inbound { method, cx, host, values, progress };
             catch_unwind(AssertUnwindSafe(|| plugin.before(&mut call))).map_err(|panic| {
-                let (name, message) = (plugin.name(), panic_message(panic));
+                let name = plugin.name();
+                let message = panic_message(panic);
                 Refusal::Failed(format!("the plugin `{name}` panicked: {message}"))
             })??;
             if call.is_answered() {
@@ -109,7 +111,8 @@ pub(crate) fn begin_with_plugins(
     mut cx: Context,
     (values, local): (&mut dyn TypedPayload, bool),
 ) -> Result<(), Box<Failure>> {
-    let (chain, info) = (served.chain(), served.info());
+    let chain = served.chain();
+    let info = served.info();
     let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };
     let mut progress = HookProgress::new(local && info.is_global());
     let began = (!chain.after.is_empty()).then(Instant::now);
@@ -194,12 +197,15 @@ impl AfterHooksGuard {
     /// Runs the `after` hooks, unless they have already run.
     pub(super) fn report(&mut self, ended: Ended<'_>, mut values: Option<&mut dyn TypedPayload>) {
         let Some(began) = self.began.take() else { return };
-        let (method, cx, elapsed) = (self.method, &self.cx, began.elapsed());
+        let method = self.method;
+        let cx = &self.cx;
+        let elapsed = began.elapsed();
         for HostedPlugin { plugin, host } in &self.service.chain().after {
             let values = values.as_mut().map(|values| &mut **values as _);
             let mut finished = Finished { method, cx, host, elapsed, ended, values };
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| plugin.after(&mut finished))) {
-                let (plugin, message) = (plugin.name(), panic_message(panic));
+                let plugin = plugin.name();
+                let message = panic_message(panic);
                 tracing::error!(
                     target: "nebula::service::plugin::chain",
                     %plugin,

@@ -240,7 +240,8 @@ fn keys(info: &MethodInfo) -> Vec<String> {
 
 /// Lists the reasons why nodes of the release `last` and current nodes cannot call each other.
 fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
-    let (info, mut breaks) = (service.info(), Vec::new());
+    let info = service.info();
+    let mut breaks = Vec::new();
     if last.service != info.service_name() {
         breaks.push(format!("the service was renamed from `{}`", last.service));
     }
@@ -259,12 +260,12 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
             continue;
         };
         if !keys(today).iter().any(|key| method.keys.contains(key)) {
-            let (signature, last) = (today.signature(), &method.signature);
-            breaks.push(match signature == last {
-                true => format!("`{name}` has a different version (`#[api(version = ..)]`)"),
-                false => {
-                    format!("the signature of `{name}` changed from `{last}` to `{signature}`")
-                }
+            let signature = today.signature();
+            let last = &method.signature;
+            breaks.push(if signature == last {
+                format!("`{name}` has a different version (`#[api(version = ..)]`)")
+            } else {
+                format!("the signature of `{name}` changed from `{last}` to `{signature}`")
             });
             continue;
         }

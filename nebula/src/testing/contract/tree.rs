@@ -38,7 +38,8 @@ impl<'b> CborTree<'b> {
         for (path, part) in &self.descendants() {
             let Self::Map(map) = part else { continue };
             for (at, (key, _)) in map.iter().enumerate() {
-                let (mut fewer, mut bytes) = (map.clone(), Vec::new());
+                let mut fewer = map.clone();
+                let mut bytes = Vec::new();
                 fewer.remove(at);
                 self.write_replacing(part, &Self::Map(fewer), &mut bytes);
                 see(key.entry_path(path), &bytes);
@@ -54,7 +55,8 @@ impl<'b> CborTree<'b> {
         for (path, part) in &self.descendants() {
             let Self::Map(map) = part else { continue };
             let Some((_, value)) = map.first() else { continue };
-            let (mut more, mut bytes) = (map.clone(), Vec::new());
+            let mut more = map.clone();
+            let mut bytes = Vec::new();
             more.push((CborTree::Leaf(&key), value.clone()));
             self.write_replacing(part, &CborTree::Map(more), &mut bytes);
             see(path.to_owned(), &bytes);
