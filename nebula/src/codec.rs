@@ -57,7 +57,7 @@ impl CodecError {
 
 impl From<CodecError> for Error {
     fn from(error: CodecError) -> Self {
-        Self::from_display(&error)
+        Self::from_display(&error).with_origin(error)
     }
 }
 

@@ -150,7 +150,7 @@ impl From<BadServiceName> for Error {
 
 impl From<ExtendError> for Error {
     fn from(error: ExtendError) -> Self {
-        Self::from_display(&error)
+        Self::from_display(&error).with_origin(error)
     }
 }
 

@@ -101,6 +101,6 @@ pub enum ValueError {
 
 impl From<ValueError> for Error {
     fn from(error: ValueError) -> Self {
-        Self::from_display(&error)
+        Self::from_display(&error).with_origin(error)
     }
 }
