@@ -12,7 +12,6 @@ use futures_util::FutureExt as _;
 use macula_macros::plugin;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
 
 use crate::client::reply::NodeRef;
 use crate::cluster::instances::{DiscoveryWatch, ServiceInstance};
@@ -23,8 +22,6 @@ use crate::service::plugin::{Host, Plugin};
 
 /// How long a node waits for its peers' current records, to learn which peers participate.
 pub(crate) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a stopping node checks whether the services of the application have stopped.
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Spawns a task on the node's runtime. The future is boxed to avoid monomorphizing tokio for it.
 pub(crate) fn spawn<T: Send + 'static>(
@@ -84,8 +81,10 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
 pub(crate) async fn other_services_stopped(node: &Node) {
     // Queue group workers count as services of the application.
     let is_other = |name: &str| name.contains('@') || !is_internal_service(name);
+    let mut changes = node.watch_services_here();
     while node.local_services().iter().any(|service| is_other(service.name())) {
-        sleep(STOP_POLL_INTERVAL).await;
+        // `node` holds the sender, so the channel stays open.
+        let _ = changes.changed().await;
     }
 }
 

@@ -77,9 +77,7 @@ fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
         return fs::remove_file(path);
     }
     let content = codec::encode(stored, Format::Cbor).map_err(io::Error::other)?;
-    let new = path.with_added_extension("new");
-    fs::write(&new, [FORMAT, &content].concat())?;
-    macula::disk::rename(&new, path)
+    macula::disk::replace(path, &[FORMAT, &content].concat())
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.

@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
+use nebula_util::backoff::Backoff;
 use tokio::sync::watch;
 
 use super::NodeCell;
@@ -29,8 +30,7 @@ const REPLACEMENT_STARTUP_WINDOW: Duration = Duration::from_secs(120);
 const MAX_NEWCOMERS: usize = 64;
 /// How long the local departure table may differ from a peer's before the peer's table is fetched.
 /// Doubles while they keep differing.
-const MIN_SYNC_DELAY: Duration = Duration::from_secs(1);
-const MAX_SYNC_DELAY: Duration = Duration::from_secs(600);
+const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 
 /// Records the history of the node and its cluster.
 pub(crate) struct HistoryRecorder {
@@ -44,10 +44,10 @@ pub(crate) struct HistoryRecorder {
     newcomers: Vec<(NodeId, Duration)>,
     /// Sends the departure table's digest to the task that persists the table.
     digest: watch::Sender<u64>,
-    /// When other nodes' departure tables began to differ from the local table. `patience` is the
-    /// delay before they are fetched.
+    /// When other nodes' departure tables began to differ from the local table.
     differs_since: Option<Duration>,
-    patience: Duration,
+    /// The number of fetches since the tables last agreed.
+    sync_attempts: u32,
 }
 
 impl HistoryRecorder {
@@ -75,7 +75,7 @@ impl HistoryRecorder {
             newcomers: Vec::new(),
             digest,
             differs_since: None,
-            patience: MIN_SYNC_DELAY,
+            sync_attempts: 0,
         }
     }
 
@@ -195,17 +195,18 @@ impl HistoryRecorder {
         let others = self.seen.iter().flat_map(|(_, nodes)| nodes.connected());
         let Some(other) = others.filter(knows_others).max_by_key(oldest) else {
             self.differs_since = None;
-            self.patience = MIN_SYNC_DELAY;
+            self.sync_attempts = 0;
             return;
         };
         // An empty table means that this node has just started. Otherwise wait longer, because this
         // node may be about to observe the same departure itself.
-        let patience = if own == 0 { self.patience } else { 5 * self.patience };
-        if now.saturating_sub(*self.differs_since.get_or_insert(now)) < patience {
+        let factor = if own == 0 { 1 } else { 5 };
+        let delay = SYNC_BACKOFF.delay(self.sync_attempts) * factor;
+        if now.saturating_sub(*self.differs_since.get_or_insert(now)) < delay {
             return;
         }
         self.differs_since = None;
-        self.patience = (2 * self.patience).min(MAX_SYNC_DELAY);
+        self.sync_attempts = self.sync_attempts.saturating_add(1);
         let history = Arc::clone(&self.history);
         let ask = async move {
             match fetch_departures(&node, &other).await {

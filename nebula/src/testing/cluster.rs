@@ -293,6 +293,7 @@ impl Cluster {
     pub async fn end_object(&self, service: &str, key: &str) {
         let nodes = self.nodes_with_object(service, key);
         for objects in nodes.iter().filter_map(|node| actors_of(node, service)) {
+            // Polls in virtual time, because an actor announces neither idleness nor its removal.
             while objects.end(key) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
