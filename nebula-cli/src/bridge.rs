@@ -90,7 +90,8 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
             "nothing to forward; add an option such as `--export Stock` or `--import Stock@hq`",
         ));
     }
-    let (target, cookie) = (TargetCluster::find(options)?, outer_cookie(command)?);
+    let target = TargetCluster::find(options)?;
+    let cookie = outer_cookie(command)?;
     let own_cookie = target.cookie.clone().or_else(|| std::env::var("MACULA_COOKIE").ok());
     if command.outer_realm == target.realm || (cookie.is_some() && own_cookie == cookie) {
         return Err(usage(
@@ -108,7 +109,8 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     let inner = listen.into_iter().fold(inner, NodeBuilder::listen);
     let inner = inner.overload_protection(!command.no_overload_protection);
     let mut quota = Quota::default();
-    (quota.calls, quota.bytes_per_second) = (command.max_calls, command.max_bytes_per_second);
+    quota.calls = command.max_calls;
+    quota.bytes_per_second = command.max_bytes_per_second;
     let bridge = Bridge::builder(&command.cluster, inner, outer).quota(quota);
     let bridge = bridge.full_mesh(command.full_mesh);
     let bridge = bridge.export(&command.export).import(&command.import);
@@ -120,7 +122,8 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
         BridgeError::Node(text) => CommandError::NoNodeFound(text),
         error => usage(error),
     })?;
-    let (cluster, address) = (&command.cluster, bridge.outer().local_addr());
+    let cluster = &command.cluster;
+    let address = bridge.outer().local_addr();
     // Install the signal handlers first: a script may send a signal as soon as this line is
     // printed.
     let announce = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };

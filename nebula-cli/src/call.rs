@@ -36,7 +36,8 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     }
     let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
     let mut request = node.call_json(&name.service, &name.method, arguments);
-    let (is_keyed, name) = (service.as_ref().map(|service| service.keyed), &name.service);
+    let is_keyed = service.as_ref().map(|service| service.keyed);
+    let name = &name.service;
     match (&call.key, is_keyed) {
         (None, Some(true)) => {
             let advice = format!("`{name}` is a keyed service; select an actor with `--key KEY`");

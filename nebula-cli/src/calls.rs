@@ -21,7 +21,8 @@ pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) ->
     if reports.len() < responses.len() {
         eprintln!("nebula: no response from {}", count_of(responses.len() - reports.len(), "node"));
     }
-    let (running, failed) = (running_rows(&reports, service), failure_rows(&reports, service));
+    let running = running_rows(&reports, service);
+    let failed = failure_rows(&reports, service);
     if output == Output::Json {
         return output::json(&json!({ "running": running, "failed": failed }), output);
     }
@@ -36,7 +37,8 @@ pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) ->
 
 fn print_failures(reports: &[NamedReport<'_>], service: Option<&str>) -> CommandResult {
     let rows = failure_rows(reports, service).into_iter().map(|row| {
-        let (ago, count) = (age(row.age_ms / 1000), row.count.to_string());
+        let ago = age(row.age_ms / 1000);
+        let count = row.count.to_string();
         vec![ago, count, row.method, join_limited(&row.nodes, 3), row.error]
     });
     let headings = ["AGE", "FAILED", "METHOD", "CALLERS", "LAST ERROR"];

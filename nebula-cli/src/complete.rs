@@ -30,7 +30,8 @@ pub(crate) fn complete_if_requested() {
 }
 
 pub(crate) fn print_script(shell: Shell) -> CommandResult {
-    let (mut script, shells) = (Vec::new(), Shells::builtins());
+    let mut script = Vec::new();
+    let shells = Shells::builtins();
     let completer = shells.completer(&shell.to_string());
     let completer =
         completer.ok_or_else(|| CommandError::Usage(format!("unsupported shell `{shell}`")))?;

@@ -76,7 +76,8 @@ async fn drain_one(
 ) -> CommandResult {
     let busy = node.cluster().drain(other.id(), limit).await.map_err(admin_error)?;
     if !busy.is_empty() {
-        let (name, busy) = (other.name(), join_limited(&busy, 8));
+        let name = other.name();
+        let busy = join_limited(&busy, 8);
         let text = format!(
             "{name} accepts no new calls, but {busy} still has work in flight; run the \
              command again to keep waiting"
@@ -128,13 +129,14 @@ pub(crate) async fn resume(
 
 async fn resume_one(node: &Node, other: &NodeInfo, output: Output) -> CommandResult {
     let failures = node.cluster().resume(other.id()).await.map_err(admin_error)?;
-    match failures.is_empty() {
-        true => print(other.name(), "up", output),
-        false => Err(CommandError::Failed(format!(
+    if failures.is_empty() {
+        print(other.name(), "up", output)
+    } else {
+        Err(CommandError::Failed(format!(
             "{} was resumed with errors: {}",
             other.name(),
             failures.join("; ")
-        ))),
+        )))
     }
 }
 
@@ -208,11 +210,10 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
     };
     let mut matching = others(node);
     matching.retain(|other| other.matches(selector));
-    match matching.is_empty() {
-        true => Err(CommandError::NotRun(format!(
-            "no live node matches `{selector}`; see `nebula nodes`"
-        ))),
-        false => Ok(matching),
+    if matching.is_empty() {
+        Err(CommandError::NotRun(format!("no live node matches `{selector}`; see `nebula nodes`")))
+    } else {
+        Ok(matching)
     }
 }
 

@@ -102,7 +102,9 @@ pub(crate) async fn follow(
                 output::line(&format!("{}  {value}", truncate(&event.publisher, 60)))?;
             }
             Output::Json => {
-                let (key, publisher, value) = (event.key, json!(event.publisher), event.json);
+                let key = event.key;
+                let publisher = json!(event.publisher);
+                let value = event.json;
                 let line = format!(r#"{{"key":{key},"publisher":{publisher},"value":{value}}}"#);
                 output::json_text(&line, output)?;
             }

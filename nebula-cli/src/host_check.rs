@@ -28,10 +28,10 @@ pub(crate) async fn check_host(
     request: Request,
     next: Next,
 ) -> Response {
-    match is_local_host(request.headers(), address) {
-        true => next.run(request).await,
-        false => (StatusCode::FORBIDDEN, "invalid Host header: the host must be `localhost`")
-            .into_response(),
+    if is_local_host(request.headers(), address) {
+        next.run(request).await
+    } else {
+        (StatusCode::FORBIDDEN, "invalid Host header: the host must be `localhost`").into_response()
     }
 }
 

@@ -151,7 +151,9 @@ pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) ->
     let served = departures.iter().filter(|gone| gone.services.iter().any(|name| name == service));
     CommandError::NotRun(match served.min_by_key(|gone| gone.ago).map(NodeRow::gone) {
         Some(last) => {
-            let (name, state, place) = (&last.name, last.state_text(), last.place());
+            let name = &last.name;
+            let state = last.state_text();
+            let place = last.place();
             format!("`{service}` has no node; its last provider was {name} at {place} ({state})")
         }
         None => error.to_string(),

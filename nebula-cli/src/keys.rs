@@ -37,7 +37,9 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     };
     let mut responses =
         stream::iter(node.cluster().instances(service)).map(query).buffered(MAX_CONCURRENT_QUERIES);
-    let (mut nodes, mut objects, mut silent) = (Vec::new(), Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut objects = Vec::new();
+    let mut silent = Vec::new();
     while let Some((name, report)) = responses.next().await {
         match report {
             Ok(Some(report)) => {
@@ -67,7 +69,8 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     }
     if !objects.is_empty() {
         let rows = objects.into_iter().map(|row| {
-            let (calls, idle) = (format!("{:.1}", row.per_second), age(row.idle_ms / 1000));
+            let calls = format!("{:.1}", row.per_second);
+            let idle = age(row.idle_ms / 1000);
             vec![row.key, row.node, calls, row.load.to_string(), idle]
         });
         output::table(&["KEY", "NODE", "CALLS/S", "LOAD", "IDLE"], &["IDLE", "LOAD"], rows)?;

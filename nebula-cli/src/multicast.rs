@@ -133,7 +133,8 @@ async fn call_concurrently(
     options: &MulticastOptions,
     results: &mut Results,
 ) -> CommandResult {
-    let (why, call) = (request.why(), request.multicast());
+    let why = request.why();
+    let call = request.multicast();
     let not_run = |error: &dyn std::fmt::Display| Err(CommandError::NotRun(error.to_string()));
     // `None` if every node has to succeed.
     let is_reached = match options.quorum {

@@ -34,10 +34,7 @@ pub(crate) enum Output {
 impl Output {
     /// Uses the format that the flags select. Without flags, prints tables only on a terminal.
     pub(crate) fn new(json: bool, table: bool) -> Self {
-        match json || !table && !io::stdout().is_terminal() {
-            true => Self::Json,
-            false => Self::Table,
-        }
+        if json || !table && !io::stdout().is_terminal() { Self::Json } else { Self::Table }
     }
 }
 
@@ -86,9 +83,10 @@ pub(crate) fn truncate(text: &str, max: usize) -> String {
     // Truncate first, to avoid escaping input of unbounded length.
     let end = text.char_indices().nth(max + 1).map_or(text.len(), |(at, _)| at);
     let safe = Safe(&text[..end]).to_string();
-    match safe.chars().count() > max {
-        true => safe.chars().take(max.saturating_sub(1)).chain(['…']).collect(),
-        false => safe,
+    if safe.chars().count() > max {
+        safe.chars().take(max.saturating_sub(1)).chain(['…']).collect()
+    } else {
+        safe
     }
 }
 
@@ -106,15 +104,20 @@ pub(crate) fn json_text(json: &str, output: Output) -> CommandResult {
 }
 
 fn lay_out_json(json: &str, output: Output) -> String {
-    let (mut out, mut depth, mut is_text, mut is_escaped) = (String::new(), 0_usize, false, false);
+    let mut out = String::new();
+    let mut depth = 0_usize;
+    let mut is_text = false;
+    let mut is_escaped = false;
     for c in json.chars() {
         if is_text {
-            (is_text, is_escaped) = (c != '"' || is_escaped, c == '\\' && !is_escaped);
+            is_text = c != '"' || is_escaped;
+            is_escaped = c == '\\' && !is_escaped;
         } else if c.is_ascii_whitespace() {
             continue;
         } else {
             is_text = c == '"';
-            let (has_opened, closes) = (out.ends_with(['[', '{']), matches!(c, ']' | '}'));
+            let has_opened = out.ends_with(['[', '{']);
+            let closes = matches!(c, ']' | '}');
             depth = (depth + usize::from(has_opened)).saturating_sub(usize::from(closes));
             if output == Output::Table && (has_opened != closes || out.ends_with(',')) {
                 out.push('\n');
@@ -174,9 +177,12 @@ pub(crate) fn lay_out(
     let last = headings.len().saturating_sub(1);
     let safe = |row: Vec<String>| {
         let cells = row.into_iter().enumerate();
-        Vec::from_iter(cells.map(|(at, cell)| match at == last {
-            true => truncate(&cell, MAX_LAST_CELL),
-            false => shorten(&truncate(&cell, MAX_LAST_CELL), MAX_CELL),
+        Vec::from_iter(cells.map(|(at, cell)| {
+            if at == last {
+                truncate(&cell, MAX_LAST_CELL)
+            } else {
+                shorten(&truncate(&cell, MAX_LAST_CELL), MAX_CELL)
+            }
         }))
     };
     let headings_row = headings.iter().map(|heading| (*heading).to_owned()).collect();

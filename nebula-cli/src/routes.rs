@@ -27,9 +27,10 @@ pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
     match output {
         Output::Json => output::line(&routes.to_json()),
         Output::Table if routes.nodes().len() <= MAX_COLUMNS => {
-            let text = match output::has_colours() {
-                true => routes.coloured().to_string(),
-                false => routes.to_string(),
+            let text = if output::has_colours() {
+                routes.coloured().to_string()
+            } else {
+                routes.to_string()
             };
             output::line(text.trim_end())
         }
@@ -39,15 +40,17 @@ pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
 
 /// Shows the routes live until the user quits.
 pub(crate) async fn watch(node: &Node) -> CommandResult {
-    let (mut scroll, mut text) = (0, String::new());
+    let mut scroll = 0;
+    let mut text = String::new();
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
         // A key press scrolls without recomputing the routes, so that the view stays responsive in
         // a large cluster.
         if key.is_none() || text.is_empty() {
             let routes = routes_of_program(node);
-            text = match routes.nodes().len() <= MAX_COLUMNS {
-                true => routes.to_string(),
-                false => listed(&routes).join("\n"),
+            text = if routes.nodes().len() <= MAX_COLUMNS {
+                routes.to_string()
+            } else {
+                listed(&routes).join("\n")
             };
         }
         let height = usize::from(frame.area().height);
@@ -77,7 +80,8 @@ fn listed(routes: &Routes) -> Vec<String> {
         let nodes = places.iter().filter_map(|at| routes.nodes().get(*at));
         nodes.map(|node| truncate(&node.name, 40)).collect()
     };
-    let (methods, nodes) = (routes.methods().len(), routes.nodes().len());
+    let methods = routes.methods().len();
+    let nodes = routes.nodes().len();
     let mut lines = vec![format!("{methods} methods on {nodes} nodes"), String::new()];
     for ((service, serving, broken), methods) in &groups {
         let count = serving.len();

@@ -98,10 +98,8 @@ pub(crate) async fn gateway(
         .check_tool_arguments(!gateway.no_check_tool_arguments);
     let router = exposed.origins(&gateway.origin).compression(!gateway.no_compression).router();
     let address = listener.local_addr().unwrap_or(gateway.listen);
-    let router = match gateway.public {
-        true => router,
-        false => router.layer(from_fn_with_state(address, check_host)),
-    };
+    let router =
+        if gateway.public { router } else { router.layer(from_fn_with_state(address, check_host)) };
     eprintln!(
         "nebula: the gateway is at http://{address}, its OpenAPI document at \
          http://{address}/openapi.json"
@@ -111,7 +109,8 @@ pub(crate) async fn gateway(
     }
     tokio::spawn({
         let methods = [&gateway.expose[..], &tools].concat();
-        let (node, events) = (node.clone(), gateway.events.clone());
+        let node = node.clone();
+        let events = gateway.events.clone();
         async move { print_unknown(&node, &methods, &events).await }
     });
     serve(listener, router, &node).await

@@ -87,10 +87,10 @@ impl Survey {
                 voter.state == VoterState::Silent && node.nodes().by_name(&voter.name).is_some()
             };
             let has_no_leader = locks.is_err() && VoterRow::lacking_majority(&voters).is_none();
-            match attempts == Attempts::Two && (has_no_leader || voters.iter().any(is_unresponsive))
-            {
-                true => query_voters(node).await,
-                false => (voters, locks),
+            if attempts == Attempts::Two && (has_no_leader || voters.iter().any(is_unresponsive)) {
+                query_voters(node).await
+            } else {
+                (voters, locks)
             }
         };
         let (mut responses, (voters, locks)) = tokio::join!(query_nodes, query_voters);
@@ -130,9 +130,10 @@ impl Survey {
 /// the cluster had voters.
 pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
     let gone = departures.iter().filter(|gone| gone.was_voter && !gone.is_forgotten);
-    match voters.is_empty() {
-        true => gone.map(|gone| VoterRow::missing(&gone.name)).collect(),
-        false => voters,
+    if voters.is_empty() {
+        gone.map(|gone| VoterRow::missing(&gone.name)).collect()
+    } else {
+        voters
     }
 }
 
@@ -174,7 +175,9 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
     let query = |other: NodeInfo| {
         let progress = &progress;
         async move {
-            let (id, name, began) = (other.id(), other.name().to_owned(), Instant::now());
+            let id = other.id();
+            let name = other.name().to_owned();
+            let began = Instant::now();
             let report = node.cluster().report(id).await.map_err(|error| without_advice(&error));
             progress.inc(1);
             ReportResponse {
@@ -195,7 +198,8 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
 
 /// Keeps the list of departed nodes up to date until all receivers are dropped.
 pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
-    let (node, (sender, departures)) = (node.clone(), watch::channel(Vec::new()));
+    let node = node.clone();
+    let (sender, departures) = watch::channel(Vec::new());
     tokio::spawn(async move {
         let mut changes = node.mesh().watch_view();
         while !sender.is_closed() {
@@ -240,7 +244,8 @@ pub(crate) mod samples {
     }
 
     pub(crate) fn response(name: &str, fields: Value) -> ReportResponse {
-        let (id, report) = (NodeId::from_bytes([0; 32]), Ok(report(fields)));
+        let id = NodeId::from_bytes([0; 32]);
+        let report = Ok(report(fields));
         ReportResponse {
             id,
             name: name.into(),

@@ -214,14 +214,17 @@ fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Optio
 /// Each list gets half of the lines if needed. The busiest actors are listed in the methods' half.
 fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let reports = [("", report)];
-    let (methods, failures) = (method_rows(&reports, None), failure_rows(&reports, None));
+    let methods = method_rows(&reports, None);
+    let failures = failure_rows(&reports, None);
     let shown = height.saturating_sub(failures.len().min(height / 2));
     let mut objects = actor_rows(&reports, None);
     objects.retain(|row| row.per_second > 0.0 || row.load > 0);
     objects.truncate(shown.saturating_sub(methods.len()).max(shown / 2));
     let methods = methods.into_iter().take(shown - objects.len()).map(|row| {
         let name = truncate(&format!("{}.{}", row.service, row.method), 26);
-        let (calls, failed, p99) = (row.per_second, row.failed_per_second, latency(row.p99_us));
+        let calls = row.per_second;
+        let failed = row.failed_per_second;
+        let p99 = latency(row.p99_us);
         let cause = if row.refused > row.failed / 2 { " (rejected)" } else { "" };
         let mut text =
             format!("{name:<26} {calls:>6.0} calls/s  p99 {p99:<6} {failed:>5.0} failed/s{cause}");
@@ -234,12 +237,13 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
         Line::from(text)
     });
     let objects = objects.into_iter().map(|row| {
-        let (name, calls) =
-            (truncate(&format!("{}[{}]", row.service, row.key), 26), row.per_second);
+        let name = truncate(&format!("{}[{}]", row.service, row.key), 26);
+        let calls = row.per_second;
         Line::from(format!("{name:<26} {calls:>6.0} calls/s  {} running or queued", row.load))
     });
     let failures = failures.into_iter().map(|row| {
-        let (ago, count) = (age(row.age_ms / 1000), row.count);
+        let ago = age(row.age_ms / 1000);
+        let count = row.count;
         Line::from(truncate(&format!("{ago} ago, {count} × {}: {}", row.method, row.error), 400))
             .red()
     });
@@ -250,8 +254,10 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
 /// Runs the view until the user quits.
 pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
-    let (mut top, mut queried) = (TopView::new(), None);
-    let (started, departures) = (std::time::Instant::now(), follow_departures(node));
+    let mut top = TopView::new();
+    let mut queried = None;
+    let started = std::time::Instant::now();
+    let departures = follow_departures(node);
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
         let mut nodes = node_rows(node, &departures.borrow());
         nodes.retain(|node| node.state != MemberState::Left);
@@ -275,7 +281,8 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
 /// Requests a node's report in the background.
 fn query(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>>>) {
     let Ok(id) = id.parse::<NodeId>() else { return };
-    let (node, reports) = (node.clone(), Arc::clone(reports));
+    let node = node.clone();
+    let reports = Arc::clone(reports);
     tokio::spawn(async move {
         let report = node.cluster().report(id).await.map_err(|error| error.to_string());
         let mut reports = reports.lock();

@@ -47,9 +47,10 @@ pub(crate) async fn voters(
         Output::Table => print(&voters).and_then(|()| doctor::print(&findings))?,
     }
     // A change counts as successful even if other problems remain.
-    match command.is_none() && findings.iter().any(|finding| finding.is_problem) {
-        true => Err(CommandError::Failed("the voters are unhealthy".to_owned())),
-        false => Ok(()),
+    if command.is_none() && findings.iter().any(|finding| finding.is_problem) {
+        Err(CommandError::Failed("the voters are unhealthy".to_owned()))
+    } else {
+        Ok(())
     }
 }
 
@@ -67,7 +68,8 @@ fn print(voters: &[VoterRow]) -> CommandResult {
 }
 
 async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
-    let (voters, now) = (Voters::of(node), voter_rows(node).await);
+    let voters = Voters::of(node);
+    let now = voter_rows(node).await;
     let members = now.iter().filter(|voter| voter.state.has_vote());
     let mut names: Vec<_> = members.clone().map(|voter| voter.name.clone()).collect();
     match (command, VoterRow::lacking_majority(&now)) {
@@ -171,7 +173,8 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     let locks = locks.map_err(cannot)?;
     if output == Output::Json {
         let locks = locks.iter().map(|lock| {
-            let (node, token) = (&lock.leader.node, lock.leader.token.to_string());
+            let node = &lock.leader.node;
+            let token = lock.leader.token.to_string();
             json!({ "lock": lock.name, "node": node, "token": token, "waiting": lock.waiting,
                     "waiting_nodes": lock.waiting_nodes })
         });
@@ -182,9 +185,10 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     }
     let rows = locks.into_iter().map(|lock| {
         let token = lock.leader.token.to_string();
-        let waiting = match lock.waiting_nodes.is_empty() {
-            true => lock.waiting.to_string(),
-            false => join_limited(&lock.waiting_nodes, 8),
+        let waiting = if lock.waiting_nodes.is_empty() {
+            lock.waiting.to_string()
+        } else {
+            join_limited(&lock.waiting_nodes, 8)
         };
         vec![lock.name, lock.leader.node, token, waiting]
     });

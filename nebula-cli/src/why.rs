@@ -34,7 +34,8 @@ pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<Com
         Err(_) => return None,
     };
     let methods: Vec<_> = service.methods.into_iter().map(|method| method.name).collect();
-    let (MethodName { service, method }, known) = (name, join_limited(&methods, 20));
+    let MethodName { service, method } = name;
+    let known = join_limited(&methods, 20);
     let text = format!("`{service}` has no method `{method}`; available methods: {known}");
     (!methods.contains(method)).then_some(CommandError::NotRun(text))
 }
@@ -50,7 +51,9 @@ pub(crate) async fn why(
     let (responses, history) =
         tokio::join!(timeout(REPORTS_TIMEOUT, query_all(node)), node.cluster().history());
     let responses = responses.unwrap_or_default();
-    let (mut eligible, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let mut eligible = Vec::new();
+    let mut overloaded = Vec::new();
+    let mut rest = Vec::new();
     let stays_here = is_keyed_and_imported(node, &method.service).await;
     let report = match on {
         Some(selector) => {
@@ -94,9 +97,12 @@ pub(crate) async fn why(
     } else {
         let count = others(node).len();
         output::text(&format!("{} of {count} nodes are eligible for {name}", eligible.len()))?;
-        let eligible = eligible.into_iter().map(|node| match overloaded.contains(&node) {
-            true => (node, "eligible, but overloaded and shedding load".to_owned()),
-            false => (node, "eligible".to_owned()),
+        let eligible = eligible.into_iter().map(|node| {
+            if overloaded.contains(&node) {
+                (node, "eligible, but overloaded and shedding load".to_owned())
+            } else {
+                (node, "eligible".to_owned())
+            }
         });
         let rows = eligible.chain(rest).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;

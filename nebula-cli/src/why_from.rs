@@ -16,7 +16,8 @@ pub(crate) async fn why_from(
     from: &str,
     output: Output,
 ) -> CommandResult {
-    let (name, nodes) = (format!("{}.{}", method.service, method.method), others(node));
+    let name = format!("{}.{}", method.service, method.method);
+    let nodes = others(node);
     let Some(caller) = nodes.iter().find(|other| other.name() == from) else {
         let known = join_limited(&Vec::from_iter(nodes.iter().map(|other| other.name())), 12);
         return Err(CommandError::NotRun(format!("no live node is named {from}; nodes: {known}")));
@@ -53,7 +54,8 @@ pub(crate) async fn why_from(
             })
         });
         let others = view.excluded.iter().map(|(node, why)| json!({ "node": node, "reason": why }));
-        let (order, others) = (Vec::from_iter(order), Vec::from_iter(others));
+        let order = Vec::from_iter(order);
+        let others = Vec::from_iter(others);
         let value = json!({ "method": name, "from": from, "order": order, "others": others });
         return output::json(&value, output);
     }

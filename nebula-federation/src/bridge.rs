@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, Shared};
 use macula::cancel::SpawnOnDrop;
 use nebula::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
@@ -163,8 +164,14 @@ impl BridgeBuilder {
             }
             warn_of_unproved_audiences(&outer, [&services, &events]);
             let usages = Usages::new(quota, nebula::bridging::has_overload_protection(&inner));
-            let [closing, stopping] = Default::default();
-            let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
+            let state = Arc::new(BridgeState {
+                cluster,
+                inner,
+                outer,
+                usages,
+                closing: CancellationToken::new(),
+                stopping: CancellationToken::new(),
+            });
             let stop_tasks = state.stopping.clone().drop_guard();
             let exports = Exports::new(&state.cluster, [&services, &events]);
             let peering = exports.connect_to_importers(state.outer.mesh().clone());
@@ -266,14 +273,13 @@ impl Bridge {
         inner: NodeBuilder,
         outer: NodeBuilder,
     ) -> BridgeBuilder {
-        let (services, events, quota) = Default::default();
         BridgeBuilder {
             cluster: cluster.into(),
             inner,
             outer,
-            services,
-            events,
-            quota,
+            services: AllowList::default(),
+            events: AllowList::default(),
+            quota: Quota::default(),
             grace: DEFAULT_GRACE_PERIOD,
             full_mesh: false,
         }
@@ -329,7 +335,8 @@ impl Bridge {
 
     fn shutdown_boxed(self) -> BoxFuture<'static, Result<(), BridgeError>> {
         Box::pin(async move {
-            let (inner, outer) = (self.inner().mesh(), self.outer().mesh());
+            let inner = self.inner().mesh();
+            let outer = self.outer().mesh();
             // Events are handed over first, because a draining node rejects the calls for that.
             self.state.closing.cancel();
             self.follower.clone().await;

@@ -39,8 +39,14 @@ pub(crate) struct Diagnosis {
 
 impl Diagnosis {
     pub(crate) fn new(bridge: Arc<BridgeState>) -> Self {
-        let (unserved, unpublished, missing, announced) = Default::default();
-        Self { bridge, started: Instant::now(), unserved, unpublished, missing, announced }
+        Self {
+            bridge,
+            started: Instant::now(),
+            unserved: BTreeSet::new(),
+            unpublished: BTreeSet::new(),
+            missing: BTreeMap::new(),
+            announced: BTreeMap::new(),
+        }
     }
 
     /// Reports exports that have no provider or publisher, for example because of a typo.
@@ -105,7 +111,8 @@ impl Diagnosis {
         name_of: NameOf,
     ) -> MissingImports {
         let found = sources.iter().filter_map(|source| list.import_of(source.name, source.cluster));
-        let (found, view) = (BTreeSet::from_iter(found), self.bridge.outer.mesh().view());
+        let found = BTreeSet::from_iter(found);
+        let view = self.bridge.outer.mesh().view();
         let missing = list.distinct_imports().filter(|import| !found.contains(import));
         missing
             .map(|import| (import.to_owned(), self.why_missing(import, &view, name_of)))
@@ -123,7 +130,8 @@ impl Diagnosis {
             return (IncidentCause::Unreachable, why);
         }
         let from = import.split_once('@').map_or("", |(_, cluster)| cluster);
-        let (mut clusters, mut exports) = (BTreeSet::new(), BTreeSet::new());
+        let mut clusters = BTreeSet::new();
+        let mut exports = BTreeSet::new();
         for record in offers::serving(view).filter(|it| !outer.peer(&it.node).suspect) {
             let Some(cluster) =
                 self.bridge.cluster_of(record).filter(|it| *it != self.bridge.cluster)
@@ -162,7 +170,8 @@ impl Diagnosis {
         if reasons == self.announced {
             return;
         }
-        let (mesh, plain) = (self.bridge.inner.mesh(), || bridge_marker(&self.bridge.cluster));
+        let mesh = self.bridge.inner.mesh();
+        let plain = || bridge_marker(&self.bridge.cluster);
         let _held = mesh.hold_services();
         mesh.remove_service(BRIDGE_METHOD.0);
         let marker = reasons.iter().fold(plain(), |it, (import, why)| it.metadata(import, why));

@@ -111,8 +111,10 @@ impl DirectoryWatcher {
     pub(crate) async fn run(mut self) {
         let bridge = Arc::clone(&self.bridge);
         let _stopping = bridge.stopping.clone().drop_guard();
-        let (inner, outer) = (bridge.inner.mesh(), bridge.outer.mesh());
-        let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
+        let inner = bridge.inner.mesh();
+        let outer = bridge.outer.mesh();
+        let mut inner_views = inner.watch_view();
+        let mut outer_views = outer.watch_view();
         let mut ticks = interval(PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // If the application shuts down just one of the two nodes, the bridge can no longer forward
@@ -138,8 +140,11 @@ impl DirectoryWatcher {
     /// Offers the services that are currently reachable. `is_tick` is true once per second.
     fn update(&mut self, is_tick: bool) {
         let bridge = Arc::clone(&self.bridge);
-        let (inner, outer, own) = (bridge.inner.mesh(), bridge.outer.mesh(), &*bridge.cluster);
-        let (near, far) = (inner.view(), outer.view());
+        let inner = bridge.inner.mesh();
+        let outer = bridge.outer.mesh();
+        let own = &*bridge.cluster;
+        let near = inner.view();
+        let far = outer.view();
         let far = (&*far, outer.requires_certificates());
         let mut exported = offers::exported(&near, inner.id(), own, &self.services);
         let mut imported = offers::imported(far, own, &self.services, offers::service_name);
@@ -157,9 +162,10 @@ impl DirectoryWatcher {
         }
         // Only draining the inner node withdraws the offers, since any other cluster could drain
         // the outer node.
-        let (exports, mut imports) = match bridge.inner.is_drained() {
-            true => Default::default(),
-            false => (offers::exports(&exported, &self.services), offers::offers(&imported, true)),
+        let (exports, mut imports) = if bridge.inner.is_drained() {
+            Default::default()
+        } else {
+            (offers::exports(&exported, &self.services), offers::offers(&imported, true))
         };
         self.known_clusters.count(&mut imports);
         offers::remove_colliding_ids(&mut imports, &near);

@@ -150,11 +150,12 @@ impl<'h> Via<'h> {
             return Err(routing_loop_message(cluster));
         }
         let is_valid = self.clusters().count() <= MAX_HOPS && self.clusters().all(is_cluster_name);
-        match is_valid && self.clusters().last() == Some(from) {
-            true => Ok(()),
-            false => Err(format!(
+        if is_valid && self.clusters().last() == Some(from) {
+            Ok(())
+        } else {
+            Err(format!(
                 "invalid call path: does not show that the call comes from cluster `{from}`"
-            )),
+            ))
         }
     }
 }

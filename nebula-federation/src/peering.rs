@@ -61,7 +61,8 @@ impl Exports {
                 outer_cluster_of(it, outer.requires_certificates())
                     .is_some_and(|it| it != self.cluster)
             });
-            let (mut importers, mut unknown) = (Vec::new(), Vec::new());
+            let mut importers = Vec::new();
+            let mut unknown = Vec::new();
             for record in bridges {
                 match imports_of(record) {
                     Some(imports) if self.are_among(imports) => importers.push(record.node),

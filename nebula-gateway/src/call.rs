@@ -222,9 +222,10 @@ impl RequestReader {
         if body.starts_with(BYTE_ORDER_MARK) {
             body.drain(..BYTE_ORDER_MARK.len());
         }
-        match is_too_deep(&body) {
-            true => Err(invalid_json(format_args!("nesting exceeds {MAX_DEPTH} levels"))),
-            false => Ok(body),
+        if is_too_deep(&body) {
+            Err(invalid_json(format_args!("nesting exceeds {MAX_DEPTH} levels")))
+        } else {
+            Ok(body)
         }
     }
 }
@@ -233,11 +234,10 @@ impl RequestReader {
 fn arguments(body: Vec<u8>) -> Result<Box<RawValue>, Status> {
     let body = if body.is_empty() { b"[]" } else { &body[..] };
     let arguments: Box<RawValue> = serde_json::from_slice(body).map_err(invalid_json)?;
-    match arguments.get().starts_with(['[', '{']) {
-        true => Ok(arguments),
-        false => Err(Status::bad_request(
-            "the arguments must be a JSON object keyed by name, or an array",
-        )),
+    if arguments.get().starts_with(['[', '{']) {
+        Ok(arguments)
+    } else {
+        Err(Status::bad_request("the arguments must be a JSON object keyed by name, or an array"))
     }
 }
 
@@ -247,7 +247,9 @@ fn invalid_json(reason: impl Display) -> Status {
 
 /// Whether the arrays and objects in `json` nest too deeply. Does not otherwise validate the JSON.
 fn is_too_deep(json: &[u8]) -> bool {
-    let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut is_text = false;
+    let mut is_escaped = false;
     json.iter().any(|byte| {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -307,7 +309,9 @@ fn effective_timeout(
 
 /// Reads a body, or returns `None` if it exceeds `limit`. Times out if the client sends too slowly.
 async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> {
-    let (mut parts, mut read, mut expected) = (body.into_data_stream(), Vec::new(), 0);
+    let mut parts = body.into_data_stream();
+    let mut read = Vec::new();
+    let mut expected = 0;
     loop {
         expected += MIN_PROGRESS;
         let progress = async {

@@ -48,7 +48,8 @@ impl DescriptionCache {
             Some(CachedDescription { description: Some(old), .. }) => {
                 // Keep concurrent requests from starting another refresh.
                 self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
-                let (descriptions, service) = (Arc::clone(self), service.to_owned());
+                let descriptions = Arc::clone(self);
+                let service = service.to_owned();
                 tokio::spawn(async move { descriptions.update(&service, DESCRIBE_TIMEOUT).await });
                 Some(old)
             }

@@ -39,7 +39,8 @@ struct LoggedEvent<T> {
 
 impl<T> Clone for LoggedEvent<T> {
     fn clone(&self) -> Self {
-        let (key, event) = (Arc::clone(&self.key), Arc::clone(&self.event));
+        let key = Arc::clone(&self.key);
+        let event = Arc::clone(&self.event);
         Self { key, event, ..*self }
     }
 }

@@ -73,7 +73,8 @@ impl EventFeed {
     /// Buffers events until the node stops or the feed has had no client for `FEED_IDLE_TIMEOUT`.
     async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, changed: watch::Sender<()>) {
         let mut events = self.node.cluster().watch_last_events(&*self.name);
-        let (mut ticks, mut wanted) = (interval(FEED_IDLE_TIMEOUT / 4), Instant::now());
+        let mut ticks = interval(FEED_IDLE_TIMEOUT / 4);
+        let mut wanted = Instant::now();
         loop {
             tokio::select! {
                 event = events.next() => {
@@ -82,7 +83,8 @@ impl EventFeed {
                     // Drop the parsed value: only the JSON string is sent, and the value takes many
                     // times as much memory.
                     event.value = serde_json::Value::Null;
-                    let (key, published) = (event.key.to_string(), event.published);
+                    let key = event.key.to_string();
+                    let published = event.published;
                     running.log.lock().push(&key, published, event.json.len(), event);
                     changed.send_replace(());
                 }

@@ -368,9 +368,10 @@ impl Gateway {
         if compression {
             router = router.route_layer(from_fn(gzip::compress));
         }
-        match origins.is_empty() {
-            true => router,
-            false => router.layer(from_fn_with_state(Arc::new(origins), handle)),
+        if origins.is_empty() {
+            router
+        } else {
+            router.layer(from_fn_with_state(Arc::new(origins), handle))
         }
     }
 }
@@ -408,10 +409,8 @@ pub(crate) async fn handle(
     let is_question =
         request.method() == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     let wanted = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-    let mut response = match is_question {
-        true => StatusCode::NO_CONTENT.into_response(),
-        false => next.run(request).await,
-    };
+    let mut response =
+        if is_question { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("origin"));
     let Some(origin) = origin else { return response };

@@ -64,9 +64,10 @@ fn key_schema() -> Value {
 
 /// The key header as an OpenAPI parameter, which is optional if the gateway may choose the key.
 pub(crate) fn key_parameter(may_choose_key: bool) -> Value {
-    let description = match may_choose_key {
-        true => "The actor key, unless the gateway chooses it",
-        false => "The actor key",
+    let description = if may_choose_key {
+        "The actor key, unless the gateway chooses it"
+    } else {
+        "The actor key"
     };
     json!({
         "name": KEY_HEADER,

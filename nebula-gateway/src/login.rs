@@ -97,7 +97,8 @@ impl Login {
             )));
         }
         // Clients compare the issuer verbatim, so it keeps a trailing slash.
-        let (issuer, public_url) = (issuer.to_owned(), public_url.trim_end_matches('/').to_owned());
+        let issuer = issuer.to_owned();
+        let public_url = public_url.trim_end_matches('/').to_owned();
         Ok(Self(Scheme::OAuth { issuer, public_url, scopes }))
     }
 
@@ -185,8 +186,8 @@ pub(crate) async fn challenge(
     request: Request,
     next: Next,
 ) -> Response {
-    let (is_mcp, has_token) =
-        (request.uri().path() == "/mcp", request.headers().contains_key(AUTHORIZATION));
+    let is_mcp = request.uri().path() == "/mcp";
+    let has_token = request.headers().contains_key(AUTHORIZATION);
     let mut response = next.run(request).await;
     if response.status() == StatusCode::UNAUTHORIZED
         && let Ok(challenge) = HeaderValue::try_from(login.challenge(is_mcp, has_token))

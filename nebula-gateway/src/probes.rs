@@ -71,7 +71,8 @@ async fn ready(
 
 /// Why a service does not accept calls.
 fn describe(service: &ServiceHandle) -> String {
-    let (name, status) = (service.name(), service.status());
+    let name = service.name();
+    let status = service.status();
     match status.running {
         ServiceState::Running if status.draining => format!("`{name}` is draining"),
         ServiceState::Running => {
@@ -82,8 +83,9 @@ fn describe(service: &ServiceHandle) -> String {
 }
 
 fn probe_response(reasons: Vec<String>) -> (StatusCode, String) {
-    match reasons.is_empty() {
-        true => (StatusCode::OK, String::new()),
-        false => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n"),
+    if reasons.is_empty() {
+        (StatusCode::OK, String::new())
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n")
     }
 }

@@ -237,7 +237,8 @@ pub(crate) async fn respond(
             "stream to an HTTP client failed"
         );
         if tells_end {
-            let (executed, error) = (failure.executed(), failure.to_json());
+            let executed = failure.executed();
+            let error = failure.to_json();
             let end = format!(r#"{{"complete":false,"executed":"{executed}","error":{error}}}"#);
             return Some((Ok(line(&end)), None));
         }

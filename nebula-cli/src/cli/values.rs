@@ -26,9 +26,10 @@ pub(super) fn method(text: &str) -> Result<MethodName, &'static str> {
 
 /// Parses a token, which must need no encoding in a URL or an HTTP cookie.
 pub(super) fn token(text: &str) -> Result<String, &'static str> {
-    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)) {
-        true => Ok(text.to_owned()),
-        false => Err("a token must contain only letters, digits and `-._~`"),
+    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)) {
+        Ok(text.to_owned())
+    } else {
+        Err("a token must contain only letters, digits and `-._~`")
     }
 }
 
@@ -44,12 +45,11 @@ pub(crate) fn seed(text: &str) -> Result<String, String> {
 pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let has_valid_start = text.starts_with(|c: char| c.is_ascii_alphanumeric());
-    match has_valid_start && text.len() <= 64 && text.bytes().all(is_allowed) {
-        true => Ok(text.to_owned()),
-        false => {
-            Err("a context name must start with a letter or digit and have at most 64 letters, \
+    if has_valid_start && text.len() <= 64 && text.bytes().all(is_allowed) {
+        Ok(text.to_owned())
+    } else {
+        Err("a context name must start with a letter or digit and have at most 64 letters, \
                 digits and `-_.`")
-        }
     }
 }
 

@@ -35,9 +35,10 @@ impl AccessRules {
 
     /// The URL to open in a browser on this machine.
     pub(super) fn url(&self) -> String {
-        let host = match self.address.ip().is_unspecified() {
-            true => format!("localhost:{}", self.address.port()),
-            false => self.address.to_string(),
+        let host = if self.address.ip().is_unspecified() {
+            format!("localhost:{}", self.address.port())
+        } else {
+            self.address.to_string()
         };
         match &self.token {
             Some(token) => format!("http://{host}/?token={token}"),
@@ -68,12 +69,11 @@ pub(super) async fn check(
     next: Next,
 ) -> Response {
     if access.token.is_none() {
-        return match is_local_host(request.headers(), access.address) {
-            true => next.run(request).await,
-            false => {
-                (StatusCode::FORBIDDEN, "invalid Host header: open the dashboard as `localhost`")
-                    .into_response()
-            }
+        return if is_local_host(request.headers(), access.address) {
+            next.run(request).await
+        } else {
+            (StatusCode::FORBIDDEN, "invalid Host header: open the dashboard as `localhost`")
+                .into_response()
         };
     }
     if let Some(token) = request.uri().query().and_then(|query| parameter(query, "token")) {
@@ -92,12 +92,11 @@ pub(super) async fn check(
     let mut values = cookies
         .flat_map(|cookies| cookies.split(';'))
         .filter_map(|cookie| cookie.trim().strip_prefix(&*name)?.strip_prefix('='));
-    match values.any(|token| access.is_token(token)) {
-        true => next.run(request).await,
-        false => {
-            let text = "missing access token; open the URL that `nebula dashboard` printed";
-            (StatusCode::UNAUTHORIZED, text).into_response()
-        }
+    if values.any(|token| access.is_token(token)) {
+        next.run(request).await
+    } else {
+        let text = "missing access token; open the URL that `nebula dashboard` printed";
+        (StatusCode::UNAUTHORIZED, text).into_response()
     }
 }
 

@@ -33,7 +33,8 @@ struct CachedMetrics {
 
 impl ClusterMetrics {
     pub(super) async fn get(&self, node: &Node) -> Value {
-        let (mut known, now) = (self.0.lock().await, Instant::now());
+        let mut known = self.0.lock().await;
+        let now = Instant::now();
         let is_due = known.as_ref().is_none_or(|known| now - known.queried >= MAX_AGE);
         let known = known.get_or_insert_with(|| CachedMetrics {
             steps: VecDeque::new(),

@@ -78,9 +78,10 @@ pub(super) async fn service_json(node: &Node, name: &str, survey: &Survey) -> Va
     instances.retain(|instance| instance.service == name);
     let incidents = survey.incidents.iter().filter(|incident| incident.is_about(name));
     // Without a provider, `describe` would wait for one.
-    let description = match node.cluster().instances(name).is_empty() {
-        true => None,
-        false => node.cluster().describe(name).await.ok(),
+    let description = if node.cluster().instances(name).is_empty() {
+        None
+    } else {
+        node.cluster().describe(name).await.ok()
     };
     json!({
         "description": description,

@@ -60,7 +60,9 @@ pub(super) fn live_edges(survey: &Survey) -> Vec<Edge<'_>> {
 fn failing_methods<'r>(edges: &[Edge<'r>]) -> Vec<FailingMethod<'r>> {
     let mut methods = BTreeMap::<_, FailingMethod<'r>>::new();
     for (edge, last) in edges.iter().filter_map(|edge| Some((edge, edge.failure()?))) {
-        let (service, name, cause) = (&*edge.calls.service, edge.method(), last.cause);
+        let service = &*edge.calls.service;
+        let name = edge.method();
+        let cause = last.cause;
         let new = || FailingMethod { service, name: edge.method(), cause, edges: Vec::new(), last };
         let method = methods.entry((name, cause)).or_insert_with(new);
         method.edges.push(*edge);
@@ -87,7 +89,8 @@ fn is_reported_elsewhere(method: &FailingMethod<'_>, survey: &Survey) -> bool {
 
 /// The methods that time out because they wait for `method`, directly or through others.
 fn callers_of(method: &FailingMethod<'_>, all: &[FailingMethod<'_>]) -> BTreeSet<String> {
-    let (mut found, mut next) = (BTreeSet::new(), vec![method]);
+    let mut found = BTreeSet::new();
+    let mut next = vec![method];
     while let Some(callee) = next.pop() {
         let is_slow = matches!(callee.cause, FailureCause::Timeout | FailureCause::Unreachable);
         let calls_it = |caller: &&FailingMethod<'_>| {
@@ -113,7 +116,8 @@ fn describe(
     };
     let healthy = names(all.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
     let total = |count: fn(&Edge<'_>) -> u64| edges.iter().map(count).fold(0, u64::saturating_add);
-    let (failed, calls) = (total(|edge| edge.calls.failed), total(|edge| edge.calls.calls));
+    let failed = total(|edge| edge.calls.failed);
+    let calls = total(|edge| edge.calls.calls);
 
     let mut text = format!("`{name}` {}", verb(*cause));
     if !nodes.is_empty() {
@@ -236,7 +240,8 @@ fn error_prone_nodes(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
         for (node, MethodReport { calls, errors, .. }) in &nodes {
             let percent = |errors: u64, calls: u64| errors.saturating_mul(100) / calls.max(1);
             let peer_calls = all_calls - calls;
-            let (own, peers) = (percent(*errors, *calls), percent(all_errors - errors, peer_calls));
+            let own = percent(*errors, *calls);
+            let peers = percent(all_errors - errors, peer_calls);
             let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
             // Callers send few calls to an ejected node, so its earlier successes hide its errors.
             let ejecting = edges.iter().filter_map(|edge| edge.ejecting_error());

@@ -134,7 +134,8 @@ async fn check_runners(node: &Node, queue: &KnownQueue) -> Option<Finding> {
 
 async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, String> {
     let (counts, paused) = tokio::join!(counts_of(node, queue), paused_methods(node, queue));
-    let (name, counts) = (&queue.name, counts?);
+    let name = &queue.name;
+    let counts = counts?;
     let mut findings = Vec::from_iter(check_failed(node, queue, &counts).await?);
 
     let waiting = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);

@@ -158,7 +158,8 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
 fn describe_cluster(target: &TargetCluster, survey: &Survey) -> String {
     let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
-    let (nodes, hosts) = (count_of(live_nodes.count(), "node"), count_of(hosts.len(), "machine"));
+    let nodes = count_of(live_nodes.count(), "node");
+    let hosts = count_of(hosts.len(), "machine");
     let context = target.context.as_ref().map(|name| format!(" (context `{name}`)"));
     format!("realm `{}`{} has {nodes} on {hosts}", target.realm, context.unwrap_or_default())
 }

@@ -22,7 +22,8 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
     let live_nodes = || survey.nodes.iter().filter(|node| node.is_live());
     let has_relay = live_nodes().any(|node| node.is_relay() && node.state != MemberState::Silent);
     let rows: BTreeMap<_, _> = live_nodes().map(|node| (&node.id, node)).collect();
-    let (mut unresponsive, mut behind_nat) = (BTreeMap::<_, (Vec<_>, _)>::new(), Vec::new());
+    let mut unresponsive = BTreeMap::<_, (Vec<_>, _)>::new();
+    let mut behind_nat = Vec::new();
     for response in &survey.responses {
         let Err(error) = &response.report else { continue };
         match rows.get(&response.id.to_string()) {
@@ -149,16 +150,13 @@ fn lost_on(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {
     if !jobs.is_empty() {
         text += &format!(", with {}", join_limited(&Vec::from_iter(jobs), 8));
     }
-    let advice = match has_live_nodes {
-        true => {
-            "check the process: restart it if it has exited, and resume or kill it if it is \
+    let advice = if has_live_nodes {
+        "check the process: restart it if it has exited, and resume or kill it if it is \
              frozen. A program that exits without `node.shutdown().await`, for example \
              after a startup error, also counts as lost"
-        }
-        false => {
-            "no node remains on that machine: check whether it is down or partitioned, and \
+    } else {
+        "no node remains on that machine: check whether it is down or partitioned, and \
              otherwise restart the process. Partitioned nodes keep running on their own"
-        }
     };
     let names = Vec::from_iter(names.iter().take(8).map(|name| name.as_str())).join(" ");
     problem(
@@ -200,7 +198,8 @@ pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
 
 /// Reports saturated machines: one line for CPU and one for memory.
 pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
-    let (mut cpu, mut memory) = (BTreeSet::new(), BTreeSet::new());
+    let mut cpu = BTreeSet::new();
+    let mut memory = BTreeSet::new();
     for node in &survey.nodes {
         let Some(metrics) = &node.metrics else { continue };
         cpu.extend((u32::from(metrics.cpu_permille) >= SATURATION_PERMILLE).then(|| node.host()));

@@ -59,7 +59,8 @@ pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
 
 /// Reports live nodes that some nodes cannot reach.
 pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
-    let (reports, all) = (reports(&survey.responses), live_edges(survey));
+    let reports = reports(&survey.responses);
+    let all = live_edges(survey);
     let mut findings = Vec::new();
     for target in survey.responses.iter().filter(|response| response.report.is_ok()) {
         let (cut_off, others): (Vec<_>, Vec<_>) = reports

@@ -97,7 +97,8 @@ fn displaced_remedy(names: &[&str]) -> String {
 }
 
 fn check_voter(voter: &VoterRow, all: &[VoterRow], displaced: &[&str]) -> Option<Finding> {
-    let (name, text) = (&voter.name, voter.sentence());
+    let name = &voter.name;
+    let text = voter.sentence();
     let remedy = match voter.state {
         VoterState::Missing | VoterState::Silent if displaced.contains(&name.as_str()) => {
             displaced_remedy(&[name.as_str()])

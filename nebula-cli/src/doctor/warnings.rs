@@ -238,7 +238,8 @@ fn is_seed_of(seed: &str, address: Option<SocketAddr>, machine: &str) -> bool {
         Some((host, port)) => (host, port.parse::<u16>().ok()),
         None => (seed, Some(DEFAULT_PORT)),
     };
-    let (host, machine) = (host.to_ascii_lowercase(), machine.to_ascii_lowercase());
+    let host = host.to_ascii_lowercase();
+    let machine = machine.to_ascii_lowercase();
     // Either name may be fully qualified.
     let is_same_host = host == machine
         || host.starts_with(&format!("{machine}."))
@@ -255,7 +256,8 @@ fn is_unresolved(seed: &IncidentRow) -> bool {
 }
 
 fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
-    let (first, last) = (incident.first_ms / 1000, incident.last_ms / 1000);
+    let first = incident.first_ms / 1000;
+    let last = incident.last_ms / 1000;
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
     let up_nodes = || survey.nodes.iter().filter(|node| node.state == MemberState::Up);
     let relays = || up_nodes().filter(|node| node.is_relay());
@@ -281,9 +283,10 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
             .any(|metrics| metrics.uptime_seconds <= RELAY_STARTUP_SECONDS),
         _ => false,
     };
-    let when = match last <= ONGOING_SECONDS && first > last {
-        true => format!("started {} ago", age(first)),
-        false => format!("{} ago", age(last)),
+    let when = if last <= ONGOING_SECONDS && first > last {
+        format!("started {} ago", age(first))
+    } else {
+        format!("{} ago", age(last))
     };
     let remedy = match incident.kind {
         IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,

@@ -97,9 +97,10 @@ struct Filter {
 }
 
 fn full_method(text: &str) -> Result<String, &'static str> {
-    match text.contains('.') {
-        true => Ok(text.to_owned()),
-        false => Err("expected SERVICE.METHOD, such as `Mail.send`"),
+    if text.contains('.') {
+        Ok(text.to_owned())
+    } else {
+        Err("expected SERVICE.METHOD, such as `Mail.send`")
     }
 }
 
@@ -280,9 +281,10 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
     });
     let headings = ["ID", "METHOD", "STATE", "ATTEMPTS", "DUE", "KEY OR NAME", "LAST ERROR"];
     output::table(&headings, &["KEY OR NAME", "ATTEMPTS"], rows)?;
-    match jobs.len() >= limit as usize {
-        true => output::line(&format!("more jobs may follow; continue with `--after {last}`")),
-        false => Ok(()),
+    if jobs.len() >= limit as usize {
+        output::line(&format!("more jobs may follow; continue with `--after {last}`"))
+    } else {
+        Ok(())
     }
 }
 
@@ -328,8 +330,9 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         return Ok(());
     }
     let rows = log.iter().map(|entry| {
-        let (runner, outcome, error) =
-            (entry.runner.clone(), entry.outcome.clone(), entry.error.clone());
+        let runner = entry.runner.clone();
+        let outcome = entry.outcome.clone();
+        let error = entry.error.clone();
         vec![entry.attempt.to_string(), relative(entry.at_ms), runner, outcome, error]
     });
     output::line("")?;

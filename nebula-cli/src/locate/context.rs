@@ -180,7 +180,9 @@ fn new_context(
 
 /// Never prints a cluster secret.
 fn list(contexts: &ContextDir, output: Output) -> CommandResult {
-    let (mut values, mut rows, in_use) = (Vec::new(), Vec::new(), contexts.name_in_use());
+    let mut values = Vec::new();
+    let mut rows = Vec::new();
+    let in_use = contexts.name_in_use();
     for name in contexts.names() {
         let Context { realm, seeds, cookie, certs } = match contexts.read(&name) {
             Ok(context) => context,
@@ -189,7 +191,8 @@ fn list(contexts: &ContextDir, output: Output) -> CommandResult {
                 continue;
             }
         };
-        let (is_in_use, has_cookie) = (in_use.as_ref() == Some(&name), cookie.is_some());
+        let is_in_use = in_use.as_ref() == Some(&name);
+        let has_cookie = cookie.is_some();
         let yes = |is: bool| if is { "yes" } else { "" }.to_owned();
         let mut value = json!({
             "name": name, "in_use": is_in_use, "realm": realm, "has_cookie": has_cookie, "seeds": seeds,

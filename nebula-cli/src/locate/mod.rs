@@ -131,7 +131,8 @@ impl TargetCluster {
         // them.
         let same = nodes.iter().filter(|node| node.cookie == first.cookie);
         let seeds = BTreeSet::from_iter(same.map(|node| node.addr.to_string()));
-        let (realm, cookie) = (first.realm.clone(), first.cookie.clone());
+        let realm = first.realm.clone();
+        let cookie = first.cookie.clone();
         Self { realm, seeds: seeds.into_iter().collect(), cookie, is_named: true, ..self }
             .or_certs(first.certs.clone())
     }

@@ -49,10 +49,13 @@ pub(super) fn find() -> Vec<NodeProcess> {
     let only = std::env::var_os("MACULA_RUNTIME_DIR").filter(|dir| !dir.is_empty());
     let only = only.map(|dir| fs::canonicalize(&dir).unwrap_or_else(|_| dir.into()));
     let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
-    let (own_network, lock_holders) = (network(Path::new("/proc/self")), lock_holders());
-    let (mut published, mut configured) = (Vec::new(), Vec::new());
+    let own_network = network(Path::new("/proc/self"));
+    let lock_holders = lock_holders();
+    let mut published = Vec::new();
+    let mut configured = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let (process, id) = (entry.path(), entry.file_name().into_string().unwrap_or_default());
+        let process = entry.path();
+        let id = entry.file_name().into_string().unwrap_or_default();
         let is_other = id.parse().is_ok_and(|id: u32| id != std::process::id());
         if !is_other || network(&process) != own_network {
             continue;

@@ -115,7 +115,9 @@ impl Results {
             Executed::No => "no",
             Executed::Unknown => "unknown",
         };
-        let (ok, value, elapsed_ms) = (result.is_ok(), result.as_deref().ok(), elapsed.as_millis());
+        let ok = result.is_ok();
+        let value = result.as_deref().ok();
+        let elapsed_ms = elapsed.as_millis();
         let line = ResultLine {
             node: &node.name,
             id: node.id.to_string(),

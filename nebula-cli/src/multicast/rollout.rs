@@ -36,8 +36,15 @@ pub(super) struct Rollout<'a> {
 
 impl<'a> Rollout<'a> {
     pub(super) fn new(node: &'a Node, command: &'a CallCommand, planned: &'a [String]) -> Self {
-        let [done, failed, skipped] = Default::default();
-        Self { node, command, planned, done, failed, skipped, stop: watch::Sender::new(false) }
+        Self {
+            node,
+            command,
+            planned,
+            done: Vec::new(),
+            failed: Vec::new(),
+            skipped: Vec::new(),
+            stop: watch::Sender::new(false),
+        }
     }
 
     pub(super) async fn run(

@@ -134,7 +134,8 @@ pub(crate) fn failure_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> V
                 row.nodes.push((*node).to_owned());
             }
             if millis(failed.age) <= row.age_ms {
-                (row.age_ms, row.error) = (millis(failed.age), truncate(error, 1000));
+                row.age_ms = millis(failed.age);
+                row.error = truncate(error, 1000);
             }
         }
     }

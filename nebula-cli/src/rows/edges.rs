@@ -56,7 +56,8 @@ impl<'r> Edge<'r> {
         if last.cause == FailureCause::Cancelled && calls > failed {
             return None;
         }
-        let (bad, all) = (failed.saturating_add(unanswered), calls.saturating_add(unanswered));
+        let bad = failed.saturating_add(unanswered);
+        let all = calls.saturating_add(unanswered);
         let is_frequent =
             bad >= MIN_FAILURES && bad.saturating_mul(100 / MIN_FAILURE_PERCENT) >= all;
         // Calls that find no node have no successes that would end their series.
@@ -98,7 +99,8 @@ pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
     let mut rows = BTreeMap::<_, GraphRow>::new();
     for edge in edges(reports) {
         let OutgoingCalls { caller, service, method, calls, failed, errors, p99, .. } = edge.calls;
-        let (from, from_is_service) = (caller.as_deref().unwrap_or(edge.from), caller.is_some());
+        let from = caller.as_deref().unwrap_or(edge.from);
+        let from_is_service = caller.is_some();
         let row = rows.entry((from, from_is_service, service)).or_insert_with(|| GraphRow {
             from: from.to_owned(),
             from_is_service,

@@ -67,16 +67,17 @@ pub(crate) async fn voter_rows(node: &Node) -> Vec<VoterRow> {
 
 impl VoterRow {
     pub(crate) fn missing(name: &str) -> Self {
-        let (name, state) = (name.to_owned(), VoterState::Missing);
+        let name = name.to_owned();
+        let state = VoterState::Missing;
         Self { name, state, behind: None, file_bytes: None, free_bytes: None, problem: None }
     }
 
     /// Explains why the voters have no majority, if too few are voting.
     pub(crate) fn lacking_majority(voters: &[Self]) -> Option<String> {
         let members = voters.iter().filter(|voter| voter.state.has_vote());
-        let (count, voting) =
-            (members.clone().count(), members.clone().filter(|it| it.state.votes()));
-        let (voting, needed) = (voting.count(), count / 2 + 1);
+        let count = members.clone().count();
+        let voting = members.clone().filter(|it| it.state.votes()).count();
+        let needed = count / 2 + 1;
         let absent = members.filter(|voter| !voter.state.votes()).map(Self::sentence);
         (count > 0 && voting < needed).then(|| {
             let absent = Vec::from_iter(absent).join("; ");

@@ -176,7 +176,8 @@ pub(crate) fn service_rows(
     let mut all = gather(reports, departures);
     for row in &mut rows {
         let Some(known) = all.get(&*row.service) else { continue };
-        (row.calls_per_second, row.failed_per_second) = (known.calls, known.failed);
+        row.calls_per_second = known.calls;
+        row.failed_per_second = known.failed;
         if !known.overloaded.is_empty() {
             row.state = ServiceHealth::Overloaded;
             row.causes.insert(ServiceCause::Overloaded);
@@ -235,7 +236,8 @@ fn gather<'r>(
     }
     for known in all.values_mut().filter(|known| known.outgoing.1 > known.failed) {
         // Some calls have failed without reaching a server.
-        (known.calls, known.failed) = (known.calls.max(known.outgoing.0), known.outgoing.1);
+        known.calls = known.calls.max(known.outgoing.0);
+        known.failed = known.outgoing.1;
     }
     for (node, service) in instances(reports) {
         all.entry(&service.name).or_default().instances.push((node, service));

@@ -163,7 +163,8 @@ fn print_outcome(
         }
         Output::Table if confirmed.is_empty() => {}
         Output::Table => {
-            let (count, list) = (count_of(confirmed.len(), "node"), join_limited(&confirmed, 20));
+            let count = count_of(confirmed.len(), "node");
+            let list = join_limited(&confirmed, 20);
             output::line(&escaped(&format!("`{name}` is revoked on {count}: {list}")))?;
         }
     }

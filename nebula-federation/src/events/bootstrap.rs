@@ -60,7 +60,8 @@ async fn copy_to_new_siblings(
 }
 
 fn responsive_siblings(bridge: &BridgeState) -> BTreeSet<Sibling> {
-    let (mesh, own) = (bridge.inner.mesh(), bridge.inner.id());
+    let mesh = bridge.inner.mesh();
+    let own = bridge.inner.id();
     let view = mesh.view();
     let nodes = view.providers(method_id("nebula.importer", "adopt")).iter().map(|it| it.node);
     let responsive = nodes.filter(|node| *node != own && !mesh.peer(node).suspect);

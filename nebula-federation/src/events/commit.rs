@@ -37,7 +37,8 @@ pub(super) type StoredCopies = BTreeMap<Replica, Stored>;
 impl Reader {
     /// The other bridges of this cluster that import events.
     pub(super) fn siblings(&self) -> Vec<NodeId> {
-        let (view, own) = (self.bridge.inner.mesh().view(), self.bridge.inner.id());
+        let view = self.bridge.inner.mesh().view();
+        let own = self.bridge.inner.id();
         let providers = view.providers(method_id("nebula.importer", "store")).iter();
         providers.map(|provider| provider.node).filter(|node| *node != own).collect()
     }
@@ -87,7 +88,8 @@ impl Reader {
 
     async fn store_on(&self, replica: Replica) {
         let (copy, update) = {
-            let (state, stored) = (self.import.state.lock(), self.stored.lock());
+            let state = self.import.state.lock();
+            let stored = self.stored.lock();
             let base = stored.get(&replica);
             let is_stale = base.is_none_or(|base| base.version != state.version);
             let Some(checkpoint) = state.checkpoint.as_ref().filter(|_| is_stale) else { return };
@@ -101,7 +103,8 @@ impl Reader {
                 update,
             )
         };
-        let (event, cluster) = (self.import.event.clone(), self.import.cluster.clone());
+        let event = self.import.event.clone();
+        let cluster = self.import.cluster.clone();
         let result = if replica.is_exporter {
             let call = self.feed.store(update).to(replica.node).timeout(STORE_TIMEOUT);
             call.no_wait().await.map_err(|error| error.to_string())

@@ -49,7 +49,8 @@ impl EventExports {
                 appended: Notify::new(),
                 fetch_started: Notify::new(),
             });
-            let (mesh, observed) = (bridge.inner.mesh().clone(), Arc::clone(&feed));
+            let mesh = bridge.inner.mesh().clone();
+            let observed = Arc::clone(&feed);
             let append = move |batch: &OpaqueBatch| {
                 // Events that a bridge published are imports, and are not exported again.
                 if mesh.record(&batch.publisher.id).is_none_or(|it| cluster_of(&it).is_none()) {
@@ -124,7 +125,8 @@ impl Feed {
         cluster: &str,
         work: impl FnOnce(&mut Consumer) -> T,
     ) -> Result<T, String> {
-        let (mut consumers, seen) = (self.consumers.lock(), Instant::now());
+        let mut consumers = self.consumers.lock();
+        let seen = Instant::now();
         if consumers.len() >= MAX_CONSUMERS && !consumers.contains_key(cluster) {
             return Err(format!("more than {MAX_CONSUMERS} clusters import this event"));
         }
@@ -192,7 +194,8 @@ const QUOTA_EXCEEDED: &str = "cluster quota exceeded";
 
 impl EventFeed for FeedService {
     async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String> {
-        let (feed, (cluster, usage)) = (&self.feed, self.caller(cx)?);
+        let feed = &self.feed;
+        let (cluster, usage) = self.caller(cx)?;
         let permit = usage.admit(self.flow, 0, Instant::now()).map_err(|_| QUOTA_EXCEEDED)?;
         let (from, end) = {
             let log = feed.log.lock();
@@ -235,7 +238,8 @@ impl EventFeed for FeedService {
         let (cluster, _) = self.caller(cx)?;
         let stored = |it: &mut Consumer| (it.checkpoint.clone(), it.sent.clone());
         let (checkpoint, sent) = self.feed.with_consumer(&cluster, stored)?;
-        let (log, now) = (self.feed.log.lock(), Instant::now());
+        let log = self.feed.log.lock();
+        let now = Instant::now();
         let baseline = ago.map(|ago| log.position_at(now.checked_sub(ago))).unwrap_or_default();
         Ok(FeedState { checkpoint, sent, first: log.first(), end: log.end(), baseline })
     }

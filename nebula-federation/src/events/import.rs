@@ -82,7 +82,8 @@ impl ImportTable {
     /// Returns `None` if the bridge does not import it, or has reached its limit.
     fn get(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
         self.list.import_of(event, cluster)?;
-        let (mut all, key) = (self.all.lock(), (event.to_owned(), cluster.to_owned()));
+        let mut all = self.all.lock();
+        let key = (event.to_owned(), cluster.to_owned());
         if all.len() >= MAX_IMPORTS && !all.contains_key(&key) {
             return None;
         }
@@ -97,13 +98,12 @@ impl ImportTable {
                 reachable: None,
                 stop: None,
             });
-            let (exporters, reading) = Default::default();
             Arc::new(Import {
                 event: event.clone(),
                 cluster: cluster.clone(),
-                exporters,
+                exporters: watch::Sender::default(),
                 state,
-                reading,
+                reading: tokio::sync::Mutex::default(),
             })
         };
         Some(Arc::clone(all.entry(key).or_insert_with_key(new)))
@@ -156,10 +156,12 @@ impl EventImports {
         bridge: &Arc<BridgeState>,
         list: &AllowList,
     ) -> Result<Self, BridgeError> {
-        let (id, started) = (super::random_id(), Instant::now());
+        let id = super::random_id();
+        let started = Instant::now();
         let imports =
             Arc::new(ImportTable { id, started, list: list.clone(), all: Mutex::default() });
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let stop = CancellationToken::new();
         if !list.imports.is_empty() {
             let service = Service::new(ImporterService(Arc::clone(&imports)));
             bridge.inner.serve(service).await.map_err(BridgeError::node)?;
@@ -203,7 +205,8 @@ impl EventImports {
                 state.stop_reading();
             } else if state.stop.as_ref().is_none_or(CancellationToken::is_cancelled) {
                 let stop = state.stop.insert(CancellationToken::new()).clone();
-                let (bridge, import) = (Arc::clone(bridge), Arc::clone(import));
+                let bridge = Arc::clone(bridge);
+                let import = Arc::clone(import);
                 self.tasks.spawn(reader::run(bridge, import, self.imports.id, stop).boxed());
             }
         }
@@ -239,7 +242,8 @@ impl EventImports {
             }
             let mut state = import.state.lock();
             if exporters.iter().any(|exporter| exporter.is_responsive) {
-                (state.reachable, state.expires) = (Some(now), now + CHECKPOINT_RETENTION);
+                state.reachable = Some(now);
+                state.expires = now + CHECKPOINT_RETENTION;
             }
             let is_expired = now >= state.expires;
             if is_expired {

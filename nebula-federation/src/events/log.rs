@@ -90,7 +90,6 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(id: u64) -> Self {
-        let (entries, runs, retained) = Default::default();
         Self { start: LogOffset { log: id, index: 0 }, entries, bytes: 0, runs, retained }
     }
 
@@ -129,9 +128,11 @@ impl Log {
     }
 
     fn push(&mut self, item: Item, now: Instant) {
-        let ((run, end), touched) = (item.end(), self.end_offset().index);
+        let (run, end) = item.end();
+        let touched = self.end_offset().index;
         let range = self.runs.entry(run).or_insert(RunRange { first: end, end, touched });
-        (range.end, range.touched) = (range.end.max(end), touched);
+        range.end = range.end.max(end);
+        range.touched = touched;
         if self.runs.len() > MAX_RUNS
             && let Some((&idlest, _)) = self.runs.iter().min_by_key(|(_, range)| range.touched)
         {
@@ -191,11 +192,9 @@ impl Log {
     pub(super) fn seek(&self, cursor: &EventCursor, all_retained: bool) -> Page {
         let skipped = self.first().ahead_of(cursor);
         let is_before = |cursor: &EventCursor, it: &OpaqueEvent| cursor.is_past(it.run, it.number);
-        let retained =
-            self.retained.events.values().filter(|event| match is_before(cursor, event) {
-                true => all_retained,
-                false => is_before(&skipped, event),
-            });
+        let retained = self.retained.events.values().filter(|event| {
+            if is_before(cursor, event) { all_retained } else { is_before(&skipped, event) }
+        });
         let positions =
             skipped.positions().into_iter().map(|(run, next)| Item::Position { run, next });
         let items =
@@ -215,7 +214,9 @@ impl Log {
         if from.log != self.start.log || first > self.entries.len() {
             return None;
         }
-        let (mut items, mut bytes, mut end) = (Vec::new(), 0, first);
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        let mut end = first;
         for (_, item) in self.entries.range(first..) {
             end += 1;
             if self.is_current(item) {

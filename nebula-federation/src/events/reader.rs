@@ -210,7 +210,8 @@ impl Reader {
                 best.map(|(_, node)| Exporter { node, has_log: true, is_responsive: true });
             let chosen = with_log.or(live_only);
             checkpoint.next_epoch(self.id, chosen.map(|source| source.node));
-            (state.checkpoint, state.position) = (Some(checkpoint), position);
+            state.checkpoint = Some(checkpoint);
+            state.position = position;
             state.version += 1;
             chosen
         };
@@ -248,7 +249,8 @@ impl Reader {
         };
         let load = async |node| (node, self.feed.load(ago).to(node).no_wait().await);
         let asked = exporters.iter().filter(|it| it.has_log && it.is_responsive);
-        let (mut feeds, mut error) = (Vec::new(), None);
+        let mut feeds = Vec::new();
+        let mut error = None;
         for (node, reply) in join_all(Vec::from_iter(asked.map(|it| load(it.node)))).await {
             match reply {
                 Ok(feed) => feeds.push((node, feed)),
@@ -269,8 +271,8 @@ impl Reader {
     async fn read_log(&self, source: NodeId) -> Result<(), String> {
         loop {
             let (checkpoint, position) = self.change(|it, position| (it.clone(), position.clone()));
-            let (epoch, has_retained) =
-                (checkpoint.reader.epoch, self.has_retained.load(Ordering::Relaxed));
+            let epoch = checkpoint.reader.epoch;
+            let has_retained = self.has_retained.load(Ordering::Relaxed);
             let seek = self.feed.seek(checkpoint, position, !has_retained).to(source).no_wait();
             let mut next = Some(seek.await.map_err(|error| error.to_string())?);
             while let Some(page) = next {

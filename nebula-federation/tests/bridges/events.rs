@@ -293,9 +293,10 @@ async fn import_resumes_when_the_only_importing_bridge_is_replaced() {
         let (office, mut prices, [_, shop]) = start_one_way(&mut world, Quota::default()).await;
         publish(&office, "tea", 0..3).await;
         sleep(SECOND / 10).await;
-        match is_killed {
-            true => world.kill_bridge(&shop),
-            false => shop.shutdown().await.unwrap(),
+        if is_killed {
+            world.kill_bridge(&shop)
+        } else {
+            shop.shutdown().await.unwrap()
         }
         publish(&office, "tea", 3..6).await;
         sleep(20 * SECOND).await;

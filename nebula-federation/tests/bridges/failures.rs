@@ -15,9 +15,10 @@ async fn under_load(shop: &Shop, is_idempotent: bool, change: impl Future<Output
     let (is_over, count) = (Cell::new(false), Cell::new(0));
     let calls = (0..16).map(async |_| {
         while !is_over.get() {
-            let result = match is_idempotent {
-                true => shop.stock.left(200).await,
-                false => shop.stock.take(200, false).await,
+            let result = if is_idempotent {
+                shop.stock.left(200).await
+            } else {
+                shop.stock.take(200, false).await
             };
             result.unwrap_or_else(|error| panic!("{error:#}"));
             count.set(count.get() + 1);
@@ -76,9 +77,10 @@ async fn caller_learns_that_the_method_may_have_run_when_a_node_behind_the_bridg
         let kill = async {
             until(|| shop.far.runs() == 1).await;
             let used = shop.hq_bridges.iter().find(|bridge| bridge.outer().mesh().serving() > 0);
-            match kills_bridge {
-                true => shop.world.kill_bridge(used.unwrap()),
-                false => shop.world.kill(&shop.far_node),
+            if kills_bridge {
+                shop.world.kill_bridge(used.unwrap())
+            } else {
+                shop.world.kill(&shop.far_node)
             }
         };
         let (result, ()) = tokio::join!(shop.stock.take(1000, false).timeout(600 * SECOND), kill);
@@ -96,9 +98,10 @@ async fn remote_service_is_withdrawn_within_three_seconds_when_gone_or_partition
         let shop = Shop::start(1).await;
         let (near, far) = (shop.shop_bridges[0].outer(), shop.hq_bridges[0].outer());
         assert_eq!(shop.stock.left(0).await.unwrap(), "far");
-        match is_cut {
-            true => shop.world.network.partition(near.local_addr(), far.local_addr()),
-            false => shop.world.kill(&shop.far_node),
+        if is_cut {
+            shop.world.network.partition(near.local_addr(), far.local_addr())
+        } else {
+            shop.world.kill(&shop.far_node)
         }
         let began = Instant::now();
         offered(&shop.till, "Stock@hq", 0).await;

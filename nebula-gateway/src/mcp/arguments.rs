@@ -92,7 +92,8 @@ impl<'s> Walk<'s> {
 
     /// Resolves references and unions. Returns `None` if any value may match.
     fn variants(&mut self, mut open: Vec<&'s Value>) -> Option<Vec<&'s Value>> {
-        let (mut variants, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut variants = Vec::new();
+        let mut seen = BTreeSet::new();
         while let Some(schema) = open.pop() {
             self.step()?;
             let union = ["anyOf", "oneOf", "allOf"].map(|it| schema.get(it)?.as_array());
@@ -218,7 +219,8 @@ impl<'s> Walk<'s> {
 /// The known name that differs from `name` only in case, in separators or by a typo.
 fn intended<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
     let letters = |name: &str| name.replace(['_', '-', ' '], "").to_lowercase();
-    let (name, known) = (letters(name), Vec::from_iter(known.map(|it| (letters(it), it))));
+    let name = letters(name);
+    let known = Vec::from_iter(known.map(|it| (letters(it), it)));
     // Two edits turn many a short word into another.
     let candidates = known.iter().map(|(it, _)| it.as_str());
     let found =

@@ -168,12 +168,11 @@ fn decoded(value: &[u8]) -> Cow<'_, [u8]> {
 fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Result<(), RpcError> {
     let values = headers.get_all(name).into_iter().map(|value| value.as_bytes());
     let values = values.map(|it| if name == NAME_HEADER { decoded(it) } else { Cow::Borrowed(it) });
-    match values.eq(in_body.map(str::as_bytes)) {
-        true => Ok(()),
-        false => {
-            let text = format!("the header `{name}` is missing or does not match the body");
-            Err(RpcError::new(400, HEADER_MISMATCH, text))
-        }
+    if values.eq(in_body.map(str::as_bytes)) {
+        Ok(())
+    } else {
+        let text = format!("the header `{name}` is missing or does not match the body");
+        Err(RpcError::new(400, HEADER_MISMATCH, text))
     }
 }
 

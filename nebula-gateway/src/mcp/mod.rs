@@ -98,9 +98,10 @@ impl McpServer {
     fn check_origin(&self, headers: &HeaderMap) -> Result<(), Status> {
         let is_listed =
             |origin: &HeaderValue| origin.to_str().is_ok_and(|it| self.origins.contains(it));
-        match headers.get_all(ORIGIN).iter().all(is_listed) {
-            true => Ok(()),
-            false => Err(Status::forbidden("this origin is not allowed to use the tools")),
+        if headers.get_all(ORIGIN).iter().all(is_listed) {
+            Ok(())
+        } else {
+            Err(Status::forbidden("this origin is not allowed to use the tools"))
         }
     }
 
@@ -155,7 +156,8 @@ impl McpServer {
             (service, descriptions.get_schemas(service).await)
         });
         let services = BTreeMap::from_iter(join_all(asked).await);
-        let (mut tools, mut is_complete) = (Vec::new(), true);
+        let mut tools = Vec::new();
+        let mut is_complete = true;
         for (name, (options, tool)) in &self.tools {
             let service = services.get(&*tool.service).and_then(Option::as_deref);
             let description = service.zip(tool.find(service));
@@ -192,7 +194,8 @@ impl McpServer {
             Ok(result) => (result.get().to_owned(), Some(result)),
             // The model reads this error, and can fix its arguments or retry.
             Err(failure) => {
-                let (executed, error) = (failure.executed(), failure.to_json());
+                let executed = failure.executed();
+                let error = failure.to_json();
                 (format!(r#"{{"executed":"{executed}","error":{error}}}"#), None)
             }
         };

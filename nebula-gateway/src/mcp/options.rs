@@ -70,14 +70,16 @@ impl Tool {
 
     /// Hints that the tool changes nothing, and so is not destructive either.
     pub fn read_only(mut self) -> Self {
-        (self.read_only, self.destructive) = (Some(true), Some(false));
+        self.read_only = Some(true);
+        self.destructive = Some(false);
         self
     }
 
     /// Hints that the tool changes something, and whether it may delete or overwrite data rather
     /// than only add some.
     pub fn destructive(mut self, is_destructive: bool) -> Self {
-        (self.read_only, self.destructive) = (Some(false), Some(is_destructive));
+        self.read_only = Some(false);
+        self.destructive = Some(is_destructive);
         self
     }
 

@@ -61,10 +61,11 @@ pub(super) fn definition(
         "annotations": tool.hints(),
     });
     let Some((service, method)) = description else { return definition };
-    let (mut input, mut output) =
-        (arguments_schema(service, method), output_schema(service, method));
+    let mut input = arguments_schema(service, method);
+    let mut output = output_schema(service, method);
     if settings.adapts_schemas {
-        (input, output) = (dialect::mcp::input(input), dialect::mcp::output(output));
+        input = dialect::mcp::input(input);
+        output = dialect::mcp::output(output);
     }
     if service.keyed {
         add_key_argument(&mut input, &request.headers);
@@ -121,7 +122,8 @@ async fn collect(
 ) -> Result<String, CallFailure> {
     let mut list = String::new();
     while let Some(item) = items.next().await {
-        let (separator, item) = (if list.is_empty() { "" } else { "," }, item?);
+        let separator = if list.is_empty() { "" } else { "," };
+        let item = item?;
         if list.len() + separator.len() + item.get().len() > max_bytes {
             let text = format!("the stream's items exceed the limit of {max_bytes} bytes");
             let status = Status::too_large(text).with("limit", max_bytes);

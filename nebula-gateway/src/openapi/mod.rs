@@ -86,7 +86,8 @@ impl OpenApiDocument {
         services: &[Option<Arc<ServiceDescription>>],
         events: Vec<Option<Value>>,
     ) -> Value {
-        let (mut paths, mut tags) = (Map::new(), Vec::new());
+        let mut paths = Map::new();
+        let mut tags = Vec::new();
         let mut definitions = SchemaDefinitions::default();
         if !self.settings.adapts_schemas {
             add_status(&mut definitions, "Status");
@@ -185,7 +186,8 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
         Some(error) => format!("{error}Response"),
         None => format!("{method}Error"),
     };
-    let (mut name, mut number) = (stem.clone(), 1);
+    let mut name = stem.clone();
+    let mut number = 1;
     while schemas.get(&name).is_some_and(|known| known != response) {
         number += 1;
         name = format!("{stem}{number}");

@@ -90,7 +90,9 @@ fn bits(name: &str) -> &str {
 
 /// Splits a list of types at its top-level commas.
 fn split(list: &str) -> Vec<&str> {
-    let (mut parts, mut level, mut start) = (Vec::new(), 0_usize, 0);
+    let mut parts = Vec::new();
+    let mut level = 0_usize;
+    let mut start = 0;
     for (at, c) in list.char_indices() {
         match c {
             '<' | '(' | '[' => level += 1,

@@ -242,11 +242,11 @@ impl ServerState {
         let has_events = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
         // Close only `GET` event streams at shutdown, since clients do not reconnect after a
         // `POST`.
-        match has_events && method == Method::GET {
-            true => response.map(|events| {
-                Body::from_stream(events.into_data_stream().take_until(self.stops()))
-            }),
-            false => response,
+        if has_events && method == Method::GET {
+            response
+                .map(|events| Body::from_stream(events.into_data_stream().take_until(self.stops())))
+        } else {
+            response
         }
     }
 }
@@ -290,7 +290,8 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
         request.extensions_mut().insert(server.clone());
         normalize(request.uri_mut());
         let method = request.method().clone();
-        let (response, server) = (app.clone().call(request), server.clone());
+        let response = app.clone().call(request);
+        let server = server.clone();
         let connection = Arc::clone(&connection);
         async move {
             let response = response.await?;

@@ -100,9 +100,10 @@ async fn result_is_compressed_when_it_is_long_and_the_client_accepts_gzip() {
         assert_eq!(header("vary"), (length > 1021).then_some("accept-encoding"), "{accepted}");
         assert_eq!(header("content-length"), Some(&*body.len().to_string()), "{accepted}");
         let mut text = String::new();
-        match is_compressed {
-            true => GzDecoder::new(&*body).read_to_string(&mut text).unwrap(),
-            false => (&*body).read_to_string(&mut text).unwrap(),
+        if is_compressed {
+            GzDecoder::new(&*body).read_to_string(&mut text).unwrap()
+        } else {
+            (&*body).read_to_string(&mut text).unwrap()
         };
         assert_eq!(text, format!("\"{}\"", "n".repeat(length)), "{accepted}");
         assert_eq!(body.len() < length, is_compressed, "{accepted}");

@@ -306,9 +306,10 @@ struct StartsOnce(AtomicBool);
 #[plugin]
 impl Plugin for StartsOnce {
     async fn start(&self, _: &Host) -> nebula::Result<Children> {
-        match self.0.swap(true, Ordering::Relaxed) {
-            true => Err(nebula::Error::msg("the disk is missing")),
-            false => Ok(Children::new()),
+        if self.0.swap(true, Ordering::Relaxed) {
+            Err(nebula::Error::msg("the disk is missing"))
+        } else {
+            Ok(Children::new())
         }
     }
 }

@@ -153,10 +153,8 @@ async fn check(
 ) -> Result<(), String> {
     let actor = Actor::default();
     let server = cluster.node("server").serve(actor.clone()).start().await;
-    let gateway = match case.is_local {
-        true => server.clone(),
-        false => cluster.node("gateway").start().await,
-    };
+    let gateway =
+        if case.is_local { server.clone() } else { cluster.node("gateway").start().await };
     cluster.settle().await;
     let app = Gateway::new(&gateway).expose("Stage", METHODS).router();
     let client = tokio::spawn(ask(app, case.request()));
@@ -203,9 +201,10 @@ async fn check(
         }
     };
     let sent = if case.phase == Phase::Sending { ITEMS as usize } else { 0 };
-    match is_true && items == sent {
-        true => Ok(()),
-        false => Err(format!("the client received {items} items, followed by {told:?}")),
+    if is_true && items == sent {
+        Ok(())
+    } else {
+        Err(format!("the client received {items} items, followed by {told:?}"))
     }
 }
 

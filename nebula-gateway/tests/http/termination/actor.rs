@@ -119,13 +119,14 @@ impl Stage for Actor {
         }
         let before = if phase == Phase::Sending { ITEMS } else { 0 };
         Ok(stream::unfold((run, 0), move |(run, sent)| async move {
-            let item = match sent < before {
-                true => Ok("item".to_owned()),
-                false => match run.act(act).await {
+            let item = if sent < before {
+                Ok("item".to_owned())
+            } else {
+                match run.act(act).await {
                     Ok(()) if act == Act::Flood => Ok("x".repeat(64 << 10)),
                     Ok(()) => return None,
                     Err(error) => Err(error),
-                },
+                }
             };
             Some((item, (run, sent + 1)))
         }))

@@ -51,10 +51,8 @@ async fn check(end: End, phase: Phase, version: &str, is_local: bool) {
     let case = format!("{end:?} {phase:?}, HTTP/{version}, local: {is_local}");
     let (realm, actor) = (TestRealm::new(), Actor::default());
     let server = realm.node("server").serve(actor.clone()).start().await.unwrap();
-    let gateway = match is_local {
-        true => server.clone(),
-        false => realm.node("gateway").start().await.unwrap(),
-    };
+    let gateway =
+        if is_local { server.clone() } else { realm.node("gateway").start().await.unwrap() };
     gateway.wait_for_services(["Stage"], WAIT_TIMEOUT).await.unwrap();
     let (at, stop, http) = start(&gateway).await;
     let mut client = send(at, version, phase, Act::Hang).await;
