@@ -24,7 +24,7 @@ const MAX_CALL_BYTES: usize = 1 << 20;
 /// Maximum length of a key or a recurring job's name, in bytes.
 const MAX_NAME_BYTES: usize = 256;
 /// Cap on delays, periods and times since the Unix epoch: 1000 years.
-pub(crate) const MAX_TIME: Duration = Duration::from_secs(1000 * 365 * 86_400);
+pub(crate) const MAX_DURATION: Duration = Duration::from_secs(1000 * 365 * 86_400);
 /// Maximum number of jobs of a bulk insert.
 const MAX_BULK_JOBS: usize = 100_000;
 /// Maximum size of the calls of a bulk insert, in bytes.
@@ -97,23 +97,24 @@ impl JobDraft {
             key: None,
             unique_key: None,
             unique_for: Duration::ZERO,
-            at: (self.at)
-                .map(|at| SystemTime::UNIX_EPOCH + storable(since_epoch(at).unwrap_or_default())),
+            at: (self.at).map(|at| {
+                SystemTime::UNIX_EPOCH + storable_duration(since_epoch(at).unwrap_or_default())
+            }),
             after: Duration::ZERO,
         })
     }
 }
 
 /// Caps a duration, and rounds it down to whole milliseconds.
-pub(crate) fn storable(time: Duration) -> Duration {
-    Duration::from_millis(time.min(MAX_TIME).as_millis() as u64)
+pub(crate) fn storable_duration(time: Duration) -> Duration {
+    Duration::from_millis(time.min(MAX_DURATION).as_millis() as u64)
 }
 
-pub(crate) fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
+pub(crate) fn check_name(subject: &str, name: &str) -> Result<(), JobsError> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains('\0') {
-        let text =
-            format!("{what} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
-        return Err(JobsError::Invalid(text));
+        let message =
+            format!("{subject} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
+        return Err(JobsError::Invalid(message));
     }
     Ok(())
 }
@@ -226,8 +227,8 @@ impl<'a> AddJob<'a> {
         if unique_key.is_none() && unique_for.is_some() {
             return Err(JobsError::Invalid("`unique_for` needs a key; add `.unique(key)`".into()));
         }
-        let unique_for = storable(unique_for.unwrap_or(DEFAULT_UNIQUE_FOR));
-        let after = storable(after);
+        let unique_for = storable_duration(unique_for.unwrap_or(DEFAULT_UNIQUE_FOR));
+        let after = storable_duration(after);
         Ok((NewJob { key, unique_key, unique_for, after, ..draft.encode(queue)? }, within))
     }
 }
@@ -263,10 +264,11 @@ impl<'a> AddJobs<'a> {
     pub(crate) fn new(queue: &'a Queue, jobs: &mut dyn Iterator<Item = AddJob<'a>>) -> Self {
         let mut bytes = 0;
         let encode = |(index, job): (usize, AddJob<'_>)| {
-            let invalid = |why: String| JobsError::Invalid(format!("job at index {index}: {why}"));
+            let invalid =
+                |reason: String| JobsError::Invalid(format!("job at index {index}: {reason}"));
             if !std::ptr::eq(job.queue, queue) || job.within.is_some() {
-                let why = "must be of the same `Jobs`, and `within` must be set on `add_all`";
-                return Err(invalid(why.into()));
+                let reason = "must be of the same `Jobs`, and `within` must be set on `add_all`";
+                return Err(invalid(reason.into()));
             }
             let (job, _) = job.encode().map_err(|error| invalid(error.to_string()))?;
             bytes += job.call.len();
@@ -316,7 +318,7 @@ async fn insert(
         Some(transaction) => {
             let (inserted, transaction) =
                 transaction.insert(&queue.store, &Vec::from_iter(jobs.iter())).await?;
-            queue.writer.announce_at_commit(transaction);
+            queue.writer.notify_runners_on_commit(transaction);
             inserted
         }
     };

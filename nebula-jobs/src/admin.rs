@@ -96,7 +96,7 @@ impl KnownQueue {
             ));
         }
         JobAdminClient::named(node, &format!("{SERVICE_PREFIX}{name}"))
-            .map_err(|bad| bad.to_string())
+            .map_err(|error| error.to_string())
     }
 }
 

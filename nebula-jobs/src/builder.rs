@@ -9,7 +9,7 @@ use nebula::Node;
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
-use crate::add::{check_method, check_name, storable};
+use crate::add::{check_method, check_name, storable_duration};
 use crate::error::JobsError;
 use crate::health::Health;
 use crate::jobs::{Jobs, Queue};
@@ -165,14 +165,14 @@ impl JobsBuilder {
     /// notice that the runner is lost, or be partitioned from a runner that then stops. It notices
     /// within the connection's `idle_timeout` of 30 s, so a lease of 35 s rules out the former.
     pub fn lease(mut self, time: Duration) -> Self {
-        self.settings.lease = storable(time);
+        self.settings.lease = storable_duration(time);
         self
     }
 
     /// Sets the backoff after the first failed attempt, by default 1 s. The backoff doubles with
     /// each further failure, up to an hour.
     pub fn first_pause(mut self, pause: Duration) -> Self {
-        self.settings.first_pause = pause;
+        self.settings.initial_backoff = pause;
         self
     }
 
@@ -192,14 +192,14 @@ impl JobsBuilder {
 
     async fn connect(self) -> Result<Jobs, JobsError> {
         let Self { node, source, connector, password, schema, name, settings } = self;
-        let check = |is_valid, text: &str| {
-            if is_valid { Ok(()) } else { Err(JobsError::Invalid(text.to_owned())) }
+        let check = |is_valid, message: &str| {
+            if is_valid { Ok(()) } else { Err(JobsError::Invalid(message.to_owned())) }
         };
         check(
             (1..=MAX_CONCURRENCY).contains(&settings.concurrency),
             "`concurrency` must be 1 to 4096",
         )?;
-        let shortest = settings.first_pause.min(settings.poll_interval);
+        let shortest = settings.initial_backoff.min(settings.poll_interval);
         check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` must be at least 1 ms")?;
         check(settings.lease >= MIN_LEASE, "`lease` must be at least 2 s")?;
         check(settings.default_timeout.as_millis() > 0, "`default_timeout` must be at least 1 ms")?;
@@ -209,10 +209,10 @@ impl JobsBuilder {
         }
         schema.as_deref().map_or(Ok(()), |schema| check_name("schema name", schema))?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-        let is_name =
+        let is_valid_name =
             |name: &str| (1..=MAX_QUEUE_NAME).contains(&name.len()) && name.chars().all(is_allowed);
         check(
-            name.as_deref().is_none_or(is_name),
+            name.as_deref().is_none_or(is_valid_name),
             "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`",
         )?;
 

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use nebula::call::{StoreError, StoredCall};
 use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
 
-use crate::add::{AddJob, AddJobs, JobDraft, check_name, storable};
+use crate::add::{AddJob, AddJobs, JobDraft, check_name, storable_duration};
 use crate::admin::{IDENTITY_KEY, SERVICE_PREFIX};
 use crate::builder::{JobsBuilder, Source};
 use crate::error::JobsError;
@@ -153,7 +153,7 @@ impl Jobs {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        let rule = Rule::Period(storable(period));
+        let rule = Rule::Period(storable_duration(period));
         AddRecurring::new(&self.0, JobDraft::new(call.try_into()), name.into(), rule)
     }
 

@@ -20,13 +20,13 @@ pub(crate) fn added(queue: &Queue, method: &str) {
     metrics::counter!("nebula_jobs_added_total", &labels(queue, Some(method))).increment(1);
 }
 
-/// Records that a runner claimed a job `late` seconds after it was due.
-pub(crate) fn taken(queue: &Queue, late: f64) {
+/// Records that a runner claimed a job `overdue` seconds after it was due.
+pub(crate) fn claimed(queue: &Queue, overdue: f64) {
     #[cfg(feature = "metrics")]
-    metrics::histogram!("nebula_jobs_delay_seconds", &labels(queue, None)).record(late);
+    metrics::histogram!("nebula_jobs_delay_seconds", &labels(queue, None)).record(overdue);
 }
 
-pub(crate) fn ended(queue: &Queue, method: &str, outcome: &'static str) {
+pub(crate) fn attempt_finished(queue: &Queue, method: &str, outcome: &'static str) {
     #[cfg(feature = "metrics")]
     {
         let mut labels = labels(queue, Some(method));
@@ -35,9 +35,10 @@ pub(crate) fn ended(queue: &Queue, method: &str, outcome: &'static str) {
     }
 }
 
-pub(crate) fn stale_results(queue: &Queue, ends: usize) {
+pub(crate) fn stale_results(queue: &Queue, results: usize) {
     #[cfg(feature = "metrics")]
-    metrics::counter!("nebula_jobs_late_ends_total", &labels(queue, None)).increment(ends as u64);
+    metrics::counter!("nebula_jobs_late_ends_total", &labels(queue, None))
+        .increment(results as u64);
 }
 
 pub(crate) fn database_error(node: &str) {
@@ -52,14 +53,14 @@ pub(crate) async fn report_counts(queue: &Queue) -> Result<(), JobsError> {
         use crate::admin::JobState;
 
         let counts = queue.store.counts().await?;
-        let of = |state| counts.iter().filter(move |count| count.state == state);
+        let in_state = |state| counts.iter().filter(move |count| count.state == state);
         for state in JobState::ALL {
             let mut labels = labels(queue, None);
             labels.push(("state", state.to_string()));
-            let stored: u64 = of(*state).map(|count| count.jobs).sum();
+            let stored: u64 = in_state(*state).map(|count| count.jobs).sum();
             metrics::gauge!("nebula_jobs_stored", &labels).set(stored as f64);
         }
-        let waiting = of(JobState::Due).filter(|count| !count.is_paused);
+        let waiting = in_state(JobState::Due).filter(|count| !count.is_paused);
         let late_ms = waiting.map(|count| count.late_ms).max().unwrap_or(0);
         metrics::gauge!("nebula_jobs_oldest_due_seconds", &labels(queue, None))
             .set(late_ms as f64 / 1000.0);

@@ -62,7 +62,7 @@ impl Jobs {
             )));
         }
         let mut changed = self.0.store.change(change, ids).await?;
-        self.0.writer.announce();
+        self.0.writer.notify_runners();
         if change == Change::Cancel && !changed.is_empty() {
             JobsCancelled::publish(&self.0.node, &self.0.name).await;
         }
@@ -100,7 +100,7 @@ impl Jobs {
     async fn set_paused(&self, method: &str, is_paused: bool) -> Result<bool, JobsError> {
         check_method(method)?;
         let is_change = self.0.store.set_paused(method, is_paused).await?;
-        self.0.writer.announce();
+        self.0.writer.notify_runners();
         Ok(is_change)
     }
 }

@@ -66,8 +66,8 @@ impl<'a> IntoFuture for AddRecurring<'a> {
             check_name("job name", &name)?;
             match &rule {
                 Rule::Period(period) if *period < MIN_PERIOD => {
-                    let text = format!("period must be at least {MIN_PERIOD:?}");
-                    return Err(JobsError::Invalid(text));
+                    let message = format!("period must be at least {MIN_PERIOD:?}");
+                    return Err(JobsError::Invalid(message));
                 }
                 Rule::Period(_) => {}
                 Rule::Cron { expression, .. } => check_name("cron expression", expression)?,
@@ -80,7 +80,7 @@ impl<'a> IntoFuture for AddRecurring<'a> {
             let schedule = Schedule::replace(rule, job.at, stored_origin, now);
             let id =
                 queue.store.upsert(&name, &job, &schedule.map_err(JobsError::Invalid)?).await?;
-            queue.writer.announce();
+            queue.writer.notify_runners();
             Ok(id)
         })
     }

@@ -63,7 +63,7 @@ pub(crate) struct Inserted {
 }
 
 /// What runners can claim now or later.
-pub(crate) struct Survey {
+pub(crate) struct QueueHeads {
     pub(crate) heads: Vec<Head>,
     /// Whether new jobs with ordering keys are not in `heads` yet.
     pub(crate) is_partial: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Quota {
     /// The maximum number of leases on the method's jobs, among those claimed with such a limit.
     pub(crate) cluster_limit: Option<usize>,
     /// Whether no node accepted most of the method's recent jobs.
-    pub(crate) is_mostly_refused: bool,
+    pub(crate) is_mostly_rejected: bool,
 }
 
 pub(crate) struct Claim<'a> {
@@ -101,7 +101,7 @@ pub(crate) struct Claim<'a> {
     pub(crate) seed: i64,
     pub(crate) runner: &'a str,
     pub(crate) lease: Duration,
-    pub(crate) first_backoff: Duration,
+    pub(crate) initial_backoff: Duration,
 }
 
 pub(crate) struct ClaimedJob {
@@ -114,7 +114,7 @@ pub(crate) struct ClaimedJob {
     pub(crate) history: History,
     pub(crate) has_key: bool,
     /// How long the job was overdue.
-    pub(crate) late: Duration,
+    pub(crate) overdue: Duration,
     /// The store's time of the claim.
     pub(crate) claimed: SystemTime,
     pub(crate) schedule: Option<Schedule>,
@@ -182,14 +182,14 @@ operations! {
     fn upsert(name: &str, job: &NewJob, schedule: &Rescheduled) -> JobId;
     /// Deletes a recurring job, even while it runs. Returns whether it existed.
     fn remove_recurring(name: &str) -> bool;
-    fn survey() -> Survey;
+    fn peek_heads() -> QueueHeads;
     fn claim(claim: &Claim<'_>) -> Vec<ClaimedJob>;
     /// Returns whether each token is still valid. A lease that was neither renewed nor lost,
     /// because its job is locked, is omitted.
     fn renew(renewals: &[Renewal]) -> Vec<(Token, bool)>;
-    /// Returns how many results had a valid token. Calls with different `lane`s, 0 or 1, run in
-    /// parallel.
-    fn finish(lane: usize, results: &[&AttemptResult]) -> usize;
+    /// Returns how many results had a valid token. Calls with different `connection_index`s, 0 or
+    /// 1, run in parallel.
+    fn finish(connection_index: usize, results: &[&AttemptResult]) -> usize;
     /// Deletes some expired unique keys. Returns whether there may be more.
     fn purge_unique_keys() -> bool;
     fn counts() -> Vec<JobCount>;

@@ -33,7 +33,7 @@ const MAX_BATCH: usize = 256;
 const FULL_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of open transactions to watch. Beyond this limit, runners discover new jobs only
 /// by polling.
-const MAX_WATCHED: usize = 4096;
+const MAX_WATCHED_TRANSACTIONS: usize = 4096;
 /// Initial and maximum interval for polling open transactions. It grows by only a quarter each
 /// time, because it adds to the latency of the job.
 const COMMIT_POLL_INTERVALS: (Duration, Duration) =
@@ -75,7 +75,7 @@ impl JobsCancelled {
 struct Request {
     jobs: Arc<[NewJob]>,
     /// Whether the jobs get their own statement, so that they cannot fail other requests.
-    is_alone: bool,
+    is_unbatched: bool,
     reply: oneshot::Sender<Result<Vec<Inserted>, JobsError>>,
 }
 
@@ -106,12 +106,16 @@ impl Writer {
             receivers.push((kind, receiver));
             sender
         });
-        let own = Arc::clone(&shared);
+        let worker = Arc::clone(&shared);
         let publisher = node.clone();
         let queue = queue.to_owned();
         let run = async move {
-            let writes = receivers.into_iter().map(|(kind, requests)| own.write(kind, requests));
-            tokio::join!(join_all(writes), own.watch(), own.publish(&publisher, &queue));
+            let writes = receivers.into_iter().map(|(kind, requests)| worker.write(kind, requests));
+            tokio::join!(
+                join_all(writes),
+                worker.watch_commits(),
+                worker.publish(&publisher, &queue)
+            );
         };
         let _task = AbortOnDropHandle::new(node.runtime().spawn(run.boxed()));
         Self { queues, polled_keys: PolledKeys::default(), shared, _task }
@@ -152,25 +156,25 @@ impl Writer {
         kind: InsertKind,
         jobs: Arc<[NewJob]>,
     ) -> Result<Vec<Inserted>, JobsError> {
-        let ended = || "the node's runtime has shut down".to_owned();
+        let shutdown_message = || "the node's runtime has shut down".to_owned();
         let (reply, stored) = oneshot::channel();
-        let is_alone = kind != InsertKind::Batch || jobs.len() > 1;
-        let request = Request { jobs, is_alone, reply };
+        let is_unbatched = kind != InsertKind::Batch || jobs.len() > 1;
+        let request = Request { jobs, is_unbatched, reply };
         self.queues[kind as usize]
             .send(request)
             .await
-            .map_err(|_| JobsError::Unreachable(ended()))?;
-        stored.await.unwrap_or_else(|_| Err(JobsError::Unconfirmed(ended())))
+            .map_err(|_| JobsError::Unreachable(shutdown_message()))?;
+        stored.await.unwrap_or_else(|_| Err(JobsError::Unconfirmed(shutdown_message())))
     }
 
     /// Notifies the runners of a committed change.
-    pub(crate) fn announce(&self) {
+    pub(crate) fn notify_runners(&self) {
         self.shared.changed.notify_one();
     }
 
-    pub(crate) fn announce_at_commit(&self, transaction: TransactionId) {
+    pub(crate) fn notify_runners_on_commit(&self, transaction: TransactionId) {
         let mut open = self.shared.open.lock();
-        if open.len() < MAX_WATCHED {
+        if open.len() < MAX_WATCHED_TRANSACTIONS {
             open.insert(transaction);
         }
         self.shared.opened.notify_one();
@@ -183,9 +187,9 @@ fn is_locked<T>(result: &Result<T, JobsError>) -> bool {
 
 impl Shared {
     async fn write(&self, kind: InsertKind, mut requests: mpsc::Receiver<Request>) {
-        let mut left_over = None;
+        let mut deferred = None;
         loop {
-            let first = match left_over.take() {
+            let first = match deferred.take() {
                 Some(request) => request,
                 None => match requests.recv().await {
                     Some(request) => request,
@@ -193,12 +197,12 @@ impl Shared {
                 },
             };
             let mut bytes = first.jobs[0].call.len();
-            let is_alone = first.is_alone;
+            let is_unbatched = first.is_unbatched;
             let mut batch = vec![first];
-            while !is_alone && batch.len() < MAX_BATCH && bytes < FULL_BATCH_BYTES {
+            while !is_unbatched && batch.len() < MAX_BATCH && bytes < FULL_BATCH_BYTES {
                 let Ok(request) = requests.try_recv() else { break };
-                if request.is_alone {
-                    left_over = Some(request);
+                if request.is_unbatched {
+                    deferred = Some(request);
                     break;
                 }
                 bytes += request.jobs[0].call.len();
@@ -215,44 +219,44 @@ impl Shared {
         let jobs = Vec::from_iter(batch.iter().flat_map(|request| request.jobs.iter()));
         let mut inserted = self.store.insert(kind, &jobs).await.map(Vec::into_iter);
         let has_key = |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
-        let mut bystanders = Vec::new();
+        let mut unaffected = Vec::new();
         if inserted.is_ok() {
             self.changed.notify_one();
         } else if is_locked(&inserted) && batch.iter().any(has_key) {
-            (batch, bystanders) = batch.into_iter().partition(has_key);
+            (batch, unaffected) = batch.into_iter().partition(has_key);
         }
         for Request { jobs, reply, .. } in batch {
-            let own = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
+            let result = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
             // The caller may have dropped its future.
-            drop(reply.send(own.map_err(|error| error.clone())));
+            drop(reply.send(result.map_err(|error| error.clone())));
         }
-        bystanders
+        unaffected
     }
 
-    async fn watch(&self) {
-        let (first, longest) = COMMIT_POLL_INTERVALS;
-        let mut pause = first;
+    async fn watch_commits(&self) {
+        let (first, max_interval) = COMMIT_POLL_INTERVALS;
+        let mut interval = first;
         loop {
             let is_idle = self.open.lock().is_empty();
             let is_new = if is_idle {
                 self.opened.notified().map(|()| true).await
             } else {
-                timeout(pause, self.opened.notified()).await.is_ok()
+                timeout(interval, self.opened.notified()).await.is_ok()
             };
             if is_new {
                 sleep(first).await;
             }
-            pause = if is_new { first } else { longest.min(pause + pause / 4) };
+            interval = if is_new { first } else { max_interval.min(interval + interval / 4) };
             self.poll_commits().await;
         }
     }
 
     async fn poll_commits(&self) {
-        let asked = Vec::from_iter(self.open.lock().iter().copied());
+        let watched = Vec::from_iter(self.open.lock().iter().copied());
         // After an error, the runners find these jobs by polling.
-        let ended = self.store.finished_transactions(&asked).await.unwrap_or(asked);
+        let finished = self.store.finished_transactions(&watched).await.unwrap_or(watched);
         let mut open = self.open.lock();
-        for transaction in &ended {
+        for transaction in &finished {
             open.remove(transaction);
             self.changed.notify_one();
         }

@@ -3,8 +3,8 @@
 //! `openraft` uses joint consensus: between its two steps, it needs a majority of both the old and
 //! the new voters. A new voter therefore first catches up on the whole log as a learner, and is
 //! removed again if that takes too long. If the leader is lost between the steps, the next leader
-//! [rolls back](VoterEngine::correct_voters) to the old voters, and the caller retries the change
-//! on that leader.
+//! [rolls back](VoterEngine::reconcile_periodically) to the old voters, and the caller retries the
+//! change on that leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) async fn change_voters(
     change: VoterChange,
 ) -> Result<(), ChangeRefused> {
     let leader = engine.leader().map_err(|_| ChangeRefused::NotLeading)?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let runtime = engine.node.runtime();
     let engine = Arc::clone(engine);
     // Spawned because the change has several steps, and the caller may be cancelled between them.
@@ -53,26 +53,26 @@ pub(crate) async fn change_voters(
     if changed == Err(ChangeRefused::NotLeading) {
         // Delay the rejection, so that the caller treats the outcome as unknown: the change may
         // still take effect under the next leader.
-        sleep_until(began + EARLY_REJECTION_WINDOW).await;
+        sleep_until(started_at + EARLY_REJECTION_WINDOW).await;
     }
     changed
 }
 
 impl VoterEngine {
     async fn change(&self, change: &VoterChange) -> Result<(), ChangeRefused> {
-        let until = Instant::now() + CATCH_UP_TIMEOUT;
-        let Ok(_changing) = timeout_at(until, self.changing.lock()).await else {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let Ok(_membership_guard) = timeout_at(deadline, self.membership_lock.lock()).await else {
             return Err(failed("another membership change is in progress"));
         };
-        self.correct().await?;
-        let now = self.voters();
-        if !now.contains_key(&self.id) {
+        self.reconcile_membership().await?;
+        let current = self.voters();
+        if !current.contains_key(&self.id) {
             // This voter led the change that removed it, and briefly remains leader.
             return Err(ChangeRefused::NotLeading);
         }
         let find = |name: &str| voter_on(&self.node, name);
-        let new = new_voters(&now, change, find).map_err(ChangeRefused::Failed)?;
-        if new.keys().eq(now.keys()) {
+        let new = new_voters(&current, change, find).map_err(ChangeRefused::Failed)?;
+        if new.keys().eq(current.keys()) {
             return Ok(());
         }
         let is_leaving = !new.contains_key(&self.id);
@@ -80,31 +80,34 @@ impl VoterEngine {
             return Err(ChangeRefused::NotLeading);
         }
         let added: VoterNames =
-            new.clone().into_iter().filter(|(id, _)| !now.contains_key(id)).collect();
+            new.clone().into_iter().filter(|(id, _)| !current.contains_key(id)).collect();
         let expelled = self.state.borrow().table.expelled().to_vec();
         if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
             return Err(failed(format!(
                 "{name} was expelled in a recovery; start it with an empty data directory"
             )));
         }
-        let places = listed_voters(&self.node);
-        let is_old = |id: &u64| !places.get(id).is_some_and(supports_new_commands);
+        let listed = listed_voters(&self.node);
+        let is_old = |id: &u64| !listed.get(id).is_some_and(supports_new_commands);
         if self.state.borrow().table.has_new_commands()
             && let Some((_, name)) = added.iter().find(|(id, _)| is_old(id))
         {
             return Err(failed(format!("{name} runs an older release than the current voters")));
         }
-        let taught = timeout_at(until, self.catch_up_learners(&added)).await.unwrap_or_else(|_| {
-            let names = Vec::from_iter(added.values().map(String::as_str)).join(", ");
-            Err(failed(format!("{names} did not catch up on the log within {CATCH_UP_TIMEOUT:?}")))
-        });
-        if let Err(refused) = taught {
+        let caught_up =
+            timeout_at(deadline, self.catch_up_learners(&added)).await.unwrap_or_else(|_| {
+                let names = Vec::from_iter(added.values().map(String::as_str)).join(", ");
+                Err(failed(format!(
+                    "{names} did not catch up on the log within {CATCH_UP_TIMEOUT:?}"
+                )))
+            });
+        if let Err(rejection) = caught_up {
             // If this fails, the leader retries later.
-            let _ = self.correct().await;
-            return Err(refused);
+            let _ = self.reconcile_membership().await;
+            return Err(rejection);
         }
         let changed = self.raft.change_membership(new.into_keys().collect::<BTreeSet<_>>(), false);
-        changed.await.map_err(refused)?;
+        changed.await.map_err(rejection)?;
         if is_leaving {
             self.transfer_leadership(|_| true).await;
         }
@@ -116,20 +119,20 @@ impl VoterEngine {
     async fn catch_up_learners(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
         for (id, name) in added {
             let learner = self.raft.add_learner(*id, name.clone(), false);
-            learner.await.map_err(refused)?;
+            learner.await.map_err(rejection)?;
         }
         let mut metrics = self.raft.metrics();
         while !added.is_empty() {
             // Write a no-op entry: only learners that are live now will replicate it.
-            let entry = self.raft.client_write(Vec::new()).await.map_err(refused)?;
-            let have_log = |metrics: &RaftMetrics<u64, String>| {
-                let has_log = |id| {
+            let entry = self.raft.client_write(Vec::new()).await.map_err(rejection)?;
+            let all_caught_up = |metrics: &RaftMetrics<u64, String>| {
+                let is_caught_up = |id| {
                     let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
                     matched.is_some_and(|last| *last >= Some(entry.log_id))
                 };
-                added.keys().all(has_log)
+                added.keys().all(is_caught_up)
             };
-            if timeout(LIVENESS_WINDOW, metrics.wait_for(have_log)).await.is_ok() {
+            if timeout(LIVENESS_WINDOW, metrics.wait_for(all_caught_up)).await.is_ok() {
                 break;
             }
         }
@@ -138,11 +141,11 @@ impl VoterEngine {
 
     /// While this voter is the leader, rolls back unfinished membership changes and updates the
     /// names of voters whose data directory has moved to another node.
-    pub(crate) async fn correct_voters(&self) {
+    pub(crate) async fn reconcile_periodically(&self) {
         loop {
             if self.leader().is_ok()
-                && let Ok(_changing) = self.changing.try_lock()
-                && let Err(error) = self.correct().await
+                && let Ok(_membership_guard) = self.membership_lock.try_lock()
+                && let Err(error) = self.reconcile_membership().await
             {
                 tracing::debug!(
                     target: "nebula_voter::change",
@@ -155,7 +158,7 @@ impl VoterEngine {
     }
 
     /// Must not be called concurrently with another membership change.
-    async fn correct(&self) -> Result<(), ChangeRefused> {
+    async fn reconcile_membership(&self) -> Result<(), ChangeRefused> {
         let membership = self.raft.metrics().borrow().membership_config.membership().clone();
         // There are two configurations during joint consensus, and none before bootstrap.
         let Some(voters) = membership.get_joint_config().first() else { return Ok(()) };
@@ -177,19 +180,19 @@ impl VoterEngine {
         if !learners.is_empty() {
             corrections.push(ChangeMembers::RemoveNodes(learners));
         }
-        let places = listed_voters(&self.node);
+        let listed = listed_voters(&self.node);
         let new_name = |id: &u64| {
-            let name = &*places.get(id)?.node_name;
+            let name = &*listed.get(id)?.node_name;
             (membership.get_node(id)? != name).then(|| (*id, name.to_owned()))
         };
-        let moved: VoterNames = voters.iter().filter_map(new_name).collect();
-        if !moved.is_empty() {
-            corrections.push(ChangeMembers::SetNodes(moved));
+        let renamed: VoterNames = voters.iter().filter_map(new_name).collect();
+        if !renamed.is_empty() {
+            corrections.push(ChangeMembers::SetNodes(renamed));
         }
         for correction in corrections {
             match timeout(CORRECTION_TIMEOUT, self.raft.change_membership(correction, false)).await
             {
-                Ok(corrected) => drop(corrected.map_err(refused)?),
+                Ok(corrected) => drop(corrected.map_err(rejection)?),
                 Err(_) => return Err(failed("a majority of the voters is unresponsive")),
             }
         }
@@ -207,7 +210,7 @@ fn failed(reason: impl Into<String>) -> ChangeRefused {
     ChangeRefused::Failed(reason.into())
 }
 
-fn refused(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefused {
+fn rejection(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefused {
     match error {
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             failed(error.to_string())
@@ -220,33 +223,34 @@ fn refused(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefuse
 /// Returns the voters after a change. `find` returns the id of the voter currently running on a
 /// node.
 fn new_voters(
-    now: &VoterNames,
+    current: &VoterNames,
     change: &VoterChange,
     find: impl Fn(&str) -> Option<u64>,
 ) -> Result<VoterNames, String> {
-    let start = |name: &str| format!("no voter is running on {name}; start one there first");
+    let not_running = |name: &str| format!("no voter is running on {name}; start one there first");
     match change {
         VoterChange::Replace { old, new } => {
-            let new_id = find(new).ok_or_else(|| start(new))?;
+            let new_id = find(new).ok_or_else(|| not_running(new))?;
             let is_old = |id: u64, name: &str| name == old && id != new_id;
-            let names = BTreeSet::from_iter(now.values().map(String::as_str));
+            let names = BTreeSet::from_iter(current.values().map(String::as_str));
             // An earlier attempt may have succeeded.
-            if !now.iter().any(|(id, name)| is_old(*id, name)) && !now.contains_key(&new_id) {
+            if !current.iter().any(|(id, name)| is_old(*id, name)) && !current.contains_key(&new_id)
+            {
                 return Err(format!(
                     "{old} is not among the voters {}",
                     Vec::from_iter(names).join(", ")
                 ));
             }
-            let kept = now.iter().filter(|(id, name)| !is_old(**id, name));
+            let kept = current.iter().filter(|(id, name)| !is_old(**id, name));
             let kept = kept.map(|(id, name)| (*id, name.clone()));
             Ok(kept.chain([(new_id, new.clone())]).collect())
         }
         VoterChange::Set(names) => {
             let known =
-                |name: &str| now.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
+                |name: &str| current.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
             let voter = |name: &String| {
                 // A voter that is down remains a member.
-                let id = find(name).or_else(|| known(name)).ok_or_else(|| start(name))?;
+                let id = find(name).or_else(|| known(name)).ok_or_else(|| not_running(name))?;
                 Ok((id, name.clone()))
             };
             names.iter().map(voter).collect()
@@ -263,7 +267,7 @@ mod tests {
         let voters = |all: &[(u64, &str)]| -> VoterNames {
             all.iter().map(|(id, name)| (*id, name.to_string())).collect()
         };
-        let now = voters(&[(1, "a"), (2, "b"), (3, "c")]);
+        let current = voters(&[(1, "a"), (2, "b"), (3, "c")]);
         // `b` has lost its file, and `c` is down.
         let find = |name: &str| match name {
             "a" => Some(1),
@@ -273,15 +277,15 @@ mod tests {
         };
         let replace = |old: &str, new: &str| {
             let change = VoterChange::Replace { old: old.to_owned(), new: new.to_owned() };
-            new_voters(&now, &change, find)
+            new_voters(&current, &change, find)
         };
         let set = |names: &[&str]| {
             let names = names.iter().map(ToString::to_string).collect();
-            new_voters(&now, &VoterChange::Set(names), find)
+            new_voters(&current, &VoterChange::Set(names), find)
         };
         assert_eq!(replace("c", "d"), Ok(voters(&[(1, "a"), (2, "b"), (4, "d")])));
         assert_eq!(replace("b", "b"), Ok(voters(&[(1, "a"), (5, "b"), (3, "c")])));
-        assert_eq!(replace("a", "a"), Ok(now.clone()));
+        assert_eq!(replace("a", "a"), Ok(current.clone()));
         assert_eq!(replace("x", "d"), Err("x is not among the voters a, b, c".to_owned()));
         let missing = Err("no voter is running on x; start one there first".to_owned());
         assert_eq!((replace("a", "x"), set(&["a", "x"])), (missing.clone(), missing));

@@ -37,34 +37,34 @@ pub(crate) struct DiskFile {
     path: PathBuf,
     file: File,
     /// A separate empty file that is locked instead of `file`.
-    lock_beside: Option<File>,
+    lock_file: Option<File>,
 }
 
 impl DiskFile {
     /// Opens a file, and returns it with its content. A missing file is created atomically with the
     /// content `initial`, so that a crash never leaves an empty file.
     ///
-    /// Windows needs `locks_beside` (a separate lock file), because not all of its file systems can
+    /// Windows needs `uses_lock_file`, because not all of its file systems can
     /// replace an open file. Elsewhere the file itself is locked, as earlier releases expect.
     pub(crate) fn open(
         path: &Path,
         initial: &[u8],
-        locks_beside: bool,
+        uses_lock_file: bool,
     ) -> io::Result<(Self, Vec<u8>)> {
-        let mut lock_beside = None;
-        if locks_beside || !path.try_exists()? {
-            let beside = lock(&path.with_extension("lock"), options().create(true))?;
+        let mut lock_file = None;
+        if uses_lock_file || !path.try_exists()? {
+            let locked = lock(&path.with_extension("lock"), options().create(true))?;
             // Another process may have created the file before the lock was acquired.
             if !path.try_exists()? {
                 disk::replace_with(path, initial, |_| Ok(()))?;
             }
-            lock_beside = locks_beside.then_some(beside);
+            lock_file = uses_lock_file.then_some(locked);
         }
-        let mut file = if locks_beside { options().open(path)? } else { lock(path, &options())? };
+        let mut file = if uses_lock_file { options().open(path)? } else { lock(path, &options())? };
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
         sync_directory(path)?;
-        Ok((Self { path: path.to_owned(), file, lock_beside }, content))
+        Ok((Self { path: path.to_owned(), file, lock_file }, content))
     }
 }
 
@@ -85,7 +85,7 @@ impl JournalDisk for DiskFile {
 
     fn replace(&mut self, content: &[u8]) -> io::Result<()> {
         self.file = disk::replace_with(&self.path, content, |new_file| {
-            if self.lock_beside.is_some() {
+            if self.lock_file.is_some() {
                 // Closes the old file, so that it can be replaced.
                 self.file = new_file.try_clone()?;
                 Ok(())
@@ -100,14 +100,14 @@ impl JournalDisk for DiskFile {
 
 /// Opens and locks a file, retrying because the previous holder may be about to close it.
 fn lock(path: &Path, options: &OpenOptions) -> io::Result<File> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let file = options.open(path)?;
         // The path may have been replaced by another file before the lock was acquired.
-        if file.try_lock().is_ok() && is_at(&file, path)? {
+        if file.try_lock().is_ok() && is_same_file(&file, path)? {
             return Ok(file);
         }
-        if began.elapsed() > LOCK_TIMEOUT {
+        if started_at.elapsed() > LOCK_TIMEOUT {
             return Err(io::Error::other(
                 "in use by another voter; give each voter its own data directory",
             ));
@@ -117,16 +117,16 @@ fn lock(path: &Path, options: &OpenOptions) -> io::Result<File> {
 }
 
 #[cfg(unix)]
-fn is_at(file: &File, path: &Path) -> io::Result<bool> {
+fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt as _;
     let open = file.metadata()?;
-    let named = path.metadata()?;
-    Ok((open.dev(), open.ino()) == (named.dev(), named.ino()))
+    let at_path = path.metadata()?;
+    Ok((open.dev(), open.ino()) == (at_path.dev(), at_path.ino()))
 }
 
 /// On these platforms, the locked file is never replaced.
 #[cfg(not(unix))]
-fn is_at(_: &File, _: &Path) -> io::Result<bool> {
+fn is_same_file(_: &File, _: &Path) -> io::Result<bool> {
     Ok(true)
 }
 

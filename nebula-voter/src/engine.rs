@@ -23,7 +23,7 @@ use crate::waiters::LockWaiters;
 use crate::writer::UnsyncedEntries;
 
 /// Maximum number of requests queued for the log or for a leadership confirmation.
-const MAX_WAITING: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// Maximum number of commands batched into one log entry.
 const MAX_COMMANDS: usize = 256;
 
@@ -38,27 +38,27 @@ pub(crate) struct VoterEngine {
     pub(crate) log: LogView,
     pub(crate) waiters: Arc<LockWaiters>,
     pub(crate) node: Node,
-    pub(crate) contact: LastLeaderContact,
+    pub(crate) leader_contact: LastLeaderContact,
     pub(crate) unsynced: Arc<UnsyncedEntries>,
     pub(crate) role: watch::Sender<VoterRole>,
     pub(crate) commands: mpsc::Sender<PendingCommand>,
     /// Held while commands are written to the log.
-    pub(crate) writing: tokio::sync::Mutex<()>,
+    pub(crate) write_lock: tokio::sync::Mutex<()>,
     /// Held during a membership change.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
     /// Renewals and reads that wait for a majority to confirm this voter's leadership.
     reads: mpsc::Sender<oneshot::Sender<()>>,
     /// Why this voter cannot grant locks, apart from missing voters.
-    pub(crate) obstacle: watch::Sender<Option<String>>,
-    /// Whether the Raft log was initialized when `obstacle` was determined.
-    pub(crate) had_begun: AtomicBool,
+    pub(crate) unavailable_reason: watch::Sender<Option<String>>,
+    /// Whether the Raft log was initialized when `unavailable_reason` was determined.
+    pub(crate) was_initialized: AtomicBool,
     /// Why this voter has stopped voting while its node keeps running.
     pub(crate) failure: OnceLock<String>,
     /// Why other voters have stopped voting, by voter id.
     pub(crate) failures: watch::Sender<BTreeMap<u64, String>>,
     pub(crate) disk: watch::Sender<DiskUsage>,
-    pub(crate) began: Instant,
-    pub(crate) times: Mutex<SessionTimes>,
+    pub(crate) started_at: Instant,
+    pub(crate) session_times: Mutex<SessionTimes>,
     /// The latest membership change reported by another voter.
     last_change: Mutex<Option<VoterInfo>>,
     /// Cancelled when the voter stops.
@@ -80,8 +80,8 @@ impl VoterEngine {
         unsynced: Arc<UnsyncedEntries>,
         node: &Node,
     ) -> (Arc<Self>, EngineQueues) {
-        let (commands, command_queue) = mpsc::channel(MAX_WAITING);
-        let (reads, read_queue) = mpsc::channel(MAX_WAITING);
+        let (commands, command_queue) = mpsc::channel(QUEUE_CAPACITY);
+        let (reads, read_queue) = mpsc::channel(QUEUE_CAPACITY);
         let engine = Self {
             id,
             raft,
@@ -89,20 +89,20 @@ impl VoterEngine {
             log,
             waiters,
             node: node.clone(),
-            contact: LastLeaderContact::default(),
+            leader_contact: LastLeaderContact::default(),
             unsynced,
             role: watch::Sender::new(VoterRole::NoLeader),
             commands,
-            writing: tokio::sync::Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
+            write_lock: tokio::sync::Mutex::default(),
+            membership_lock: tokio::sync::Mutex::default(),
             reads,
-            obstacle: watch::Sender::default(),
-            had_begun: AtomicBool::new(false),
+            unavailable_reason: watch::Sender::default(),
+            was_initialized: AtomicBool::new(false),
             failure: OnceLock::new(),
             failures: watch::Sender::default(),
             disk: watch::Sender::default(),
-            began: Instant::now(),
-            times: Mutex::default(),
+            started_at: Instant::now(),
+            session_times: Mutex::default(),
             last_change: Mutex::default(),
             stopped: CancellationToken::new(),
         };
@@ -116,7 +116,7 @@ impl VoterEngine {
             () = self.confirm_reads(queues.reads) => {}
             () = self.track_role() => {}
             () = self.run_elections() => {}
-            () = self.correct_voters() => {}
+            () = self.reconcile_periodically() => {}
             () = self.stopped.cancelled() => {}
         }
         self.role.send_replace(VoterRole::NoLeader);
@@ -156,25 +156,29 @@ impl VoterEngine {
     }
 
     /// Records that a renewal of this lock session has arrived.
-    pub(crate) fn heard(&self, session: SessionId) -> Result<(), NotLeading> {
+    pub(crate) fn record_renewal(&self, session: SessionId) -> Result<(), NotLeading> {
         let leader = self.leader()?;
-        let mut times = self.times.lock();
-        times.begin(leader);
-        times.heard(session, self.began.elapsed());
+        let mut session_times = self.session_times.lock();
+        session_times.set_leader(leader);
+        session_times.record_renewal(session, self.started_at.elapsed());
         Ok(())
     }
 
     /// Records that this voter has applied all committed entries.
-    pub(crate) fn note_up_to_date(&self) {
-        self.note_agreed(None, Instant::now());
+    pub(crate) fn record_caught_up(&self) {
+        self.record_commit_index(None, Instant::now());
     }
 
-    /// Records that the log was committed up to index `agreed` at `now`. `None` stands for the last
-    /// applied entry.
-    pub(crate) fn note_agreed(&self, agreed: Option<u64>, now: Instant) {
+    /// Records that the log was committed up to index `committed` at `now`. `None` stands for the
+    /// last applied entry.
+    pub(crate) fn record_commit_index(&self, committed: Option<u64>, now: Instant) {
         self.state.send_if_modified(|state| {
             let applied = state.applied.map_or(0, |last| last.index);
-            state.run_times.note_agreed(agreed.unwrap_or(applied), applied, now.into_std());
+            state.run_times.record_commit_index(
+                committed.unwrap_or(applied),
+                applied,
+                now.into_std(),
+            );
             // No watcher needs this update.
             false
         });
@@ -185,14 +189,15 @@ impl VoterEngine {
         // Clone both values to release their read locks. `not_leading` borrows them again, which
         // would deadlock if a writer queued in between.
         let role = self.role.borrow().clone();
-        let obstacle = self.obstacle.borrow().clone();
+        let unavailable_reason = self.unavailable_reason.borrow().clone();
         match role {
-            VoterRole::Leader(leader) if obstacle.is_none() => Ok(leader),
+            VoterRole::Leader(leader) if unavailable_reason.is_none() => Ok(leader),
             _ => Err(self.not_leading()),
         }
     }
 
-    /// Whether this voter is the leader, even if `obstacle` prevents it from granting locks.
+    /// Whether this voter is the leader, even if `unavailable_reason` prevents it from granting
+    /// locks.
     pub(crate) fn is_leader(&self) -> bool {
         matches!(*self.role.borrow(), VoterRole::Leader(_))
     }
@@ -210,8 +215,8 @@ impl VoterEngine {
             VoterRole::Follower(leader) => Some(leader).filter(|_| self.hears_leader()),
             VoterRole::Leader(_) | VoterRole::NoLeader => None,
         };
-        let obstacle = self.obstacle.borrow().clone();
-        let reason = obstacle.unwrap_or_else(|| self.missing_voters());
+        let unavailable_reason = self.unavailable_reason.borrow().clone();
+        let reason = unavailable_reason.unwrap_or_else(|| self.missing_voters());
         NotLeading { leader, reason }
     }
 
@@ -219,7 +224,8 @@ impl VoterEngine {
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let is_later = |last: &&VoterInfo| {
-            membership.log_id().is_some_and(|own| own.index < last.changed) && self.may_belong(last)
+            membership.log_id().is_some_and(|local| local.index < last.changed)
+                && self.may_share_group(last)
         };
         // Prefer a later membership reported by another voter, because a removed voter receives no
         // further log entries.
@@ -230,8 +236,8 @@ impl VoterEngine {
     }
 
     /// Adopts another voter's membership if it reflects a later change.
-    pub(crate) fn learn_voters(&self, other: &VoterInfo) {
-        if self.may_belong(other) {
+    pub(crate) fn adopt_membership(&self, other: &VoterInfo) {
+        if self.may_share_group(other) {
             let mut last = self.last_change.lock();
             if last.as_ref().is_none_or(|last| last.changed < other.changed) {
                 *last = Some(other.clone());
@@ -241,7 +247,7 @@ impl VoterEngine {
 
     /// Whether `other` may belong to the same Raft group. After a restart, this voter does not know
     /// its Raft group's creation timestamp.
-    fn may_belong(&self, other: &VoterInfo) -> bool {
+    fn may_share_group(&self, other: &VoterInfo) -> bool {
         let began = self.state.borrow().table.began();
         began == 0 || began == other.began
     }
@@ -252,24 +258,25 @@ impl VoterEngine {
     /// Before that, running voters that are not members yet must also support them, because they
     /// may join.
     pub(crate) fn all_support_new_commands(&self) -> bool {
-        let have_known = self.state.borrow().table.has_new_commands();
+        let were_supported = self.state.borrow().table.has_new_commands();
         let listed = listed_voters(&self.node);
         let membership = self.raft.metrics().borrow().membership_config.clone();
         // This voter may not be listed yet.
-        let knows =
-            |id: &u64| *id == self.id || listed.get(id).map_or(have_known, supports_new_commands);
-        membership.nodes().all(|(id, _)| knows(id))
-            && (have_known || listed.values().all(supports_new_commands))
+        let supports = |id: &u64| {
+            *id == self.id || listed.get(id).map_or(were_supported, supports_new_commands)
+        };
+        membership.nodes().all(|(id, _)| supports(id))
+            && (were_supported || listed.values().all(supports_new_commands))
     }
 
     /// Returns this voter's `VoterInfo`, without the bootstrap voter list.
     pub(crate) fn describe(&self) -> VoterInfo {
-        let (began, expelled, agreed) = {
+        let (began, expelled, committed) = {
             let state = self.state.borrow();
             (state.table.began(), state.table.expelled().to_vec(), *state.membership.log_id())
         };
         let membership = self.raft.metrics().borrow().membership_config.clone();
-        let changed = agreed.filter(|agreed| Some(*agreed) == *membership.log_id());
+        let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
         let changed = changed.map_or(0, |entry| entry.index);
         let among = Vec::new();
         let voters = names(&membership);
@@ -279,14 +286,16 @@ impl VoterEngine {
 
     pub(crate) fn health(&self) -> VoterHealth {
         let last_entry = self.raft.data_metrics().borrow().last_log;
-        let has_just_begun = !self.had_begun.load(Ordering::Acquire) && last_entry.is_some();
-        let obstacle = self.obstacle.borrow().clone().filter(|_| !has_just_begun);
+        let is_just_initialized =
+            !self.was_initialized.load(Ordering::Acquire) && last_entry.is_some();
+        let unavailable_reason =
+            self.unavailable_reason.borrow().clone().filter(|_| !is_just_initialized);
         let role = self.role.borrow().clone();
         VoterHealth {
-            leads: matches!(role, VoterRole::Leader(_)) && obstacle.is_none(),
+            leads: matches!(role, VoterRole::Leader(_)) && unavailable_reason.is_none(),
             follows: matches!(role, VoterRole::Follower(_)) && self.hears_leader(),
             has_stopped: self.failure.get().is_some(),
-            problem: self.failure.get().cloned().or(obstacle),
+            problem: self.failure.get().cloned().or(unavailable_reason),
             last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),
             disk: *self.disk.borrow(),
         }
@@ -315,21 +324,22 @@ impl VoterEngine {
     fn missing_voters(&self) -> String {
         let voters = self.voters();
         let absent = self.absent_voters(&voters);
-        let needed = voters.len() / 2 + 1;
-        if voters.len() - absent.len() >= needed {
+        let majority = voters.len() / 2 + 1;
+        if voters.len() - absent.len() >= majority {
             return "a leader election is in progress".to_owned();
         }
-        let mut text =
-            format!("a majority of {needed} of {} voters must be connected", voters.len());
-        let unseen = absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
-        let unseen = Vec::from_iter(unseen).join(", ");
-        if !unseen.is_empty() {
-            text += &format!(", but {} cannot reach {unseen}", self.node.name());
+        let mut message =
+            format!("a majority of {majority} of {} voters must be connected", voters.len());
+        let unreachable =
+            absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
+        let unreachable = Vec::from_iter(unreachable).join(", ");
+        if !unreachable.is_empty() {
+            message += &format!(", but {} cannot reach {unreachable}", self.node.name());
         }
         for (name, reason) in absent {
-            text.extend(reason.map(|reason| format!("; {name} is not voting: {reason}")));
+            message.extend(reason.map(|reason| format!("; {name} is not voting: {reason}")));
         }
-        text
+        message
     }
 
     /// Writes commands to the log. Commands that arrive during a write are batched into the next
@@ -340,7 +350,7 @@ impl VoterEngine {
             let (commands, senders): (Vec<_>, Vec<_>) = waiting.drain(..).unzip();
             let Ok(leader) = self.leader() else { continue };
             let write = async {
-                let _writing = self.writing.lock().await;
+                let _write_guard = self.write_lock.lock().await;
                 self.raft.client_write(commands).await
             };
             let written = tokio::select! {
@@ -369,13 +379,13 @@ impl VoterEngine {
     /// started.
     async fn confirm_reads(&self, mut queue: mpsc::Receiver<oneshot::Sender<()>>) {
         let mut waiting = Vec::new();
-        while queue.recv_many(&mut waiting, MAX_WAITING).await > 0 {
+        while queue.recv_many(&mut waiting, QUEUE_CAPACITY).await > 0 {
             let Ok(leader) = self.leader() else {
                 waiting.clear();
                 continue;
             };
             let confirmed = tokio::select! {
-                confirmed = self.confirm() => confirmed,
+                confirmed = self.confirm_leadership() => confirmed,
                 () = self.lost_leadership(leader) => false,
             };
             for sender in waiting.drain(..).filter(|_| confirmed) {
@@ -387,7 +397,7 @@ impl VoterEngine {
 
     /// Confirms leadership with the other voters, and waits until all committed entries are
     /// applied.
-    async fn confirm(&self) -> bool {
+    async fn confirm_leadership(&self) -> bool {
         match self.raft.ensure_linearizable().await {
             Ok(last) => {
                 // `openraft` has only waited for the log index, regardless of which leader wrote

@@ -160,7 +160,7 @@ fn is_successor(raft: &Raft<VoterTypes>, vote: &Vote<u64>) -> bool {
 /// Passes another voter's message to `openraft`. Returns `None` if the message cannot be decoded or
 /// this voter has stopped.
 pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Bytes> {
-    let VoterEngine { raft, contact, .. } = engine;
+    let VoterEngine { raft, leader_contact, .. } = engine;
     let request = postcard::from_bytes(message).ok()?;
     let (RaftRequest::Append(AppendEntriesRequest { vote, .. })
     | RaftRequest::Vote(VoteRequest { vote, .. })
@@ -170,33 +170,33 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
     if is_expelled || engine.failure.get().is_some() {
         return None;
     }
-    let answer = match request {
+    let response = match request {
         RaftRequest::Append(request) => {
             // A leader's commit index is up to date only once an entry of its own term is
             // committed.
             let term = request.vote.leader_id.term;
             let now = Instant::now();
-            let agreed = request.leader_commit.filter(|last| last.leader_id.term == term);
-            let answer = raft.append_entries(request).await.ok()?;
+            let committed = request.leader_commit.filter(|last| last.leader_id.term == term);
+            let response = raft.append_entries(request).await.ok()?;
             // `HigherVote` means that the sender has been deposed.
-            if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                contact.renew();
-                if let Some(last) = agreed {
-                    engine.note_agreed(Some(last.index), now);
+            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                leader_contact.renew();
+                if let Some(last) = committed {
+                    engine.record_commit_index(Some(last.index), now);
                 }
             }
-            RaftAnswer::Append(answer)
+            RaftAnswer::Append(response)
         }
         RaftRequest::Vote(request) => {
             // Renew the leader contact time before the vote is persisted, so that this voter does
             // not start an election itself.
             if request.last_log_id >= raft.data_metrics().borrow().last_log {
-                contact.renew();
+                leader_contact.renew();
             }
             RaftAnswer::Vote(raft.vote(request).await.ok()?)
         }
         RaftRequest::Snapshot(vote, ..) if is_successor(raft, &vote) => {
-            contact.renew();
+            leader_contact.renew();
             if raft.metrics().borrow().vote < vote {
                 raft.trigger().elect().await.ok()?;
             }
@@ -204,14 +204,14 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
         }
         RaftRequest::Snapshot(vote, meta, table) => {
             let snapshot = Snapshot { meta, snapshot: Box::new(table) };
-            let answer = raft.install_full_snapshot(vote, snapshot).await.ok()?;
-            if answer.vote == vote {
-                contact.renew();
+            let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
+            if response.vote == vote {
+                leader_contact.renew();
             }
-            RaftAnswer::Snapshot(answer.vote)
+            RaftAnswer::Snapshot(response.vote)
         }
     };
-    Some(postcard::to_stdvec(&answer).ok()?.into())
+    Some(postcard::to_stdvec(&response).ok()?.into())
 }
 
 /// An RPC to another voter got no valid response.
@@ -229,14 +229,14 @@ pub(crate) struct VoterNetwork {
     node: Node,
     client: VoterExchangeClient,
     /// The node on which each voter last responded, by voter id.
-    places: Arc<Mutex<BTreeMap<u64, NodeId>>>,
+    voter_nodes: Arc<Mutex<BTreeMap<u64, NodeId>>>,
     unsynced: Arc<UnsyncedEntries>,
 }
 
 impl VoterNetwork {
     pub(crate) fn new(node: &Node, unsynced: Arc<UnsyncedEntries>) -> Self {
         let client = VoterExchangeClient::new(node);
-        Self { node: node.clone(), client, places: Arc::default(), unsynced }
+        Self { node: node.clone(), client, voter_nodes: Arc::default(), unsynced }
     }
 }
 
@@ -265,21 +265,21 @@ impl VoterPeer {
     ) -> Result<RaftAnswer, RaftRpcError<E>> {
         let network = &self.network;
         let not_found = || Unreachable::new(&ExchangeError::NotFound(self.name.clone()));
-        let known = network.places.lock().get(&self.id).copied();
+        let cached = network.voter_nodes.lock().get(&self.id).copied();
         let listed = || listed_voters(&network.node).get(&self.id).map(|voter| voter.node);
-        let place = known.or_else(listed).ok_or_else(not_found)?;
+        let target = cached.or_else(listed).ok_or_else(not_found)?;
         let message = postcard::to_stdvec(request).map_err(|error| NetworkError::new(&error))?;
-        let call = network.client.send(self.id, message.into()).to(place).no_wait();
-        let answer = match call.timeout(timeout).await {
-            Ok(Some(answer)) => answer,
-            refused => {
-                network.places.lock().remove(&self.id);
-                let error = refused.err().map(|error| Unreachable::new(&error));
+        let call = network.client.send(self.id, message.into()).to(target).no_wait();
+        let response = match call.timeout(timeout).await {
+            Ok(Some(response)) => response,
+            failed => {
+                network.voter_nodes.lock().remove(&self.id);
+                let error = failed.err().map(|error| Unreachable::new(&error));
                 return Err(error.unwrap_or_else(not_found).into());
             }
         };
-        network.places.lock().insert(self.id, place);
-        postcard::from_bytes(&answer).map_err(|error| NetworkError::new(&error).into())
+        network.voter_nodes.lock().insert(self.id, target);
+        postcard::from_bytes(&response).map_err(|error| NetworkError::new(&error).into())
     }
 }
 
@@ -294,9 +294,9 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         mut request: AppendEntriesRequest<VoterTypes>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
-        request.leader_commit = self.network.unsynced.limit(request.leader_commit);
+        request.leader_commit = self.network.unsynced.cap_commit_index(request.leader_commit);
         match self.send(&RaftRequest::Append(request), option.hard_ttl()).await? {
-            RaftAnswer::Append(answer) => Ok(answer),
+            RaftAnswer::Append(response) => Ok(response),
             _ => Err(mismatched_response()),
         }
     }
@@ -307,7 +307,7 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RaftRpcError> {
         match self.send(&RaftRequest::Vote(request), option.hard_ttl()).await? {
-            RaftAnswer::Vote(answer) => Ok(answer),
+            RaftAnswer::Vote(response) => Ok(response),
             _ => Err(mismatched_response()),
         }
     }
@@ -356,11 +356,11 @@ pub(crate) fn supports_new_commands(voter: &ServiceInstance) -> bool {
 /// still be listed; the newer node wins.
 pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
     let mut voters = BTreeMap::<_, ServiceInstance>::new();
-    for one in node.cluster().instances(SERVICE) {
-        let id = one.metadata.get(ID_METADATA).and_then(|id| u64::from_str_radix(id, 16).ok());
+    for instance in node.cluster().instances(SERVICE) {
+        let id = instance.metadata.get(ID_METADATA).and_then(|id| u64::from_str_radix(id, 16).ok());
         let Some(id) = id else { continue };
-        if voters.get(&id).is_none_or(|other| other.started < one.started) {
-            voters.insert(id, one);
+        if voters.get(&id).is_none_or(|other| other.started < instance.started) {
+            voters.insert(id, instance);
         }
     }
     voters
@@ -369,6 +369,7 @@ pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
 /// Returns the id of the voter on the node called `name`. If several nodes have that name, the
 /// newest wins.
 pub(crate) fn voter_on(node: &Node, name: &str) -> Option<u64> {
-    let voters = listed_voters(node).into_iter().filter(|(_, one)| *one.node_name == *name);
-    voters.max_by_key(|(_, one)| one.started).map(|(id, _)| id)
+    let voters =
+        listed_voters(node).into_iter().filter(|(_, instance)| *instance.node_name == *name);
+    voters.max_by_key(|(_, instance)| instance.started).map(|(id, _)| id)
 }

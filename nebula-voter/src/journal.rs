@@ -50,7 +50,7 @@ pub(crate) struct JournalContent {
 impl JournalContent {
     fn apply(&mut self, change: Change) {
         match change {
-            Change::Entry(number, entry) => drop(self.entries.insert(number, entry)),
+            Change::Entry(index, entry) => drop(self.entries.insert(index, entry)),
             Change::Truncate(from) => drop(self.entries.split_off(&from)),
             Change::Purge(last) => self.entries = self.entries.split_off(&last.saturating_add(1)),
             Change::Value(name, value) => drop(self.values.insert(name, value)),

@@ -41,12 +41,12 @@ impl VoterEngine {
         };
         // The other voters reject a successor that lacks an entry, so block writes during the
         // transfer.
-        let _writing = timeout(STEP_TIMEOUT, self.writing.lock()).await;
+        let _write_guard = timeout(STEP_TIMEOUT, self.write_lock.lock()).await;
         let mut metrics = self.raft.metrics();
-        let has_whole_log = |metrics: &RaftMetrics<u64, String>| {
+        let is_caught_up = |metrics: &RaftMetrics<u64, String>| {
             find_successor(metrics).is_none_or(|(last, _)| last >= metrics.last_log_index)
         };
-        let _ = timeout(STEP_TIMEOUT, metrics.wait_for(has_whole_log)).await;
+        let _ = timeout(STEP_TIMEOUT, metrics.wait_for(is_caught_up)).await;
         let (successor, term, voters) = {
             let metrics = metrics.borrow();
             let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
@@ -60,8 +60,8 @@ impl VoterEngine {
         let client = VoterExchangeClient::new(&self.node);
         // Spawned because this voter is notified too, and the caller may be cancelled when it loses
         // leadership.
-        let telling = announce_successor(client, step_down_message, listed, voters, successor);
-        self.node.runtime().spawn(telling).await.unwrap_or(false)
+        let announcement = announce_successor(client, step_down_message, listed, voters, successor);
+        self.node.runtime().spawn(announcement).await.unwrap_or(false)
     }
 }
 
@@ -73,30 +73,31 @@ async fn announce_successor(
     voters: BTreeSet<u64>,
     successor: u64,
 ) -> bool {
-    let tell = |id, place| {
+    let notify = |id, node| {
         let client = client.clone();
         let step_down_message = step_down_message.clone();
         async move {
-            let told = client.send(id, step_down_message).to(place).no_wait().timeout(STEP_TIMEOUT);
-            matches!(told.await, Ok(Some(_)))
+            let notified =
+                client.send(id, step_down_message).to(node).no_wait().timeout(STEP_TIMEOUT);
+            matches!(notified.await, Ok(Some(_)))
         }
     };
     let mut others = JoinSet::new();
     for id in voters.iter().filter(|id| **id != successor) {
         if let Some(voter) = listed.get(id) {
-            others.spawn(tell(*id, voter.node));
+            others.spawn(notify(*id, voter.node));
         }
     }
     // Notify the successor only after enough other voters have been notified to elect it.
     let mut missing = voters.len() / 2;
     while missing > 0
-        && let Some(told) = others.join_next().await
+        && let Some(notified) = others.join_next().await
     {
-        missing -= usize::from(told.unwrap_or(false));
+        missing -= usize::from(notified.unwrap_or(false));
     }
     others.detach_all();
     match listed.get(&successor) {
-        Some(voter) => tell(successor, voter.node).await,
+        Some(voter) => notify(successor, voter.node).await,
         None => false,
     }
 }

@@ -42,14 +42,14 @@
 // and confirms its leadership before answering a renewal. A leader replicates entries in parallel
 // with its own disk write (`writer.rs`), so a lock request waits for one fsync instead of two
 // sequential ones. `journal.rs` is the write-ahead log, `role.rs` expires sessions, and
-// `first_start.rs` bootstraps the log.
+// `bootstrap.rs` initializes the log.
 
+mod bootstrap;
 mod change;
 mod disk;
 mod engine;
 mod error;
 mod exchange;
-mod first_start;
 mod journal;
 mod leadership_transfer;
 mod locks;

@@ -28,17 +28,17 @@ const FREE_LOCKS_RECHECK_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct LockService(pub(crate) Arc<VoterEngine>);
 
 impl LockService {
-    /// Waits up to [`MAX_WAIT`] for a change. `is_there` checks whether the change has already
+    /// Waits up to [`MAX_WAIT`] for a change. `has_happened` checks whether the change has already
     /// happened.
     async fn wait_for(
         &self,
         change: AwaitedChange,
-        is_there: impl Fn(&LockTable) -> bool,
+        has_happened: impl Fn(&LockTable) -> bool,
     ) -> Result<(), NotLeading> {
         let engine = &self.0;
         let leader = engine.leader()?;
         let next = engine.waiters.next(change);
-        if is_there(&engine.state.borrow().table) {
+        if has_happened(&engine.state.borrow().table) {
             return Ok(());
         }
         tokio::select! {
@@ -59,7 +59,7 @@ impl LockVoters for LockService {
     }
 
     async fn renew(&self, session: SessionId) -> Result<Option<Vec<(String, u64)>>, NotLeading> {
-        self.0.heard(session)?;
+        self.0.record_renewal(session)?;
         let read = |table: &LockTable| table.has_session(session).then(|| table.claims(session));
         self.0.read(read).await
     }
@@ -123,10 +123,12 @@ impl LockVoters for LockService {
     }
 
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading> {
-        let Some(kept) = self.0.read(|table| table.last_run(&name)).await? else { return Ok(None) };
+        let Some(stored) = self.0.read(|table| table.last_run(&name)).await? else {
+            return Ok(None);
+        };
         let now = Instant::now().into_std();
         let state = self.0.state.borrow();
-        Ok(Some(state.run_times.present(&name, kept, now, wall_clock_ms(), self.0.id)))
+        Ok(Some(state.run_times.with_current_age(&name, stored, now, wall_clock_ms(), self.0.id)))
     }
 
     async fn changed_holder(

@@ -29,14 +29,14 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
         }
     };
     let report = async {
-        let mut had_no_obstacle = Instant::now();
+        let mut last_available = Instant::now();
         loop {
             let mesh = engine.node.mesh();
-            let obstacle = engine.obstacle.borrow().clone();
-            match (engine.failure.get(), obstacle) {
+            let unavailable_reason = engine.unavailable_reason.borrow().clone();
+            match (engine.failure.get(), unavailable_reason) {
                 (Some(reason), _) => mesh.note_incident(IncidentKind::VoterStopped, "", reason),
-                (None, None) => had_no_obstacle = Instant::now(),
-                (None, Some(_)) if had_no_obstacle.elapsed() < STARTUP_GRACE_PERIOD => {}
+                (None, None) => last_available = Instant::now(),
+                (None, Some(_)) if last_available.elapsed() < STARTUP_GRACE_PERIOD => {}
                 (None, Some(reason)) => mesh.note_incident(IncidentKind::VoterWaits, "", &reason),
             }
             #[cfg(feature = "metrics")]

@@ -22,7 +22,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between the pre-vote rounds of a voter without a leader.
 const PRE_VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum duration of an uncontested election. After a split vote, the election must be retried.
-const ELECTION_TIME: Duration = Duration::from_millis(500);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// When this voter last heard from the leader, or from a candidate that it voted for.
 #[derive(Default)]
@@ -43,14 +43,14 @@ impl LastLeaderContact {
 impl VoterEngine {
     /// Whether this voter is the leader, or has recently heard from the leader.
     pub(crate) fn hears_leader(&self) -> bool {
-        self.contact.is_recent() || self.is_leader()
+        self.leader_contact.is_recent() || self.is_leader()
     }
 
     /// Whether this voter would vote for a candidate whose log ends with `last_entry`.
     pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
-        let own = self.raft.data_metrics().borrow().last_log;
+        let local_last_entry = self.raft.data_metrics().borrow().last_log;
         let may_vote = self.failure.get().is_none() && !self.hears_leader();
-        may_vote && own <= last_entry
+        may_vote && local_last_entry <= last_entry
     }
 
     /// Starts an election whenever this voter has no contact with a leader and wins the pre-vote.
@@ -62,7 +62,7 @@ impl VoterEngine {
             if would_win && !self.hears_leader() {
                 // An error means that `openraft` has stopped.
                 let _ = self.raft.trigger().elect().await;
-                sleep(rand::random_range(ELECTION_TIME..2 * ELECTION_TIME)).await;
+                sleep(rand::random_range(ELECTION_TIMEOUT..2 * ELECTION_TIMEOUT)).await;
             }
         }
     }
@@ -71,12 +71,12 @@ impl VoterEngine {
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let last_entry = self.raft.data_metrics().borrow().last_log;
         let client = VoterExchangeClient::new(&self.node);
-        let mut answers = JoinSet::new();
+        let mut responses = JoinSet::new();
         for (id, voter) in listed_voters(&self.node) {
             let is_other = id != self.id && membership.voter_ids().any(|other| other == id);
             if is_other {
                 let client = client.clone();
-                answers.spawn(async move {
+                responses.spawn(async move {
                     let would_elect = if supports_new_commands(&voter) {
                         client.would_elect(last_entry).to(voter.node).no_wait().await
                     } else {
@@ -87,23 +87,23 @@ impl VoterEngine {
                 });
             }
         }
-        let mut electing = BTreeSet::from([self.id]);
+        let mut granted = BTreeSet::from([self.id]);
         // During a membership change, joint consensus has two sets of voters.
-        let groups = membership.membership().get_joint_config();
+        let configs = membership.membership().get_joint_config();
         loop {
-            if groups.iter().all(|voters| is_majority(&electing, voters)) {
+            if configs.iter().all(|voters| is_majority(&granted, voters)) {
                 return true;
             }
-            match answers.join_next().await {
-                Some(answer) => electing.extend(answer.ok().flatten()),
+            match responses.join_next().await {
+                Some(response) => granted.extend(response.ok().flatten()),
                 None => return false,
             }
         }
     }
 }
 
-fn is_majority(part: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
-    part.intersection(voters).count() > voters.len() / 2
+fn is_majority(votes: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
+    votes.intersection(voters).count() > voters.len() / 2
 }
 
 #[cfg(test)]
@@ -113,9 +113,10 @@ mod tests {
     #[test]
     fn majority_is_more_than_half_of_the_voters() {
         let voters = BTreeSet::from([1, 2, 3, 4]);
-        for (part, expected) in [(&[1, 2][..], false), (&[1, 2, 3], true), (&[1, 2, 7, 8], false)] {
-            let part = part.iter().copied().collect();
-            assert_eq!(is_majority(&part, &voters), expected, "{part:?}");
+        for (votes, expected) in [(&[1, 2][..], false), (&[1, 2, 3], true), (&[1, 2, 7, 8], false)]
+        {
+            let votes = votes.iter().copied().collect();
+            assert_eq!(is_majority(&votes, &voters), expected, "{votes:?}");
         }
     }
 }

@@ -28,9 +28,12 @@ impl LocalVoter for ReadinessService {
 }
 
 /// Starts the service.
-pub(crate) async fn announce(engine: &Arc<VoterEngine>, node: &Node) -> Result<(), ServiceError> {
-    let votes = ReadinessGate { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
-    node.serve(Service::new(ReadinessService).plugin(votes)).await.map(drop)
+pub(crate) async fn serve_readiness_gate(
+    engine: &Arc<VoterEngine>,
+    node: &Node,
+) -> Result<(), ServiceError> {
+    let gate = ReadinessGate { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
+    node.serve(Service::new(ReadinessService).plugin(gate)).await.map(drop)
 }
 
 struct ReadinessGate {
@@ -56,8 +59,8 @@ impl Plugin for ReadinessGate {
         }
         if engine.node.mesh().view().is_complete() {
             let listed = listed_voters(&engine.node);
-            let reached = voters.keys().filter(|id| listed.contains_key(id)).count();
-            if reached <= voters.len() / 2 {
+            let reachable = voters.keys().filter(|id| listed.contains_key(id)).count();
+            if reachable <= voters.len() / 2 {
                 // The rollout may not start the remaining voters until this node is ready.
                 return Ok(());
             }

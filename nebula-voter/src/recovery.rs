@@ -25,38 +25,38 @@ const PLACEHOLDER_LEADER_ID: u64 = 0;
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl VoterEngine {
-    /// Makes `kept` the only voters. This voter must be among them.
-    pub(crate) async fn recover(&self, kept: &BTreeSet<u64>) -> Result<(), ChangeRefused> {
-        let refuse = |reason: &str| Err(ChangeRefused::Failed(reason.to_owned()));
-        let Ok(_changing) = self.changing.try_lock() else {
-            return refuse("another membership change is in progress");
+    /// Makes `survivors` the only voters. This voter must be among them.
+    pub(crate) async fn recover(&self, survivors: &BTreeSet<u64>) -> Result<(), ChangeRefused> {
+        let reject = |reason: &str| Err(ChangeRefused::Failed(reason.to_owned()));
+        let Ok(_membership_guard) = self.membership_lock.try_lock() else {
+            return reject("another membership change is in progress");
         };
         // By this deadline, the leases of all locks that these voters know of have expired.
-        let until = Instant::now() + EXPIRES_AFTER;
-        while Instant::now() < until {
+        let deadline = Instant::now() + EXPIRES_AFTER;
+        while Instant::now() < deadline {
             if self.hears_leader() {
-                return refuse("the voters have a leader; remove or replace voters as usual");
+                return reject("the voters have a leader; remove or replace voters as usual");
             }
             sleep(LEADER_CHECK_INTERVAL).await;
         }
-        let (kept, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            self.voters().into_iter().partition(|(id, _)| kept.contains(id));
-        if !kept.contains_key(&self.id) || lost.is_empty() {
-            return refuse("the membership has just changed, or no voter is lost");
+        let (survivors, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            self.voters().into_iter().partition(|(id, _)| survivors.contains(id));
+        if !survivors.contains_key(&self.id) || lost.is_empty() {
+            return reject("the membership has just changed, or no voter is lost");
         }
-        let (term, last) = {
+        let (term, last_index) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
             (metrics.current_term + 1, metrics.last_log_index.unwrap_or_default())
         };
-        let mut table = self.log.whole_table(&self.state.borrow());
+        let mut table = self.log.table_with_uncommitted(&self.state.borrow());
         let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
         table.expel(lost.keys().copied(), now);
         let entry = Some(LogId::new(
             CommittedLeaderId::new(term, PLACEHOLDER_LEADER_ID),
-            last + LOG_INDEX_GAP,
+            last_index + LOG_INDEX_GAP,
         ));
-        let membership = Membership::new(vec![kept.keys().copied().collect()], kept);
+        let membership = Membership::new(vec![survivors.keys().copied().collect()], survivors);
         let meta = SnapshotMeta {
             last_log_id: entry,
             last_membership: StoredMembership::new(entry, membership),
@@ -67,7 +67,7 @@ impl VoterEngine {
             .raft
             .install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);
         if installed.await.is_err() || self.state.borrow().applied < entry {
-            return refuse("the voter has stopped, or has just learned of an election");
+            return reject("the voter has stopped, or has just learned of an election");
         }
         let lost = Vec::from_iter(lost.into_values()).join(", ");
         tracing::warn!(

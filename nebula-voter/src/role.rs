@@ -15,7 +15,7 @@ use crate::writer::DISK_FULL;
 /// Delay before a leader writes the first command that 0.1.0-beta does not support. Voters running
 /// 0.1.0-beta cannot be added afterwards, and one may be starting concurrently with the first
 /// voter.
-pub(crate) const NEW_COMMANDS_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const NEW_COMMANDS_DELAY: Duration = Duration::from_secs(60);
 
 /// How often the leader checks for unresponsive sessions.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,22 +38,22 @@ impl VoterEngine {
     /// sessions.
     pub(crate) async fn track_role(&self) {
         let mut changes = self.raft.server_metrics();
-        let mut began = Instant::now();
+        let mut leader_since = Instant::now();
         loop {
             // Suspend heartbeats while the disk is slow, so that the other voters elect a leader
             // whose disk works.
             self.raft.runtime_config().heartbeat(!self.unsynced.is_slow());
             let mut role = self.current_role();
             if let VoterRole::Leader(leader) = role {
-                let has_led = *self.role.borrow() == role
+                let is_established = *self.role.borrow() == role
                     && (self.state.borrow().table.has_new_commands()
-                        || began.elapsed() < NEW_COMMANDS_AFTER
+                        || leader_since.elapsed() < NEW_COMMANDS_DELAY
                         || !self.all_support_new_commands());
-                if has_led || self.start_leading().await {
-                    if !has_led {
-                        began = Instant::now();
+                if is_established || self.start_leading().await {
+                    if !is_established {
+                        leader_since = Instant::now();
                     }
-                    self.note_up_to_date();
+                    self.record_caught_up();
                     self.expire_sessions(leader);
                 } else {
                     role = VoterRole::NoLeader;
@@ -92,7 +92,8 @@ impl VoterEngine {
                     "{name} has stopped voting: {error}"
                 );
                 let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
-                self.obstacle.send_replace(Some(format!("{name} has stopped voting: {reason}")));
+                self.unavailable_reason
+                    .send_replace(Some(format!("{name} has stopped voting: {reason}")));
                 // Only this task sets `failure`, and it exits now.
                 let _ = self.failure.set(reason.to_owned());
                 return;
@@ -107,7 +108,7 @@ impl VoterEngine {
         // The current time exceeds all earlier fencing tokens, even if the voters that issued them
         // have lost all or part of their files.
         let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
-        if !self.write_first(Command::Begin { token }).await {
+        if !self.commit_initial(Command::Begin { token }).await {
             return false;
         }
         // Only now does the table reflect all committed entries. At bootstrap, `Begin` has set the
@@ -115,10 +116,10 @@ impl VoterEngine {
         let is_first_start = self.state.borrow().table.began() == token;
         is_first_start
             || !self.all_support_new_commands()
-            || self.write_first(Command::RaiseToken { above: token }).await
+            || self.commit_initial(Command::RaiseToken { above: token }).await
     }
 
-    async fn write_first(&self, command: Command) -> bool {
+    async fn commit_initial(&self, command: Command) -> bool {
         let written = self.raft.client_write(vec![command]);
         matches!(timeout(FIRST_ENTRY_TIMEOUT, written).await, Ok(Ok(_)))
     }
@@ -126,12 +127,13 @@ impl VoterEngine {
     fn current_role(&self) -> VoterRole {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        let silence = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+        let since_quorum_ack = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         match metrics.current_leader {
-            Some(leader) if leader == self.id && self.unsynced.has_stopped() => VoterRole::NoLeader,
+            Some(leader) if leader == self.id && self.unsynced.is_hung() => VoterRole::NoLeader,
             Some(leader) if leader == self.id => {
-                let is_heard = silence.is_some_and(|silence| silence < MAJORITY_CONTACT_TIMEOUT);
-                if metrics.state == ServerState::Leader && is_heard {
+                let has_quorum =
+                    since_quorum_ack.is_some_and(|elapsed| elapsed < MAJORITY_CONTACT_TIMEOUT);
+                if metrics.state == ServerState::Leader && has_quorum {
                     VoterRole::Leader(LeaderId { term: metrics.current_term, voter: self.id })
                 } else {
                     VoterRole::NoLeader
@@ -151,9 +153,9 @@ impl VoterEngine {
         let expired = {
             let state = self.state.borrow();
             let sessions: Vec<_> = state.table.sessions().collect();
-            let mut times = self.times.lock();
-            times.begin(leader);
-            times.expired(&sessions, self.began.elapsed(), EXPIRES_AFTER)
+            let mut session_times = self.session_times.lock();
+            session_times.set_leader(leader);
+            session_times.expired(&sessions, self.started_at.elapsed(), EXPIRES_AFTER)
         };
         for session in expired {
             let command = Command::Expire { session, by: leader };

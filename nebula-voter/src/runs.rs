@@ -25,19 +25,26 @@ pub(crate) struct KeptRun {
 }
 
 impl KeptRun {
-    /// Returns the run with its current age. `since` is the time since `voter` applied the entry,
-    /// or zero if unknown. `was_new` is whether the entry was applied just after it was written.
-    fn at(&self, time_of_day: u64, voter: u64, since: Duration, was_new: bool) -> JobRun {
-        let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let passed = if was_new && self.by != voter {
+    /// Returns the run with its current age. `since_applied` is the time since `voter` applied the
+    /// entry, or zero if unknown. `was_prompt` is whether the entry was applied just after it was
+    /// written.
+    fn aged(
+        &self,
+        wall_clock_ms: u64,
+        voter: u64,
+        since_applied: Duration,
+        was_prompt: bool,
+    ) -> JobRun {
+        let since_applied = u64::try_from(since_applied.as_millis()).unwrap_or(u64::MAX);
+        let elapsed = if was_prompt && self.by != voter {
             // Use only the monotonic clock, because wall clocks may be skewed between voters.
-            since
+            since_applied
         } else {
             // This voter received the entry late, or its timers were paused while the machine was
             // suspended.
-            since.max(time_of_day.saturating_sub(self.written))
+            since_applied.max(wall_clock_ms.saturating_sub(self.written))
         };
-        JobRun { ago: self.run.ago.saturating_add(passed), ..self.run }
+        JobRun { ago: self.run.ago.saturating_add(elapsed), ..self.run }
     }
 }
 
@@ -47,9 +54,9 @@ impl KeptRun {
 pub(crate) struct RunTimes {
     times: BTreeMap<String, RunTime>,
     /// A commit index that is not applied yet, and when it was observed.
-    told: Option<(u64, Instant)>,
+    pending_commit: Option<(u64, Instant)>,
     /// The latest applied commit index, and when it was observed.
-    up_to_date: Option<(u64, Instant)>,
+    caught_up: Option<(u64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +66,7 @@ struct RunTime {
     applied: Instant,
     /// Whether the run was applied just after it was written. Otherwise, this voter may have been
     /// offline at the time.
-    was_new: bool,
+    was_prompt: bool,
 }
 
 impl RunTimes {
@@ -69,50 +76,52 @@ impl RunTimes {
             // The other jobs fall back to the wall clock.
             self.times.clear();
         }
-        self.times.insert(name.to_owned(), RunTime { entry, applied: now, was_new: true });
+        self.times.insert(name.to_owned(), RunTime { entry, applied: now, was_prompt: true });
     }
 
-    /// Records that the commit index is now `agreed`. This voter has applied the log up to
+    /// Records that the commit index is now `committed`. This voter has applied the log up to
     /// `applied`, which always lags slightly under load.
-    pub(crate) fn note_agreed(&mut self, agreed: u64, applied: u64, now: Instant) {
-        if let Some((entry, time)) = self.told.take_if(|(entry, _)| *entry <= applied) {
-            self.note_up_to_date(entry, time);
+    pub(crate) fn record_commit_index(&mut self, committed: u64, applied: u64, now: Instant) {
+        if let Some((entry, time)) = self.pending_commit.take_if(|(entry, _)| *entry <= applied) {
+            self.record_caught_up(entry, time);
         }
-        if agreed <= applied {
-            self.note_up_to_date(agreed, now);
+        if committed <= applied {
+            self.record_caught_up(committed, now);
         } else {
-            self.told.get_or_insert((agreed, now));
+            self.pending_commit.get_or_insert((committed, now));
         }
     }
 
     /// Records that this voter was caught up to `entry` at `now`. If it had been offline, marks the
     /// entries applied since then as possibly late. An entry's wall-clock time cannot reveal that,
     /// because of clock skew between voters.
-    fn note_up_to_date(&mut self, entry: u64, now: Instant) {
-        let last = self.up_to_date.replace((entry, now));
-        let was_there =
+    fn record_caught_up(&mut self, entry: u64, now: Instant) {
+        let last = self.caught_up.replace((entry, now));
+        let was_caught_up =
             last.is_some_and(|(_, last)| now.saturating_duration_since(last) <= MAX_LAG);
-        if was_there {
+        if was_caught_up {
             return;
         }
-        let known = last.map_or(0, |(entry, _)| entry);
-        let late = self.times.values_mut().filter(|run| known < run.entry && run.entry <= entry);
-        late.for_each(|run| run.was_new = false);
+        let last_caught_up = last.map_or(0, |(entry, _)| entry);
+        let late =
+            self.times.values_mut().filter(|run| last_caught_up < run.entry && run.entry <= entry);
+        late.for_each(|run| run.was_prompt = false);
     }
 
     /// Returns a run of job `name` with its current age, as seen by `voter`.
-    pub(crate) fn present(
+    pub(crate) fn with_current_age(
         &self,
         name: &str,
-        kept: KeptRun,
+        stored: KeptRun,
         now: Instant,
-        time_of_day: u64,
+        wall_clock_ms: u64,
         voter: u64,
     ) -> JobRun {
         let applied = self.times.get(name);
-        let applied = applied.map(|run| (now.saturating_duration_since(run.applied), run.was_new));
-        let (since, was_new) = applied.unwrap_or_default();
-        kept.at(time_of_day, voter, since, was_new)
+        let applied =
+            applied.map(|run| (now.saturating_duration_since(run.applied), run.was_prompt));
+        let (since_applied, was_prompt) = applied.unwrap_or_default();
+        stored.aged(wall_clock_ms, voter, since_applied, was_prompt)
     }
 }
 
@@ -128,12 +137,12 @@ mod tests {
 
     /// Whether the run in entry 5 counts as new after these steps, each with its time in seconds.
     #[expect(clippy::disallowed_methods, reason = "any instant works")]
-    fn was_new(steps: impl IntoIterator<Item = (u64, Step)>) -> bool {
+    fn was_prompt(steps: impl IntoIterator<Item = (u64, Step)>) -> bool {
         let (start, mut times, mut applied) = (Instant::now(), RunTimes::default(), 4);
         for (seconds, step) in steps {
             let now = start + Duration::from_secs(seconds);
             match step {
-                Step::Committed(agreed) => times.note_agreed(agreed, applied, now),
+                Step::Committed(committed) => times.record_commit_index(committed, applied, now),
                 Step::Applies(entry) => {
                     applied = entry;
                     if entry == 5 {
@@ -142,38 +151,38 @@ mod tests {
                 }
             }
         }
-        times.times["job"].was_new
+        times.times["job"].was_prompt
     }
 
     #[test]
     fn run_is_new_only_if_the_voter_was_caught_up() {
         use Step::{Applies, Committed};
-        assert!(was_new([
+        assert!(was_prompt([
             (10, Committed(4)),
             (12, Applies(5)),
             (13, Committed(5)),
             (14, Committed(5))
         ]));
         // The voter replays its log after a restart, and then catches up.
-        assert!(!was_new([(9, Applies(5)), (10, Committed(5)), (11, Committed(5))]));
-        assert!(!was_new([(9, Committed(5)), (10, Applies(5)), (11, Committed(5))]));
+        assert!(!was_prompt([(9, Applies(5)), (10, Committed(5)), (11, Committed(5))]));
+        assert!(!was_prompt([(9, Committed(5)), (10, Applies(5)), (11, Committed(5))]));
         // The run is written as soon as the voter has caught up.
-        assert!(was_new([(9, Committed(4)), (10, Applies(5)), (11, Committed(5))]));
+        assert!(was_prompt([(9, Committed(4)), (10, Applies(5)), (11, Committed(5))]));
         // The voter was offline when the run was written, or before, or after.
-        assert!(!was_new([(10, Committed(4)), (69_999, Applies(5)), (70_000, Committed(5))]));
-        assert!(!was_new([
+        assert!(!was_prompt([(10, Committed(4)), (69_999, Applies(5)), (70_000, Committed(5))]));
+        assert!(!was_prompt([
             (10, Committed(4)),
             (70_000, Committed(5)),
             (70_000, Applies(5)),
             (70_001, Committed(5))
         ]));
-        assert!(was_new([
+        assert!(was_prompt([
             (10, Committed(4)),
             (70_000, Committed(4)),
             (70_002, Applies(5)),
             (70_003, Committed(5))
         ]));
-        assert!(was_new([
+        assert!(was_prompt([
             (10, Committed(4)),
             (11, Applies(5)),
             (12, Committed(5)),
@@ -181,7 +190,7 @@ mod tests {
         ]));
         // Writes are continuous, so the voter always lags slightly.
         let load = (5..50).flat_map(|entry| [(entry, Committed(entry)), (entry, Applies(entry))]);
-        assert!(was_new([(4, Committed(4))].into_iter().chain(load)));
+        assert!(was_prompt([(4, Committed(4))].into_iter().chain(load)));
     }
 
     #[test]
@@ -189,7 +198,7 @@ mod tests {
         const HOUR: u64 = 3_600_000;
         let (now, run) = (500_000 * HOUR, JobRun { began: 5, ago: 100 });
         let minute = Duration::from_secs(60);
-        for (by, ahead, since, was_new, ago) in [
+        for (by, ahead, since_applied, was_prompt, ago) in [
             (2, 0, minute, true, 60_100),
             // The writer's clock is behind or ahead.
             (2, -2, minute, true, 60_100),
@@ -204,9 +213,13 @@ mod tests {
             (1, 0, minute, true, 60_100),
         ] {
             let written = now.saturating_add_signed(ahead * HOUR.cast_signed());
-            let kept = KeptRun { run, written, by };
-            let aged = kept.at(now, 1, since, was_new);
-            assert_eq!(aged, JobRun { began: 5, ago }, "{kept:?}, {since:?}, {was_new}");
+            let stored = KeptRun { run, written, by };
+            let aged = stored.aged(now, 1, since_applied, was_prompt);
+            assert_eq!(
+                aged,
+                JobRun { began: 5, ago },
+                "{stored:?}, {since_applied:?}, {was_prompt}"
+            );
         }
     }
 }

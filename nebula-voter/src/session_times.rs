@@ -14,7 +14,7 @@ use crate::table::LeaderId;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionTimes {
     leader: Option<LeaderId>,
-    heard: BTreeMap<SessionId, Duration>,
+    renewed_at: BTreeMap<SessionId, Duration>,
 }
 
 impl SessionTimes {
@@ -22,28 +22,28 @@ impl SessionTimes {
     ///
     /// Times from another term are discarded, because another leader may have received renewals in
     /// between.
-    pub(crate) fn begin(&mut self, leader: LeaderId) {
+    pub(crate) fn set_leader(&mut self, leader: LeaderId) {
         if self.leader != Some(leader) {
-            *self = Self { leader: Some(leader), heard: BTreeMap::new() };
+            *self = Self { leader: Some(leader), renewed_at: BTreeMap::new() };
         }
     }
 
     /// Records a renewal.
-    pub(crate) fn heard(&mut self, session: SessionId, now: Duration) {
-        self.heard.insert(session, now);
+    pub(crate) fn record_renewal(&mut self, session: SessionId, now: Duration) {
+        self.renewed_at.insert(session, now);
     }
 
     /// Returns the sessions in `open`, which must be sorted, that this leader has not heard from
-    /// for `limit`. A session seen for the first time counts as renewed now.
+    /// for `timeout`. A session seen for the first time counts as renewed now.
     pub(crate) fn expired(
         &mut self,
         open: &[SessionId],
         now: Duration,
-        limit: Duration,
+        timeout: Duration,
     ) -> Vec<SessionId> {
-        self.heard.retain(|session, _| open.binary_search(session).is_ok());
+        self.renewed_at.retain(|session, _| open.binary_search(session).is_ok());
         let mut is_expired =
-            |session: &SessionId| now >= *self.heard.entry(*session).or_insert(now) + limit;
+            |session: &SessionId| now >= *self.renewed_at.entry(*session).or_insert(now) + timeout;
         open.iter().filter(|session| is_expired(session)).copied().collect()
     }
 }

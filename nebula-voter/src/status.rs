@@ -109,7 +109,7 @@ pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
     let is_listed = |id: &u64| listed.iter().any(|voter| voter.id == *id);
     let mut absent: Vec<_> =
         voters.iter().filter(|(id, _)| !is_listed(id)).map(|(_, name)| name).collect();
-    let mut all = Vec::new();
+    let mut statuses = Vec::new();
     for ListedVoter { id, name, info } in listed {
         let health = info.as_ref().and_then(|info| info.health.as_ref());
         let is_new = info.as_ref().is_some_and(|info| info.voters.is_empty());
@@ -126,17 +126,20 @@ pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
         if state == VoterState::LostDirectory {
             absent.retain(|absent| *absent != name);
         }
-        let own = info.as_ref().filter(|_| voters.contains_key(id)).and_then(VoterInfo::last_entry);
-        all.push(VoterStatus {
+        let last_entry =
+            info.as_ref().filter(|_| voters.contains_key(id)).and_then(VoterInfo::last_entry);
+        statuses.push(VoterStatus {
             name: name.clone(),
             state,
-            behind: longest.zip(own).map(|((_, longest), (_, own))| longest.saturating_sub(own)),
+            behind: longest
+                .zip(last_entry)
+                .map(|((_, longest), (_, last_entry))| longest.saturating_sub(last_entry)),
             file_bytes: health.and_then(|health| health.disk.file_bytes),
             free_bytes: health.and_then(|health| health.disk.free_bytes),
             problem: health.and_then(|health| health.problem.clone()),
         });
     }
-    all.extend(absent.into_iter().map(|name| VoterStatus {
+    statuses.extend(absent.into_iter().map(|name| VoterStatus {
         name: name.clone(),
         state: VoterState::Missing,
         behind: None,
@@ -144,8 +147,8 @@ pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
         free_bytes: None,
         problem: None,
     }));
-    all.sort_by(|a, b| a.name.cmp(&b.name));
-    all
+    statuses.sort_by(|a, b| a.name.cmp(&b.name));
+    statuses
 }
 
 #[cfg(test)]
@@ -167,7 +170,7 @@ mod tests {
         ListedVoter { id, name: name.to_owned(), info: Some(info) }
     }
 
-    fn shown(listed: &[ListedVoter]) -> String {
+    fn summary(listed: &[ListedVoter]) -> String {
         let show = |it: VoterStatus| format!("{} {} {:?}", it.name, it.state, it.behind);
         Vec::from_iter(summarize(listed).into_iter().map(show)).join(", ")
     }
@@ -177,21 +180,22 @@ mod tests {
         let leader = voter(1, "a", |_, health| health.leads = true);
         let late = voter(2, "b", |_, health| (health.follows, health.last_entry) = (true, (1, 7)));
         assert_eq!(
-            shown(&[leader.clone(), late]),
+            summary(&[leader.clone(), late]),
             "a leads Some(0), b follows Some(3), c missing None"
         );
 
         let stopped = voter(2, "b", |_, health| health.has_stopped = true);
         let is_new = |info: &mut VoterInfo, _: &mut _| *info = VoterInfo::default();
-        let all = [voter(1, "a", |_, _| ()), stopped, voter(8, "c", is_new), voter(9, "d", is_new)];
+        let listed =
+            [voter(1, "a", |_, _| ()), stopped, voter(8, "c", is_new), voter(9, "d", is_new)];
         let expected =
             "a no leader Some(0), b stopped Some(0), c lost its directory None, d no vote None";
-        assert_eq!(shown(&all), expected);
+        assert_eq!(summary(&listed), expected);
 
         let (mut old, mut silent) = (voter(2, "b", |_, _| ()), voter(3, "c", |_, _| ()));
         old.info.iter_mut().for_each(|info| info.health = None);
         silent.info = None;
-        assert_eq!(shown(&[leader, old, silent]), "a leads Some(0), b votes None, c silent None");
+        assert_eq!(summary(&[leader, old, silent]), "a leads Some(0), b votes None, c silent None");
     }
 
     #[test]
@@ -201,6 +205,6 @@ mod tests {
             (info.expelled, health.leads) = (vec![2, 3], true);
         });
         let returned = voter(2, "b", |info, _| (info.began, info.changed) = (1, 99));
-        assert_eq!(shown(&[survivor, returned]), "a leads Some(0), b no vote None");
+        assert_eq!(summary(&[survivor, returned]), "a leads Some(0), b no vote None");
     }
 }

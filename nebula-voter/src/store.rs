@@ -96,7 +96,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     postcard::from_bytes(bytes).map_err(storage_error)
 }
 
-fn named(name: &str, value: &impl Serialize) -> Result<Change, StoreError> {
+fn value_change(name: &str, value: &impl Serialize) -> Result<Change, StoreError> {
     Ok(Change::Value(name.to_owned(), encode(value)?))
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn read<D: JournalDisk>(
     start_writer: impl FnOnce(Journal<D>) -> JournalWriter,
 ) -> Result<(u64, VoterLogStore, TableStore), StoreError> {
     if !journal.content().values.contains_key("id") {
-        journal.write(vec![named("id", &new_id)?]).map_err(storage_error)?;
+        journal.write(vec![value_change("id", &new_id)?]).map_err(storage_error)?;
     }
     let content = journal.content();
     let value = |name: &str| content.values.get(name);
@@ -183,7 +183,7 @@ impl VoterLogStore {
 
 impl LogView {
     /// Returns the lock table as it would be if the whole log were committed.
-    pub(crate) fn whole_table(&self, state: &CommittedState) -> LockTable {
+    pub(crate) fn table_with_uncommitted(&self, state: &CommittedState) -> LockTable {
         let mut table = state.table.clone();
         let next = state.applied.map_or(0, |last| last.index + 1);
         for (_, Entry { log_id, payload }) in self.0.lock().entries.range(next..) {
@@ -208,7 +208,7 @@ impl InMemoryLog {
     }
 
     /// Whether this voter is the leader, according to its stored vote.
-    fn leads(&self, id: u64) -> bool {
+    fn is_leader(&self, id: u64) -> bool {
         self.vote.is_some_and(|vote| vote.committed && vote.leader_id().voted_for() == Some(id))
     }
 }
@@ -235,7 +235,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StoreError> {
-        self.disk.written(vec![named("vote", vote)?]).await.map_err(storage_error)?;
+        self.disk.write_durably(vec![value_change("vote", vote)?]).await.map_err(storage_error)?;
         self.memory.lock().vote = Some(*vote);
         Ok(())
     }
@@ -268,7 +268,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
         let mut memory = self.memory.lock();
         let previous = memory.last();
         memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        if memory.leads(self.id) && !changes_voters {
+        if memory.is_leader(self.id) && !changes_voters {
             let unsynced = Arc::clone(&self.unsynced);
             unsynced.begin(first, previous);
             self.disk.write(changes, Box::new(move |result| unsynced.end(result)));
@@ -281,7 +281,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
 
     async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StoreError> {
         drop(self.memory.lock().entries.split_off(&from.index));
-        self.disk.written(vec![Change::Truncate(from.index)]).await.map_err(storage_error)
+        self.disk.write_durably(vec![Change::Truncate(from.index)]).await.map_err(storage_error)
     }
 
     async fn purge(&mut self, last: LogId<u64>) -> Result<(), StoreError> {
@@ -290,8 +290,8 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
             memory.entries = memory.entries.split_off(&(last.index + 1));
             memory.purged = Some(last);
         }
-        let changes = vec![named("purged", &last)?, Change::Purge(last.index)];
-        self.disk.written(changes).await.map_err(storage_error)
+        let changes = vec![value_change("purged", &last)?, Change::Purge(last.index)];
+        self.disk.write_durably(changes).await.map_err(storage_error)
     }
 }
 
@@ -299,7 +299,7 @@ impl TableStore {
     /// Stores a snapshot unless a newer one exists, because `openraft` can build one snapshot while
     /// installing another.
     async fn store(&self, snapshot: Snapshot<VoterTypes>) -> Result<(), StoreError> {
-        let stored = named("snapshot", &(&snapshot.meta, &*snapshot.snapshot))?;
+        let stored = value_change("snapshot", &(&snapshot.meta, &*snapshot.snapshot))?;
         let written = {
             // Hold the lock until the write is queued, to preserve write order.
             let mut last = self.snapshot.lock();
@@ -309,7 +309,7 @@ impl TableStore {
                 return Ok(());
             }
             *last = Some(snapshot);
-            self.disk.written(vec![stored])
+            self.disk.write_durably(vec![stored])
         };
         written.await.map_err(storage_error)
     }
@@ -343,7 +343,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
         if let Some(last) = entries.last() {
             self.unsynced.wait_for(last.log_id.index).await.map_err(storage_error)?;
         }
-        let mut all = Vec::new();
+        let mut responses = Vec::new();
         let mut changed = Vec::new();
         self.state.send_modify(|state| {
             for Entry { log_id, payload } in entries {
@@ -370,11 +370,11 @@ impl RaftStateMachine<VoterTypes> for TableStore {
                     }
                     EntryPayload::Blank => Vec::new(),
                 };
-                all.push(outcomes);
+                responses.push(outcomes);
             }
         });
         self.waiters.notify(changed);
-        Ok(all)
+        Ok(responses)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

@@ -201,7 +201,7 @@ impl LockTable {
             Command::Expire { .. } => {}
             Command::KeepRun { claim, name, run } => {
                 self.has_new_commands = true;
-                return self.keep_run(*claim, name, *run);
+                return self.record_run(*claim, name, *run);
             }
             Command::RaiseToken { above } => {
                 self.has_new_commands = true;
@@ -239,9 +239,9 @@ impl LockTable {
         self.runs.get(name).copied()
     }
 
-    fn keep_run(&mut self, claim: Claim, name: &str, run: KeptRun) -> Outcome {
-        let holds = self.lock(name).is_some_and(|lock| lock.holder == claim);
-        if !holds {
+    fn record_run(&mut self, claim: Claim, name: &str, run: KeptRun) -> Outcome {
+        let is_holder = self.lock(name).is_some_and(|lock| lock.holder == claim);
+        if !is_holder {
             return Outcome::Taken;
         }
         if self.runs.len() >= MAX_COUNT && !self.runs.contains_key(name) {

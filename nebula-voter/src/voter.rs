@@ -14,21 +14,21 @@ use openraft::{Config, LogId, Raft, SnapshotPolicy};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
+use crate::bootstrap::bootstrap_and_watch;
 use crate::change::change_voters;
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
-use crate::first_start::watch_others;
 use crate::journal::{Journal, OpenError};
 use crate::locks::LockService;
 use crate::monitor::monitor;
-use crate::readiness::announce;
+use crate::readiness::serve_readiness_gate;
 use crate::store::{self, TableStore, VoterLogStore};
 use crate::voters::{RunningVoter, check_names};
 use crate::writer::JournalWriter;
 
 /// The name of the journal file in a voter's data directory.
-const FILE: &str = "votes";
+const JOURNAL_FILE: &str = "votes";
 
 /// Builder for a Raft voter: a node that takes part in granting locks.
 ///
@@ -62,7 +62,7 @@ pub(crate) enum VoterStorage {
     Simulated {
         disk: crate::tests::forgetful_disk::SimulatedDisk,
         /// Whether the voter announces itself like a 0.1.0-beta voter.
-        is_old: bool,
+        is_old_release: bool,
     },
 }
 
@@ -152,11 +152,12 @@ impl Voter {
         }
         let new_id = rand::random_range(1..u64::MAX);
         #[cfg(test)]
-        let is_old = matches!(self.storage, VoterStorage::Simulated { is_old: true, .. });
+        let is_old_release =
+            matches!(self.storage, VoterStorage::Simulated { is_old_release: true, .. });
         #[cfg(not(test))]
-        let is_old = false;
+        let is_old_release = false;
         let file = match &self.storage {
-            VoterStorage::Directory(dir) => Some(dir.join(FILE)),
+            VoterStorage::Directory(dir) => Some(dir.join(JOURNAL_FILE)),
             _ => None,
         };
         let (id, log, table) = match self.storage {
@@ -182,7 +183,7 @@ impl Voter {
         let exchange = VoterService { engine: Arc::clone(&engine), among: among.clone() };
         let exchange = exchange::metadata(id)
             .into_iter()
-            .take(if is_old { 1 } else { 2 })
+            .take(if is_old_release { 1 } else { 2 })
             .fold(Service::new(exchange), |service, (key, value)| service.metadata(key, value));
         let exchange = node.serve(exchange.plugin(StopVoting(Arc::clone(&engine)))).await?;
         tracing::info!(
@@ -191,13 +192,13 @@ impl Voter {
             "Raft voter started"
         );
         node.runtime().spawn(Arc::clone(&engine).run(queues));
-        node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
+        node.runtime().spawn(stop_with_service(exchange, Arc::clone(&engine)));
         // The task holds the node, and thereby its port, so it must not outlive the voter.
-        let watch = watch_others(Arc::clone(&engine), node.clone(), among);
+        let watch = bootstrap_and_watch(Arc::clone(&engine), node.clone(), among);
         node.runtime().spawn(engine.stopped.clone().run_until_cancelled_owned(watch));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
         node.serve(Service::new(LockService(Arc::clone(&engine)))).await?;
-        announce(&engine, node).await?;
+        serve_readiness_gate(&engine, node).await?;
         Ok(RunningVoter { engine })
     }
 }
@@ -208,12 +209,12 @@ async fn open(
     node: String,
     new_id: u64,
 ) -> Result<(u64, VoterLogStore, TableStore), VoterError> {
-    let create = move |dir: &Path| {
+    let open_stores = move |dir: &Path| {
         fs::create_dir_all(dir).map_err(|error| error.to_string())?;
-        let journal = Journal::open(&dir.join(FILE)).map_err(|error| match error {
+        let journal = Journal::open(&dir.join(JOURNAL_FILE)).map_err(|error| match error {
             OpenError::Io(error) => error.to_string(),
             OpenError::Corrupt(corruption) => format!(
-                "{corruption}, so acknowledged votes may be lost; delete the file `{FILE}` (do not \
+                "{corruption}, so acknowledged votes may be lost; delete the file `{JOURNAL_FILE}` (do not \
                  restore a backup), wait ten seconds and start the voter again; then, unless it \
                  is the only voter, run `nebula voters replace {node} {node}`"
             ),
@@ -221,7 +222,7 @@ async fn open(
         store::read(journal, new_id, JournalWriter::start).map_err(|error| error.to_string())
     };
     let opened = tokio::task::spawn_blocking(move || {
-        create(&dir).map_err(|reason| VoterError::Storage { dir, reason })
+        open_stores(&dir).map_err(|reason| VoterError::Storage { dir, reason })
     });
     opened.await.unwrap_or_else(|error| Err(VoterError::Service(error.to_string())))
 }
@@ -243,7 +244,7 @@ fn config() -> Config {
 }
 
 /// Stops the voter if its node crashes, because a crash runs no hooks.
-async fn stop_after(service: ServiceHandle, engine: Arc<VoterEngine>) {
+async fn stop_with_service(service: ServiceHandle, engine: Arc<VoterEngine>) {
     // An error means that the service is gone.
     let _ = service.watch().wait_for(|status| status.has_ended()).await;
     engine.stopped.cancel();

@@ -137,22 +137,23 @@ impl Voters {
         }
         let voters =
             most_authoritative(&listed).map(|info| info.voters.clone()).unwrap_or_default();
-        let works = |info: &&VoterInfo| {
+        let is_survivor = |info: &&VoterInfo| {
             let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
             voters.contains_key(&info.id) && !has_stopped
         };
-        let left: Vec<_> = listed.iter().filter_map(|it| it.info.as_ref()).filter(works).collect();
-        let longest = left.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
-        let places = listed_voters(&self.node);
-        let Some(place) = longest.and_then(|(_, id)| places.get(&id)) else {
+        let survivors: Vec<_> =
+            listed.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
+        let longest = survivors.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
+        let instances = listed_voters(&self.node);
+        let Some(target) = longest.and_then(|(_, id)| instances.get(&id)) else {
             let reason = "no voter eligible for recovery responded: it must have its data \
              directory, free disk space, and a release newer than 0.1.0-beta";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
-        let kept: BTreeSet<_> = left.iter().map(|info| info.id).collect();
+        let survivor_ids: BTreeSet<_> = survivors.iter().map(|info| info.id).collect();
         let client = VoterExchangeClient::new(&self.node);
-        match client.recover(kept.clone()).to(place.node).no_wait().await {
-            Ok(()) => Ok(kept.iter().filter_map(|id| voters.get(id).cloned()).collect()),
+        match client.recover(survivor_ids.clone()).to(target.node).no_wait().await {
+            Ok(()) => Ok(survivor_ids.iter().filter_map(|id| voters.get(id).cloned()).collect()),
             Err(error)
                 if matches!(error, CallError::App(_)) || error.executed() == Executed::No =>
             {
@@ -164,16 +165,16 @@ impl Voters {
 
     async fn query_all(&self) -> Vec<ListedVoter> {
         let client = VoterExchangeClient::new(&self.node);
-        let mut answers = JoinSet::new();
+        let mut responses = JoinSet::new();
         for (id, voter) in listed_voters(&self.node) {
             let client = client.clone();
-            let ask = async move {
+            let query = async move {
                 let info = client.describe().to(voter.node).no_wait().timeout(STATUS_TIMEOUT);
                 ListedVoter { id, name: voter.node_name, info: info.await.ok() }
             };
-            answers.spawn_on(ask, self.node.runtime());
+            responses.spawn_on(query, self.node.runtime());
         }
-        answers.join_all().await
+        responses.join_all().await
     }
 
     /// Changes the membership, and returns the leader's resulting view if the leader reports one.
@@ -182,31 +183,37 @@ impl Voters {
         change: VoterChange,
     ) -> Result<Option<VoterInfo>, VoterError> {
         let client = VoterExchangeClient::new(&self.node);
-        let until = Instant::now() + CHANGE_TIMEOUT;
-        let mut without_leader = Instant::now();
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let mut leaderless_since = Instant::now();
         let mut reason = "no Raft leader".to_owned();
         let mut may_have_run = false;
-        while without_leader.elapsed() < FIND_LEADER_TIMEOUT && Instant::now() < until {
+        while leaderless_since.elapsed() < FIND_LEADER_TIMEOUT && Instant::now() < deadline {
             // Only the leader acts on the request.
             for voter in self.node.cluster().instances(SERVICE) {
-                let asked = Instant::now();
-                let left = until.saturating_duration_since(asked);
-                match client.change(change.clone()).to(voter.node).no_wait().timeout(left).await {
+                let sent_at = Instant::now();
+                let remaining = deadline.saturating_duration_since(sent_at);
+                match client
+                    .change(change.clone())
+                    .to(voter.node)
+                    .no_wait()
+                    .timeout(remaining)
+                    .await
+                {
                     Ok(()) => return Ok(client.describe().to(voter.node).no_wait().await.ok()),
                     Err(CallError::App(ChangeRefused::NotLeading)) => {
-                        if asked.elapsed() >= EARLY_REJECTION_WINDOW {
-                            without_leader = Instant::now();
+                        if sent_at.elapsed() >= EARLY_REJECTION_WINDOW {
+                            leaderless_since = Instant::now();
                             may_have_run = true;
                         }
                     }
-                    Err(CallError::App(refused)) => {
-                        return Err(VoterError::NotChanged(refused.to_string()));
+                    Err(CallError::App(rejection)) => {
+                        return Err(VoterError::NotChanged(rejection.to_string()));
                     }
                     Err(error) => {
                         if error.executed() != Executed::No {
                             // That voter may have been the leader until now, and an election takes
                             // a while.
-                            without_leader = Instant::now();
+                            leaderless_since = Instant::now();
                             may_have_run = true;
                         }
                         reason = error.to_string();
@@ -254,16 +261,16 @@ impl RunningVoter {
     ///
     /// Fails if `timeout` expires first. The error says what is missing.
     pub async fn ready(&self, timeout: Duration) -> Result<(), VoterError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let obstacle = self.engine.obstacle.borrow().clone();
-            let reason = match obstacle {
+            let unavailable_reason = self.engine.unavailable_reason.borrow().clone();
+            let reason = match unavailable_reason {
                 Some(reason) => reason,
                 None => {
-                    let left = timeout.saturating_sub(began.elapsed());
+                    let remaining = timeout.saturating_sub(started_at.elapsed());
                     // Any name works, because the lookup makes the leader confirm its leadership.
                     match tokio::time::timeout(
-                        left,
+                        remaining,
                         self.engine.node.cluster().leader("nebula.voters"),
                     )
                     .await
@@ -274,7 +281,7 @@ impl RunningVoter {
                     }
                 }
             };
-            if began.elapsed() >= timeout {
+            if started_at.elapsed() >= timeout {
                 return Err(VoterError::NotReady(reason));
             }
             sleep(READY_POLL_INTERVAL).await;
@@ -336,7 +343,7 @@ impl RunningVoter {
     async fn change(&self, change: VoterChange) -> Result<(), VoterError> {
         // Adopt the leader's view, because the change may have removed this voter.
         if let Some(info) = Voters::of(&self.engine.node).change(change).await? {
-            self.engine.learn_voters(&info);
+            self.engine.adopt_membership(&info);
         }
         Ok(())
     }
@@ -427,8 +434,11 @@ mod tests {
                     sleep(Duration::from_millis(1)).await;
                 }
                 voters.iter().for_each(|voter| voter.engine.stopped.cancel());
-                let refused = change.await.unwrap().unwrap_err();
-                assert!(matches!(refused, VoterError::Unconfirmed(_)), "step {step}: {refused}");
+                let rejection = change.await.unwrap().unwrap_err();
+                assert!(
+                    matches!(rejection, VoterError::Unconfirmed(_)),
+                    "step {step}: {rejection}"
+                );
             });
         }
     }

@@ -22,7 +22,7 @@ const MAX_WRITE_TIME: Duration = Duration::from_secs(1);
 /// Prefix of the write error when the disk is full.
 pub(crate) const DISK_FULL: &str = "its disk is full";
 /// Maximum number of writes per fsync.
-const MAX_WRITES: usize = 256;
+const MAX_WRITES_PER_SYNC: usize = 256;
 
 /// Called when changes are durable, or when the write has failed.
 type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -84,7 +84,7 @@ impl JournalWriter {
     }
 
     /// Writes changes in call order. The future resolves when they are durable.
-    pub(crate) fn written(
+    pub(crate) fn write_durably(
         &self,
         changes: Vec<Change>,
     ) -> impl Future<Output = io::Result<()>> + Send + use<> {
@@ -96,9 +96,9 @@ impl JournalWriter {
 
 /// Whether this runs in a test whose clock is paused.
 fn is_time_virtual() -> bool {
-    let began = Instant::now();
+    let started_at = Instant::now();
     std::thread::sleep(Duration::from_millis(1));
-    began.elapsed().is_zero()
+    started_at.elapsed().is_zero()
 }
 
 impl Debug for JournalWriter {
@@ -120,11 +120,11 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
     pub(crate) fn write(&mut self, first: PendingWrite) {
         let (mut changes, first) = first;
         let mut callbacks = vec![first];
-        while callbacks.len() < MAX_WRITES
-            && let Ok((more, call)) = self.writes.try_recv()
+        while callbacks.len() < MAX_WRITES_PER_SYNC
+            && let Ok((more, callback)) = self.writes.try_recv()
         {
             changes.extend(more);
-            callbacks.push(call);
+            callbacks.push(callback);
         }
         if self.failed.is_none() {
             self.failed = self.journal.write(changes).err().map(|error| match error.kind() {
@@ -134,8 +134,8 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
                 _ => error.to_string(),
             });
         }
-        for call in callbacks {
-            call(self.failed.clone().map_or(Ok(()), |error| Err(io::Error::other(error))));
+        for callback in callbacks {
+            callback(self.failed.clone().map_or(Ok(()), |error| Err(io::Error::other(error))));
         }
     }
 }
@@ -147,9 +147,9 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
 /// two disk writes in sequence. A leader therefore reports its entries as written immediately.
 ///
 /// In exchange, neither this voter's lock table ([`wait_for`](Self::wait_for)) nor the other voters
-/// ([`limit`](Self::limit)) may see such an entry as committed until it is also durable locally. If
-/// the process crashes, it loses the entry, and must not resume leadership in the same term, where
-/// it would reuse the index for a different entry.
+/// ([`cap_commit_index`](Self::cap_commit_index)) may see such an entry as committed until it is
+/// also durable locally. If the process crashes, it loses the entry, and must not resume leadership
+/// in the same term, where it would reuse the index for a different entry.
 #[derive(Debug, Default)]
 pub(crate) struct UnsyncedEntries(watch::Sender<UnsyncedBatches>);
 
@@ -185,7 +185,7 @@ impl UnsyncedEntries {
     }
 
     /// Whether the disk is hung, in which case another voter should become the leader.
-    pub(crate) fn has_stopped(&self) -> bool {
+    pub(crate) fn is_hung(&self) -> bool {
         self.oldest_age() > MAX_WRITE_TIME
     }
 
@@ -201,26 +201,26 @@ impl UnsyncedEntries {
 
     /// Waits until the entry at this index is durable.
     pub(crate) async fn wait_for(&self, entry: u64) -> io::Result<()> {
-        let is_written = |unsynced: &UnsyncedBatches| {
+        let is_durable = |unsynced: &UnsyncedBatches| {
             unsynced.batches.front().is_none_or(|batch| entry < batch.first)
         };
         let mut batches = self.0.subscribe();
         let decided =
-            batches.wait_for(|unsynced| is_written(unsynced) || unsynced.failed.is_some()).await;
+            batches.wait_for(|unsynced| is_durable(unsynced) || unsynced.failed.is_some()).await;
         match decided.map_err(io::Error::other)? {
-            unsynced if is_written(&unsynced) => Ok(()),
+            unsynced if is_durable(&unsynced) => Ok(()),
             unsynced => Err(io::Error::other(unsynced.failed.clone().unwrap_or_default())),
         }
     }
 
-    /// Caps `agreed`, the commit index of `openraft`, at the last entry that other voters may see
-    /// as committed.
-    pub(crate) fn limit(&self, agreed: Option<LogId<u64>>) -> Option<LogId<u64>> {
+    /// Caps `committed`, the commit index of `openraft`, at the last entry that other voters may
+    /// see as committed.
+    pub(crate) fn cap_commit_index(&self, committed: Option<LogId<u64>>) -> Option<LogId<u64>> {
         match self.0.borrow().batches.front() {
-            Some(batch) if agreed.is_some_and(|agreed| agreed.index >= batch.first) => {
+            Some(batch) if committed.is_some_and(|committed| committed.index >= batch.first) => {
                 batch.previous
             }
-            _ => agreed,
+            _ => committed,
         }
     }
 }
@@ -259,7 +259,7 @@ mod tests {
         let journal = Journal::read(SlowDisk, &empty_file().unwrap()).unwrap();
         let writer = JournalWriter::start(journal);
         for number in 0..3 {
-            let written = writer.written(vec![Change::Entry(number, Vec::new())]);
+            let written = writer.write_durably(vec![Change::Entry(number, Vec::new())]);
             timeout(Duration::from_millis(1), written).await.unwrap().unwrap();
         }
     }

@@ -18,7 +18,7 @@ use crate::logic::snapshot::{ConfigChange, ConfigPlan, ConfigSnapshot};
 /// The current configuration, shared by a service instance and its plugins.
 pub struct ConfigCell {
     state: Arc<ArcSwap<ConfigSnapshot>>,
-    /// The version of the state, or [`ENDED`].
+    /// The version of the state, or [`CLOSED_VERSION`].
     version: watch::Sender<u64>,
 }
 
@@ -71,22 +71,22 @@ impl ConfigCell {
 
     /// Notifies the watchers that there will be no further changes.
     pub fn end(&self) {
-        self.version.send_replace(ENDED);
+        self.version.send_replace(CLOSED_VERSION);
     }
 
     /// Returns the configuration of a section, if it has type `C`. Never blocks.
-    pub fn get<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Arc<C>> {
-        self.state.load().get(part)
+    pub fn get<C: Send + Sync + 'static>(&self, section_id: &SectionId) -> Option<Arc<C>> {
+        self.state.load().get(section_id)
     }
 
     /// Returns the configuration of a section, whatever its type.
-    pub fn value(&self, part: &SectionId) -> Option<AnyConfig> {
-        self.state.load().value(part).cloned()
+    pub fn value(&self, section_id: &SectionId) -> Option<AnyConfig> {
+        self.state.load().value(section_id).cloned()
     }
 
     /// Returns the table of a section after all layers are merged. It may contain secrets.
-    pub fn table(&self, part: &SectionId) -> Option<Table> {
-        self.state.load().table(part)
+    pub fn table(&self, section_id: &SectionId) -> Option<Table> {
+        self.state.load().table(section_id)
     }
 
     /// Returns all sections.
@@ -95,8 +95,8 @@ impl ConfigCell {
     }
 
     /// Watches a section, if it has a configuration of this type.
-    pub fn watch<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Watched<C>> {
-        Watched::new(self.state.clone(), self.version.subscribe(), part.clone())
+    pub fn watch<C: Send + Sync + 'static>(&self, section_id: &SectionId) -> Option<Watched<C>> {
+        Watched::new(self.state.clone(), self.version.subscribe(), section_id.clone())
     }
 
     fn swap(
@@ -104,15 +104,15 @@ impl ConfigCell {
         base: &Arc<ConfigSnapshot>,
         next: &Arc<ConfigSnapshot>,
     ) -> Result<(), ConfigError> {
-        let found = self.state.compare_and_swap(base, next.clone());
-        if !Arc::ptr_eq(&found, base) {
+        let previous = self.state.compare_and_swap(base, next.clone());
+        if !Arc::ptr_eq(&previous, base) {
             return Err(ConfigError::Stale);
         }
         // Concurrent commits race to this line, so never lower the version.
         self.version.send_if_modified(|version| {
-            let rises = *version < next.version;
+            let is_newer = *version < next.version;
             *version = next.version.max(*version);
-            rises
+            is_newer
         });
         Ok(())
     }
@@ -126,7 +126,7 @@ impl fmt::Debug for ConfigCell {
 }
 
 /// The sentinel version that signals that the service has stopped.
-pub(super) const ENDED: u64 = u64::MAX;
+pub(super) const CLOSED_VERSION: u64 = u64::MAX;
 
 /// A receiver for the configuration of a service or a plugin.
 ///
@@ -135,7 +135,7 @@ pub(super) const ENDED: u64 = u64::MAX;
 pub struct Watched<C> {
     state: Arc<ArcSwap<ConfigSnapshot>>,
     version: watch::Receiver<u64>,
-    part: SectionId,
+    section_id: SectionId,
     seen: Arc<C>,
 }
 
@@ -143,10 +143,10 @@ impl<C: Send + Sync + 'static> Watched<C> {
     pub(super) fn new(
         state: Arc<ArcSwap<ConfigSnapshot>>,
         version: watch::Receiver<u64>,
-        part: SectionId,
+        section_id: SectionId,
     ) -> Option<Self> {
-        let seen = state.load().get(&part)?;
-        Some(Self { state, version, part, seen })
+        let seen = state.load().get(&section_id)?;
+        Some(Self { state, version, section_id, seen })
     }
 
     /// Returns the current configuration of the service or plugin. A plugin is looked up by name,
@@ -156,7 +156,7 @@ impl<C: Send + Sync + 'static> Watched<C> {
     /// removed, returns the last one seen. Does not mark a change as seen:
     /// [`changed`](Self::changed) still returns it.
     pub fn current(&self) -> Arc<C> {
-        self.state.load().get(&self.part).unwrap_or_else(|| self.seen.clone())
+        self.state.load().get(&self.section_id).unwrap_or_else(|| self.seen.clone())
     }
 
     /// Waits for a configuration change, and returns the latest configuration. Returns `None` once
@@ -170,13 +170,13 @@ impl<C: Send + Sync + 'static> Watched<C> {
     pub async fn changed(&mut self) -> Option<Arc<C>> {
         loop {
             // Read the version before the configuration, so that a later change is not missed.
-            let ended = *self.version.borrow_and_update() == ENDED;
-            let now = self.current();
-            if !Arc::ptr_eq(&now, &self.seen) {
-                self.seen = now.clone();
-                return Some(now);
+            let is_closed = *self.version.borrow_and_update() == CLOSED_VERSION;
+            let current = self.current();
+            if !Arc::ptr_eq(&current, &self.seen) {
+                self.seen = current.clone();
+                return Some(current);
             }
-            if ended || self.version.changed().await.is_err() {
+            if is_closed || self.version.changed().await.is_err() {
                 return None;
             }
         }
@@ -188,7 +188,7 @@ impl<C> Clone for Watched<C> {
         Self {
             state: self.state.clone(),
             version: self.version.clone(),
-            part: self.part.clone(),
+            section_id: self.section_id.clone(),
             seen: self.seen.clone(),
         }
     }
@@ -196,6 +196,6 @@ impl<C> Clone for Watched<C> {
 
 impl<C> fmt::Debug for Watched<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watched").field("part", &self.part).finish_non_exhaustive()
+        f.debug_struct("Watched").field("part", &self.section_id).finish_non_exhaustive()
     }
 }

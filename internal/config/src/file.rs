@@ -8,8 +8,8 @@ use std::path::{Path, absolute};
 use nebula_util::text::{Safe, decode};
 
 use crate::logic::error::ConfigError;
-use crate::logic::given::LayerValues;
-use crate::logic::parse::MAX_TEXT;
+use crate::logic::layer_values::LayerValues;
+use crate::logic::parse::MAX_TEXT_BYTES;
 use crate::logic::snapshot::ConfigChange;
 
 /// Reads `file` and the environment variables with `prefix`, if given. Blocks the thread.
@@ -36,8 +36,8 @@ fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
     let text = || -> io::Result<String> {
         let mut bytes = Vec::new();
         // Read one byte past the limit to detect files that are too long.
-        File::open(path)?.take(MAX_TEXT as u64 + 1).read_to_end(&mut bytes)?;
-        if bytes.len() > MAX_TEXT {
+        File::open(path)?.take(MAX_TEXT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+        if bytes.len() > MAX_TEXT_BYTES {
             // `LayerValues::file` rejects the text as too long.
             return Ok(String::from_utf8_lossy(&bytes).into_owned());
         }
@@ -72,19 +72,22 @@ mod tests {
     fn file_errors_contain_path_and_line() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("users.toml");
-        let told = read_file(&path).err().unwrap();
-        assert_eq!(told.layer(), Some(Layer::File));
-        assert!(told.to_string().contains("users.toml"), "{told}");
-        let told = read_file(Path::new("not/there.toml")).err().unwrap().to_string();
-        let place = std::env::current_dir().unwrap().join("not/there.toml");
-        assert!(told.starts_with(&format!("cannot read file `{}`", place.display())), "{told}");
+        let failure = read_file(&path).err().unwrap();
+        assert_eq!(failure.layer(), Some(Layer::File));
+        assert!(failure.to_string().contains("users.toml"), "{failure}");
+        let failure = read_file(Path::new("not/there.toml")).err().unwrap().to_string();
+        let absolute_path = std::env::current_dir().unwrap().join("not/there.toml");
+        assert!(
+            failure.starts_with(&format!("cannot read file `{}`", absolute_path.display())),
+            "{failure}"
+        );
 
         std::fs::write(&path, "decimals = 4").unwrap();
-        assert_eq!(read_file(&path).ok().unwrap().parts.len(), 1);
+        assert_eq!(read_file(&path).ok().unwrap().by_section.len(), 1);
         std::fs::write(&path, "a = 1\ndecimals = ").unwrap();
-        let told = read_file(&path).err().unwrap();
-        assert_eq!(told.origin().unwrap().file(), Some(path.as_path()));
-        assert_eq!(told.origin().unwrap().line(), Some(2));
+        let failure = read_file(&path).err().unwrap();
+        assert_eq!(failure.origin().unwrap().file(), Some(path.as_path()));
+        assert_eq!(failure.origin().unwrap().line(), Some(2));
         std::fs::write(&path, b"a = '\xff'").unwrap();
         assert!(read_file(&path).err().unwrap().to_string().contains("line 1 is not UTF-8"));
     }
@@ -93,10 +96,10 @@ mod tests {
     fn config_file_over_1_mib_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("long.toml");
-        std::fs::write(&path, "#".repeat(MAX_TEXT)).unwrap();
+        std::fs::write(&path, "#".repeat(MAX_TEXT_BYTES)).unwrap();
         assert!(read_file(&path).is_ok());
-        std::fs::write(&path, "#".repeat(MAX_TEXT + 1)).unwrap();
-        let told = read_file(&path).err().unwrap().to_string();
-        assert!(told.contains("1 MiB"), "{told}");
+        std::fs::write(&path, "#".repeat(MAX_TEXT_BYTES + 1)).unwrap();
+        let failure = read_file(&path).err().unwrap().to_string();
+        assert!(failure.contains("1 MiB"), "{failure}");
     }
 }

@@ -25,7 +25,7 @@ mod tests;
 pub use cell::{ConfigCell, Watched};
 pub use file::read_layers;
 pub use logic::error::{ConfigError, Invalid, SectionId};
-pub use logic::given::{LayerValues, Patch};
+pub use logic::layer_values::{LayerValues, Patch};
 pub use logic::location::{Layer, Origin};
 pub use logic::section::{AnyConfig, Schema, SectionDefinition, SectionDefinitions};
 pub use logic::snapshot::ConfigChange;

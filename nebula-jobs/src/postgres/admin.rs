@@ -9,7 +9,7 @@ use super::{PostgresStore, millis};
 use crate::JobId;
 use crate::admin::{Change, Job, JobCount, JobFilter, JobState, LogEntry, MAX_ROWS};
 use crate::error::JobsError;
-use crate::runner::logic::FAILING_AFTER;
+use crate::runner::logic::FAILING_THRESHOLD;
 use crate::store::{CANCELLED_BY_OPERATOR, CANCELLED_LEASE, StoredJob};
 
 const STATE: &str = "case
@@ -72,7 +72,7 @@ impl PostgresStore {
             from (
                 select method, failed, held, has_turn, max(lease) as lease, min(due) as due,
                     max(attempts) as attempts, max(refused_since) as refused_since, count(*) as jobs,
-                    count(*) filter (where name is not null and {failures} >= {FAILING_AFTER}) as failing
+                    count(*) filter (where name is not null and {failures} >= {FAILING_THRESHOLD}) as failing
                 from @.nebula_jobs
                 group by 1, 2, 3, 4, lease > now(), due <= now(), attempts > 0 or refused_since is not null
             ) as alike group by 1, 2 order by 1, 2 limit {MAX_ROWS}"#

@@ -6,13 +6,13 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::connection::Params;
-use super::{PostgresStore, millis, only};
+use super::{PostgresStore, millis, single_row};
 use crate::add::Priority;
 use crate::error::JobsError;
 use crate::runner::logic::{History, LEASE_MARGIN};
 use crate::schedule::{Rule, Schedule};
 use crate::store::{
-    AttemptResult, Claim, ClaimedJob, Head, LOCK_NOT_AVAILABLE, Renewal, Survey, Token,
+    AttemptResult, Claim, ClaimedJob, Head, LOCK_NOT_AVAILABLE, QueueHeads, Renewal, Token,
 };
 
 /// The row without a method says that some jobs with ordering keys have not been examined.
@@ -42,20 +42,20 @@ fn column<'a, R, T>(rows: &'a [R], value: impl Fn(&'a R) -> T) -> Vec<T> {
 }
 
 impl PostgresStore {
-    pub(crate) async fn survey(&self) -> Result<Survey, JobsError> {
-        let give_turns = self.qualify("select @.nebula_jobs_give_turns()");
+    pub(crate) async fn peek_heads(&self) -> Result<QueueHeads, JobsError> {
+        let order_by_key = self.qualify("select @.nebula_jobs_give_turns()");
         let heads = self.qualify(HEADS);
         // Two transactions in one round trip, so that the key-ordering lock is not held while rows
         // are sent to a runner that may not read them.
-        let (turns, rows) = tokio::join!(
+        let (ordered, rows) = tokio::join!(
             biased;
-            self.claims.query(&give_turns, &[]),
+            self.claims.query(&order_by_key, &[]),
             self.claims.query(&heads, &[]),
         );
         let rows = rows?;
         // Jobs without ordering keys must run even while the others cannot.
-        self.claims.record("order jobs by key", &turns);
-        if turns.is_err_and(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
+        self.claims.record("order jobs by key", &ordered);
+        if ordered.is_err_and(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
             tokio::time::sleep(crate::runner::RETRY_DELAY).await;
         }
         let head = |row: &Row| {
@@ -66,26 +66,26 @@ impl PostgresStore {
             })
         };
         let heads = Vec::from_iter(rows.iter().filter_map(head));
-        Ok(Survey { is_partial: heads.len() < rows.len(), heads })
+        Ok(QueueHeads { is_partial: heads.len() < rows.len(), heads })
     }
 
     pub(crate) async fn claim(&self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
         let quotas = claim.quotas;
-        let int = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
-        let mut sizes_and_flags = column(quotas, |it| int(it.jobs));
-        sizes_and_flags.extend(quotas.iter().map(|it| i32::from(it.is_mostly_refused)));
+        let to_i32 = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
+        let mut sizes_and_flags = column(quotas, |it| to_i32(it.jobs));
+        sizes_and_flags.extend(quotas.iter().map(|it| i32::from(it.is_mostly_rejected)));
         let params: &Params<'_> = &[
             (&column(quotas, |it| &*it.method), Type::TEXT_ARRAY),
             (&column(quotas, |it| it.priority as i16), Type::INT2_ARRAY),
             (&sizes_and_flags, Type::INT4_ARRAY),
-            (&column(quotas, |it| it.cluster_limit.map(int)), Type::INT4_ARRAY),
+            (&column(quotas, |it| it.cluster_limit.map(to_i32)), Type::INT4_ARRAY),
             (&(claim.quota_bytes as i64), Type::INT8),
             (&(claim.spare_weight as i32), Type::INT4),
             (&claim.seed, Type::INT8),
             (&claim.runner, Type::TEXT),
             (&millis(claim.lease), Type::INT8),
             (&millis(LEASE_MARGIN), Type::INT8),
-            (&millis(claim.first_backoff), Type::INT8),
+            (&millis(claim.initial_backoff), Type::INT8),
         ];
         let sql = "select * from @.nebula_jobs_claim($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
         Ok(self.claims.query(&self.qualify(sql), params).await?.iter().map(claimed_job).collect())
@@ -106,7 +106,7 @@ impl PostgresStore {
 
     pub(crate) async fn finish(
         &self,
-        lane: usize,
+        connection_index: usize,
         results: &[&AttemptResult],
     ) -> Result<usize, JobsError> {
         let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
@@ -121,17 +121,20 @@ impl PostgresStore {
             (&column(&others, |it| it.error.as_str()), Type::TEXT_ARRAY),
             (&column(&others, |it| it.verdict.backoff.map(millis)), Type::INT8_ARRAY),
             (&column(&others, |it| it.next_run), Type::TIMESTAMPTZ_ARRAY),
-            (&column(&others, |it| it.verdict.outcome.kept_lease().map(millis)), Type::INT8_ARRAY),
+            (
+                &column(&others, |it| it.verdict.outcome.retained_lease().map(millis)),
+                Type::INT8_ARRAY,
+            ),
             (&column(&others, |it| it.verdict.attempts as i32), Type::INT4_ARRAY),
             (&column(&others, |it| it.verdict.losses as i32), Type::INT4_ARRAY),
             (&column(&others, |it| it.verdict.failures as i32), Type::INT4_ARRAY),
             (&column(&others, |it| it.verdict.is_still_rejected()), Type::BOOL_ARRAY),
-            (&column(&others, |it| it.verdict.holds), Type::BOOL_ARRAY),
+            (&column(&others, |it| it.verdict.puts_on_hold), Type::BOOL_ARRAY),
         ];
         let sql = "select @.nebula_jobs_finish(
             $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
-        let rows = self.results[lane].query(&self.qualify(sql), params).await?;
-        Ok(only(&rows)?.get::<_, i32>(0).unsigned_abs() as usize)
+        let rows = self.results[connection_index].query(&self.qualify(sql), params).await?;
+        Ok(single_row(&rows)?.get::<_, i32>(0).unsigned_abs() as usize)
     }
 }
 
@@ -163,10 +166,10 @@ fn claimed_job(row: &Row) -> ClaimedJob {
             max_attempts: count(6),
             losses: count(7),
             failures: count(8),
-            refused_for: row.get::<_, Option<SystemTime>>(10).map(since).unwrap_or_default(),
+            rejected_for: row.get::<_, Option<SystemTime>>(10).map(since).unwrap_or_default(),
         },
         has_key: row.get(9),
-        late: since(row.get(11)),
+        overdue: since(row.get(11)),
         claimed,
         schedule: row.get::<_, Option<SystemTime>>(13).and_then(schedule),
     }

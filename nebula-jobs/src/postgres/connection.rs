@@ -29,10 +29,10 @@ use crate::migration::TIMEOUTS;
 /// Timeout for connecting, and for each statement.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection that the server has rejected shares another one, before it tries again.
-const SHARING_TIME: Duration = Duration::from_secs(30);
+const SESSION_SHARING_DURATION: Duration = Duration::from_secs(30);
 /// An index build may wait for a backup.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(86_400);
-const OPEN_ALL: &str = "open all database connections";
+const OPEN_ALL_ACTIVITY: &str = "open all database connections";
 
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
@@ -95,17 +95,19 @@ impl Database {
     pub(super) fn connection(self: &Arc<Self>) -> Connection {
         Connection {
             database: Arc::clone(self),
-            link: tokio::sync::Mutex::new(None),
+            handle: tokio::sync::Mutex::new(None),
             is_dedicated: false,
         }
     }
 
     /// Certificates and passwords are read for each connection, so that they can rotate.
     async fn open(&self) -> Result<Arc<Session>, String> {
-        let Target { place, .. } = &self.target;
+        let Target { endpoints, .. } = &self.target;
         let failed = |error: Error| match error.as_db_error() {
-            Some(refusal) => format!("{place} rejected the connection: {}", refusal.message()),
-            None => format!("{place}: {}", with_cause(&error)),
+            Some(rejection) => {
+                format!("{endpoints} rejected the connection: {}", rejection.message())
+            }
+            None => format!("{endpoints}: {}", with_cause(&error)),
         };
         let mut config = self.target.config.clone();
         let password = match &self.password {
@@ -137,7 +139,7 @@ impl Database {
     }
 
     /// Lets other connections borrow the session.
-    fn offer(&self, session: &Arc<Session>) {
+    fn share_session(&self, session: &Arc<Session>) {
         let mut sessions = self.sessions.lock();
         sessions.retain(|session| session.strong_count() > 0);
         sessions.push(Arc::downgrade(session));
@@ -157,7 +159,8 @@ impl Database {
     /// The open session that the fewest connections use.
     fn least_used_session(&self) -> Option<Arc<Session>> {
         let sessions = self.sessions.lock();
-        let open = sessions.iter().filter_map(Weak::upgrade).filter(|it| !it.client.is_closed());
+        let open =
+            sessions.iter().filter_map(Weak::upgrade).filter(|session| !session.client.is_closed());
         open.min_by_key(Arc::strong_count)
     }
 }
@@ -192,9 +195,9 @@ impl Session {
             client.query_typed(sql, params),
             client.batch_execute("commit"),
         ));
-        let (begun, rows, committed) = poll_fn(|task| {
+        let (begun, rows, committed) = poll_fn(|cx| {
             let _sending = self.sending.lock();
-            transaction.as_mut().poll(task)
+            transaction.as_mut().poll(cx)
         })
         .await;
         let rows = begun.and(rows)?;
@@ -202,7 +205,7 @@ impl Session {
     }
 }
 
-struct Link {
+struct SessionHandle {
     session: Arc<Session>,
     /// Set if the session is borrowed from another connection.
     shared_until: Option<Instant>,
@@ -211,7 +214,7 @@ struct Link {
 /// A single connection. Concurrent statements are pipelined.
 pub(super) struct Connection {
     database: Arc<Database>,
-    link: tokio::sync::Mutex<Option<Link>>,
+    handle: tokio::sync::Mutex<Option<SessionHandle>>,
     is_dedicated: bool,
 }
 
@@ -236,14 +239,18 @@ impl Connection {
         extra_time: Duration,
     ) -> Result<Vec<Row>, JobsError> {
         let session = self.session().await?;
-        self.finish(&session, session.query(sql, params).boxed(), extra_time).await
+        self.await_statement(&session, session.query(sql, params).boxed(), extra_time).await
     }
 
     /// Runs several statements in one transaction. No other statement may be in flight.
     pub(super) async fn script(&self, sql: &str) -> Result<(), JobsError> {
         let session = self.session().await?;
-        self.finish(&session, session.client.batch_execute(sql).boxed(), 5 * OPERATION_TIMEOUT)
-            .await
+        self.await_statement(
+            &session,
+            session.client.batch_execute(sql).boxed(),
+            5 * OPERATION_TIMEOUT,
+        )
+        .await
     }
 
     /// Runs a statement that is not allowed in a transaction, where `set local` could lift the
@@ -258,14 +265,14 @@ impl Connection {
                 return client.batch_execute(sql).await;
             }
             // The sleep lets the rest of the pipeline reach the pooler.
-            let lift = format!(
+            let disable = format!(
                 "select set_config(name, '0', false) from {TIMEOUTS}; select pg_sleep(0.1)"
             );
             let reset = format!("select set_config(name, null, false) from {TIMEOUTS}");
-            let pipeline = [&lift, sql, &reset].map(|sql| client.batch_execute(sql));
+            let pipeline = [&disable, sql, &reset].map(|sql| client.batch_execute(sql));
             futures_util::future::join_all(pipeline).await.into_iter().collect()
         };
-        self.finish(&session, run.boxed(), INDEX_TIMEOUT).await
+        self.await_statement(&session, run.boxed(), INDEX_TIMEOUT).await
     }
 
     /// Records the result of an activity whose error is not returned to a caller.
@@ -280,44 +287,50 @@ impl Connection {
 
     async fn session(&self) -> Result<Arc<Session>, JobsError> {
         let open = async {
-            let mut link = self.link.lock().await;
-            if let Some(Link { session, shared_until }) = &*link
+            let mut handle = self.handle.lock().await;
+            if let Some(SessionHandle { session, shared_until }) = &*handle
                 && !session.client.is_closed()
                 && shared_until.is_none_or(|until| Instant::now() < until)
             {
                 return Ok(Arc::clone(session));
             }
-            Ok(Arc::clone(&link.insert(self.reconnect().boxed().await?).session))
+            Ok(Arc::clone(&handle.insert(self.reconnect().boxed().await?).session))
         };
         let opened = timeout(OPERATION_TIMEOUT, open).await.unwrap_or_else(|_| {
-            Err(format!("{}: timed out after {OPERATION_TIMEOUT:?}", self.database.target.place))
+            Err(format!(
+                "{}: timed out after {OPERATION_TIMEOUT:?}",
+                self.database.target.endpoints
+            ))
         });
         opened.map_err(JobsError::Unreachable).inspect_err(|_| self.count_error())
     }
 
     /// If the server allows no further connection, for example because of the role's connection
     /// limit, shares one that is open.
-    async fn reconnect(&self) -> Result<Link, String> {
+    async fn reconnect(&self) -> Result<SessionHandle, String> {
         let opened = self.database.open().await;
         if self.is_dedicated {
-            return opened.map(|session| Link { session, shared_until: None });
+            return opened.map(|session| SessionHandle { session, shared_until: None });
         }
-        let link = match &opened {
+        let handle = match &opened {
             Ok(session) => {
-                self.database.offer(session);
-                Link { session: Arc::clone(session), shared_until: None }
+                self.database.share_session(session);
+                SessionHandle { session: Arc::clone(session), shared_until: None }
             }
             Err(error) => {
                 let session = self.database.least_used_session().ok_or_else(|| error.clone())?;
                 self.count_error();
-                Link { session, shared_until: Some(Instant::now() + SHARING_TIME) }
+                SessionHandle {
+                    session,
+                    shared_until: Some(Instant::now() + SESSION_SHARING_DURATION),
+                }
             }
         };
-        self.record(OPEN_ALL, &opened);
-        Ok(link)
+        self.record(OPEN_ALL_ACTIVITY, &opened);
+        Ok(handle)
     }
 
-    async fn finish<T>(
+    async fn await_statement<T>(
         &self,
         session: &Arc<Session>,
         statement: BoxFuture<'_, Result<T, Error>>,
@@ -325,7 +338,7 @@ impl Connection {
     ) -> Result<T, JobsError> {
         let limit = OPERATION_TIMEOUT + extra_time;
         let error = match timeout(limit, statement).await {
-            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Ok(output)) => return Ok(output),
             Ok(Err(error)) => JobsError::from_statement_error(&error),
             Err(_) => {
                 // Cancel the statement: if it is blocked on a lock, it would otherwise tie up its
@@ -344,7 +357,7 @@ impl Connection {
             if outdated.iter().all(|state| state.code() != code));
         if !is_usable {
             session.io.abort();
-            self.link.lock().await.take_if(|link| Arc::ptr_eq(&link.session, session));
+            self.handle.lock().await.take_if(|handle| Arc::ptr_eq(&handle.session, session));
         }
         Err(error)
     }

@@ -10,9 +10,9 @@ use crate::JobId;
 use crate::error::JobsError;
 use crate::store::{Inserted, NewJob, TransactionId};
 
-const PLAIN: &str =
+const INSERT_SQL: &str =
     "select *, true from @.nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8) order by id";
-const UNIQUE: &str =
+const INSERT_UNIQUE_SQL: &str =
     "select * from @.nebula_jobs_add_unique($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
 
 /// The statement and its parameters: one array per column.
@@ -32,22 +32,26 @@ pub(crate) struct Insert<'a> {
 struct UniqueKeys<'a> {
     keys: Vec<Option<&'a str>>,
     windows_ms: Vec<i64>,
-    wait_ms: Option<i32>,
+    lock_timeout_ms: Option<i32>,
 }
 
 impl<'a> Insert<'a> {
-    /// `wait` limits the wait for a unique key that an open transaction holds.
-    pub(crate) fn new(store: &PostgresStore, jobs: &[&'a NewJob], wait: Option<Duration>) -> Self {
+    /// `lock_timeout` limits the wait for a unique key that an open transaction holds.
+    pub(crate) fn new(
+        store: &PostgresStore,
+        jobs: &[&'a NewJob],
+        lock_timeout: Option<Duration>,
+    ) -> Self {
         let all = || jobs.iter().copied();
         let unique = all().any(|job| job.unique_key.is_some()).then(|| UniqueKeys {
             keys: all().map(|job| job.unique_key.as_deref()).collect(),
             windows_ms: all().map(|job| millis(job.unique_for)).collect(),
-            wait_ms: wait.map(|wait| millis(wait) as i32),
+            lock_timeout_ms: lock_timeout.map(|lock_timeout| millis(lock_timeout) as i32),
         });
         let since_epoch =
             |at: SystemTime| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
         Self {
-            sql: store.qualify(if unique.is_some() { UNIQUE } else { PLAIN }),
+            sql: store.qualify(if unique.is_some() { INSERT_UNIQUE_SQL } else { INSERT_SQL }),
             method: all().map(|job| job.method.as_str()).collect(),
             call: all().map(|job| job.call.as_slice()).collect(),
             timeout_ms: all().map(|job| millis(job.timeout)).collect(),
@@ -74,7 +78,7 @@ impl<'a> Insert<'a> {
         if let Some(unique) = &self.unique {
             params.push((&unique.keys, Type::TEXT_ARRAY));
             params.push((&unique.windows_ms, Type::INT8_ARRAY));
-            params.push((&unique.wait_ms, Type::INT4));
+            params.push((&unique.lock_timeout_ms, Type::INT4));
         }
         params
     }
@@ -104,7 +108,7 @@ impl<'a> Insert<'a> {
             .bind(self.at_ms)
             .bind(self.after_ms);
         if let Some(unique) = self.unique {
-            query = query.bind(unique.keys).bind(unique.windows_ms).bind(unique.wait_ms);
+            query = query.bind(unique.keys).bind(unique.windows_ms).bind(unique.lock_timeout_ms);
         }
         Ok(collect(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
     }

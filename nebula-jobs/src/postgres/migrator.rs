@@ -14,7 +14,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::connection::Connection;
-use super::only;
+use super::single_row;
 use crate::error::JobsError;
 use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_COLUMNS, INDEX_STEP};
 use crate::migration::{CURRENT_FORMAT, Mode, step};
@@ -63,20 +63,21 @@ impl Migrator {
         schema: &str,
     ) -> Result<Self, JobsError> {
         let stage = Mutex::new(Stage::Unusable);
-        let this = Self { schema: schema.to_owned(), connection, stage, status: Mutex::default() };
+        let migrator =
+            Self { schema: schema.to_owned(), connection, stage, status: Mutex::default() };
         let mut applied = None;
         loop {
-            let Progress { stage, next, is_owner } = this.progress().await?;
+            let Progress { stage, next, is_owner } = migrator.progress().await?;
             let mode = match next {
                 None => {
-                    this.report(None);
-                    return Ok(this);
+                    migrator.report(None);
+                    return Ok(migrator);
                 }
                 Some(Step::Prepare) if applied.is_some() && stage == Stage::Unusable => {
-                    let text = format!(
+                    let message = format!(
                         "the jobs table in schema `{schema}` is incomplete after its migration"
                     );
-                    return Err(JobsError::Invalid(text));
+                    return Err(JobsError::Invalid(message));
                 }
                 Some(Step::Prepare)
                     if is_owner && applied.is_none() || stage == Stage::Unusable =>
@@ -85,11 +86,11 @@ impl Migrator {
                 }
                 Some(Step::AddColumns) if is_owner && applied != Some(Mode::Try) => Mode::Try,
                 Some(_) => {
-                    this.report(Some(this.activity(is_owner).await));
-                    return Ok(this);
+                    migrator.report(Some(migrator.activity(is_owner).await));
+                    return Ok(migrator);
                 }
             };
-            let Err(error) = this.apply(&this.connection, mode).await else {
+            let Err(error) = migrator.apply(&migrator.connection, mode).await else {
                 applied = Some(mode);
                 continue;
             };
@@ -98,19 +99,19 @@ impl Migrator {
             if !must_wait && stage == Stage::Unusable {
                 return Err(error);
             }
-            this.report(Some(Err(error)));
+            migrator.report(Some(Err(error)));
             if !must_wait {
-                return Ok(this);
+                return Ok(migrator);
             }
         }
     }
 
     /// Returns once this or another session has completed the migration.
     pub(super) async fn finish(&self) {
-        let own = self.connection.dedicated();
+        let dedicated = self.connection.dedicated();
         let mut backoff = Backoff::new(2 * POLL_INTERVAL, MAX_BACKOFF);
         while self.status.lock().is_some() {
-            let mut advancing = pin!(self.advance(&own));
+            let mut advancing = pin!(self.advance(&dedicated));
             let result = loop {
                 match timeout(POLL_INTERVAL, &mut advancing).await {
                     Ok(result) => break result,
@@ -130,7 +131,7 @@ impl Migrator {
     }
 
     /// Attempts the next step, and returns how long to wait.
-    async fn advance(&self, own: &Connection) -> Result<Duration, JobsError> {
+    async fn advance(&self, dedicated: &Connection) -> Result<Duration, JobsError> {
         let Progress { stage, next, is_owner } = self.progress().await?;
         match next {
             None => {
@@ -139,11 +140,11 @@ impl Migrator {
             }
             // A table that is dropped under a running node is not created again.
             Some(_) if !is_owner => {}
-            Some(Step::Prepare) => self.apply(own, Mode::Prepare).await?,
-            Some(Step::AddColumns) => self.apply(own, Mode::Try).await?,
+            Some(Step::Prepare) => self.apply(dedicated, Mode::Prepare).await?,
+            Some(Step::AddColumns) => self.apply(dedicated, Mode::Try).await?,
             Some(Step::Index(sql)) => {
-                if self.may_change_index(own, &sql).await? {
-                    own.without_timeouts(&sql).await?;
+                if self.may_change_index(dedicated, &sql).await? {
+                    dedicated.without_timeouts(&sql).await?;
                     return Ok(Duration::ZERO);
                 }
             }
@@ -156,7 +157,11 @@ impl Migrator {
     /// Two concurrent builds would deadlock, and a pooler rules out a session lock. So nodes decide
     /// one at a time, and each first gives its predecessor time to start. If that was too short, a
     /// statement fails and is retried.
-    async fn may_change_index(&self, own: &Connection, statement: &str) -> Result<bool, JobsError> {
+    async fn may_change_index(
+        &self,
+        dedicated: &Connection,
+        statement: &str,
+    ) -> Result<bool, JobsError> {
         let maintainers = catalog::maintainers();
         let sql = format!(
             "select case when exists ({maintainers}) then false
@@ -165,7 +170,8 @@ impl Migrator {
                     where name = 'statement_timeout'))) is not null then not exists ({maintainers}) end
             from concat($1) as target"
         );
-        let is_free: bool = only(&own.query(&sql, &[(&self.schema, Type::TEXT)]).await?)?.get(0);
+        let is_free: bool =
+            single_row(&dedicated.query(&sql, &[(&self.schema, Type::TEXT)]).await?)?.get(0);
         Ok(is_free
             && matches!(self.progress().await?.next, Some(Step::Index(next)) if next == statement))
     }
@@ -187,9 +193,11 @@ impl Migrator {
         })
     }
 
-    fn rejection(&self, code: &str, why: &str) -> JobsError {
-        let mut message =
-            format!("cannot create or migrate the jobs table in schema `{}`: {why}", self.schema);
+    fn rejection(&self, code: &str, reason: &str) -> JobsError {
+        let mut message = format!(
+            "cannot create or migrate the jobs table in schema `{}`: {reason}",
+            self.schema
+        );
         if code == SqlState::INSUFFICIENT_PRIVILEGE.code() {
             message +=
                 "; the owner of the schema can run the SQL that `nebula jobs migration` prints";
@@ -209,39 +217,39 @@ impl Migrator {
             catalog::is_current()
         );
         let rows = self.connection.query(&sql, &[(schema, Type::TEXT)]).await?;
-        let row = only(&rows)?;
-        let fact = |name: &str| row.get::<_, bool>(name);
-        let version: i32 = if fact("has_formats") {
+        let row = single_row(&rows)?;
+        let flag = |name: &str| row.get::<_, bool>(name);
+        let version: i32 = if flag("has_formats") {
             let sql = format!("select coalesce(max(version), 0) from {schema}.nebula_jobs_format");
-            only(&self.connection.query(&sql, &[]).await?)?.get(0)
+            single_row(&self.connection.query(&sql, &[]).await?)?.get(0)
         } else {
             0
         };
-        let stage = match (version, fact("has_functions"), fact("has_columns")) {
+        let stage = match (version, flag("has_functions"), flag("has_columns")) {
             _ if version > CURRENT_FORMAT => Stage::Full,
             (1.., true, true) => Stage::Full,
             (1.., true, false) => Stage::Interim,
             // The functions of format 1 look for the table on their caller's path.
-            (1.., false, false) if fact("is_on_path") => Stage::AddOnly,
+            (1.., false, false) if flag("is_on_path") => Stage::AddOnly,
             _ => Stage::Unusable,
         };
         let next = match stage {
             _ if version > CURRENT_FORMAT => None,
-            Stage::Interim if fact("is_current") => Some(Step::AddColumns),
-            Stage::Full if fact("is_current") && version == CURRENT_FORMAT => {
+            Stage::Interim if flag("is_current") => Some(Step::AddColumns),
+            Stage::Full if flag("is_current") && version == CURRENT_FORMAT => {
                 row.get::<_, Option<String>>("index_step").map(Step::Index)
             }
             _ => Some(Step::Prepare),
         };
         *self.stage.lock() = stage;
-        Ok(Progress { stage, next, is_owner: fact("is_owner") })
+        Ok(Progress { stage, next, is_owner: flag("is_owner") })
     }
 
     async fn activity(&self, is_owner: bool) -> Result<String, JobsError> {
         let sql = format!("select {} from concat($1) as target", catalog::blocker());
         let rows = self.connection.query(&sql, &[(&self.schema, Type::TEXT)]).await?;
         let stage = *self.stage.lock();
-        Ok(match only(&rows)?.get::<_, Option<&str>>(0) {
+        Ok(match single_row(&rows)?.get::<_, Option<&str>>(0) {
             Some(blocker) if stage >= Stage::Interim => format!("waiting for {blocker}"),
             _ if !is_owner => {
                 "waiting for the table's owner, who can run `nebula jobs migration --online`".into()

@@ -28,7 +28,7 @@ use self::migrator::{Migrator, Stage};
 pub(crate) use self::password::PasswordSource;
 pub(crate) use self::schema::Table;
 use crate::JobId;
-use crate::add::MAX_TIME;
+use crate::add::MAX_DURATION;
 use crate::error::JobsError;
 use crate::schedule::{Rescheduled, Rule};
 use crate::store::{InsertKind, Inserted, NewJob, TransactionId};
@@ -53,7 +53,7 @@ pub(crate) struct PostgresStore {
 }
 
 fn millis(time: Duration) -> i64 {
-    time.min(MAX_TIME).as_millis() as i64
+    time.min(MAX_DURATION).as_millis() as i64
 }
 
 impl PostgresStore {
@@ -114,12 +114,12 @@ impl PostgresStore {
     ) -> Result<Vec<Inserted>, JobsError> {
         // While a statement waits for a unique key, the others on its connection wait too. A batch
         // waits long enough for the commit of another node's batch.
-        let (connection, wait_ms) = match kind {
+        let (connection, lock_timeout_ms) = match kind {
             InsertKind::Batch => (&*self.inserts, 10),
             InsertKind::Isolated | InsertKind::Retry => (&*self.inserts, 1),
             InsertKind::Bulk => (&self.bulk_inserts, 50),
         };
-        let insert = Insert::new(self, jobs, Some(Duration::from_millis(wait_ms)));
+        let insert = Insert::new(self, jobs, Some(Duration::from_millis(lock_timeout_ms)));
         let extra_time = INSERT_TIME_PER_JOB * jobs.len() as u32;
         let rows = connection.slow_query(&insert.sql, &insert.params(), extra_time).await?;
         Ok(insert::read(&rows).0)
@@ -142,7 +142,7 @@ impl PostgresStore {
         // The clock is read after the row, so the origin of a job that is new is not in the future.
         let sql = "select clock_timestamp(), (select origin from @.nebula_jobs where name = $1)";
         let rows = self.admin_query(sql, &[(&name, Type::TEXT)]).await?;
-        only(&rows).map(|row| (row.get(0), row.get(1)))
+        single_row(&rows).map(|row| (row.get(0), row.get(1)))
     }
 
     pub(crate) async fn upsert(
@@ -151,16 +151,16 @@ impl PostgresStore {
         job: &NewJob,
         Rescheduled { schedule, first, next }: &Rescheduled,
     ) -> Result<JobId, JobsError> {
-        let (is_same, columns, values, updates);
+        let (is_same_schedule, columns, values, updates);
         if self.has_columns().await? {
-            is_same = "(j.period_ms, j.cron, j.time_zone, j.origin) is not distinct from ($7, $8, $9, $10)";
+            is_same_schedule = "(j.period_ms, j.cron, j.time_zone, j.origin) is not distinct from ($7, $8, $9, $10)";
             columns = "cron, time_zone,";
             values = "$8, $9,";
             updates = format!(
-                "cron = $8, time_zone = $9, next_run = case when {is_same} then j.next_run else $12 end,"
+                "cron = $8, time_zone = $9, next_run = case when {is_same_schedule} then j.next_run else $12 end,"
             );
         } else {
-            is_same = "(j.period_ms, j.origin) is not distinct from ($7, $10)";
+            is_same_schedule = "(j.period_ms, j.origin) is not distinct from ($7, $10)";
             (columns, values, updates) = Default::default();
         }
         let sql = format!(
@@ -172,7 +172,7 @@ impl PostgresStore {
                 period_ms = $7, {updates} origin = $10,
                 attempts = case when j.token is null then least(j.attempts, $5 - 1) else j.attempts end,
                 due = case
-                    when {is_same} or j.token is not null or greatest(j.due, $10) <= now() then j.due
+                    when {is_same_schedule} or j.token is not null or greatest(j.due, $10) <= now() then j.due
                     else greatest(j.lease, $12)
                 end
             returning id"
@@ -195,7 +195,7 @@ impl PostgresStore {
             (first, Type::TIMESTAMPTZ),
             (next, Type::TIMESTAMPTZ),
         ];
-        only(&self.admin_query(&sql, params).await?).map(|row| row.get(0))
+        single_row(&self.admin_query(&sql, params).await?).map(|row| row.get(0))
     }
 
     pub(crate) async fn remove_recurring(&self, name: &str) -> Result<bool, JobsError> {
@@ -219,6 +219,6 @@ impl PostgresStore {
     }
 }
 
-fn only(rows: &[Row]) -> Result<&Row, JobsError> {
+fn single_row(rows: &[Row]) -> Result<&Row, JobsError> {
     rows.first().ok_or_else(|| JobsError::Unconfirmed("the statement returned no row".into()))
 }

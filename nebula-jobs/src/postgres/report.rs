@@ -9,7 +9,7 @@ use nebula::NodeId;
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
 
-use super::{PostgresStore, only};
+use super::{PostgresStore, single_row};
 use crate::error::JobsError;
 use crate::jobs::Queue;
 use crate::tables::{JobTables, TableReport};
@@ -63,8 +63,8 @@ impl PostgresStore {
         let mut reports = Vec::new();
         let mut has_jobs = Err("the database did not respond in time".to_owned());
         let read = async {
-            let own = self.inspect(&self.schema).await;
-            has_jobs = own.map_err(|error| error.to_string()).and_then(|own| own.has_jobs);
+            let report = self.inspect(&self.schema).await;
+            has_jobs = report.map_err(|error| error.to_string()).and_then(|report| report.has_jobs);
             for row in self.admin.query(OTHER_SCHEMAS, &[(&self.schema, Type::TEXT)]).await? {
                 reports.push(self.inspect(row.get(0)).await?);
             }
@@ -89,7 +89,7 @@ impl PostgresStore {
                 max(id) is not null from {schema}.nebula_jobs"
         );
         let rows = self.admin.query(&sql, &[]).await?;
-        only(&rows).map(|row| TableReport {
+        single_row(&rows).map(|row| TableReport {
             queue: None,
             identity: row.get(0),
             location: format!("{}.{schema}", self.database),

@@ -4,7 +4,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::connection::Connection;
-use super::only;
+use super::single_row;
 use crate::error::JobsError;
 use crate::migration::CURRENT_FORMAT;
 use crate::migration::catalog::IS_INHERITED;
@@ -29,13 +29,13 @@ pub(super) async fn choose(
             current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')
         from (select to_regnamespace(quote_ident(coalesce($1, current_schema())))::text as target) as it";
     let rows = connection.query(sql, &[(&chosen, Type::TEXT)]).await?;
-    let row = only(&rows)?;
+    let row = single_row(&rows)?;
     let has_formats: bool = row.get(1);
     // A job key or error message that the database cannot encode would fail the statement for the
     // whole batch. `SQL_ASCII` accepts all bytes.
     if !row.get::<_, bool>(3) {
-        let text = "the database encoding must be UTF8 for background jobs";
-        return Err(JobsError::Invalid(text.into()));
+        let message = "the database encoding must be UTF8 for background jobs";
+        return Err(JobsError::Invalid(message.into()));
     }
     let schema: &str = row.get::<_, Option<_>>(0).ok_or_else(|| {
         JobsError::Invalid(match chosen {
@@ -63,7 +63,7 @@ async fn check_other_schema(
     let sql = format!("select {IS_INHERITED} from {other}.nebula_jobs_format");
     let is_inherited: bool = match connection.query(&sql, &[]).await {
         Err(error) if error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code()) => return Ok(()),
-        rows => only(&rows?)?.get(0),
+        rows => single_row(&rows?)?.get(0),
     };
     if is_inherited {
         return Err(JobsError::Invalid(format!(
@@ -87,7 +87,7 @@ pub(super) async fn read(connection: &Connection, schema: &str) -> Result<Table,
         from {schema}.nebula_jobs_format order by version limit 1"
     );
     let rows = connection.query(&sql, &[]).await?;
-    let row = only(&rows)?;
+    let row = single_row(&rows)?;
     match row.get(2) {
         ..=CURRENT_FORMAT => Ok(Table { database: row.get(0), identity: row.get(1) }),
         needs => Err(JobsError::LaterFormat(needs)),

@@ -14,7 +14,7 @@ const HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Idle time before a TCP keepalive, unless the URL sets `keepalives_idle`. Firewalls drop idle
 /// connections long before the driver's default of two hours, and a lease would expire while its
 /// renewal hangs.
-const KEEPALIVE: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const DEFAULT_HOSTS: &str = if cfg!(unix) { "/var/run/postgresql,/tmp" } else { "localhost" };
 
 /// Where and how to connect.
@@ -25,7 +25,7 @@ pub(super) struct Target {
     #[cfg_attr(not(feature = "tls"), allow(dead_code))]
     pub(super) tls: Option<TlsSettings>,
     /// The hosts and ports, for error messages.
-    pub(super) place: String,
+    pub(super) endpoints: String,
     password_file: Option<PathBuf>,
 }
 
@@ -34,13 +34,13 @@ pub(super) struct Target {
 pub(super) struct TlsSettings {
     /// `None` if the server's certificate is not verified.
     pub(super) roots: Option<Roots>,
-    pub(super) checks_name: bool,
+    pub(super) verifies_hostname: bool,
     pub(super) revocations: Option<PathBuf>,
     /// The files of the client's certificate and key.
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) allows_tls12: bool,
     pub(super) allows_tls13: bool,
-    pub(super) sends_name: bool,
+    pub(super) enable_sni: bool,
 }
 
 #[cfg_attr(not(feature = "tls"), allow(dead_code))]
@@ -50,9 +50,9 @@ pub(super) enum Roots {
 }
 
 /// The parameters that have not been used yet.
-struct Unused(Parameters);
+struct RemainingParams(Parameters);
 
-impl Unused {
+impl RemainingParams {
     fn take(&mut self, name: &str) -> Option<String> {
         self.0.remove(name).map(|value| String::from_utf8_lossy(&value).into_owned())
     }
@@ -66,41 +66,43 @@ impl Target {
         has_connector: bool,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
-        let mut given = url::parse(text)?;
-        let has_host = given.contains_key("host") || given.contains_key("hostaddr");
+        let mut params = url::parse(text)?;
+        let has_host = params.contains_key("host") || params.contains_key("hostaddr");
         for (name, source) in PARAMETERS.iter().filter(|(_, source)| !source.is_empty()) {
             if (!has_host || name.starts_with("pass"))
                 && let Some(value) = variable(source).filter(|value| !value.is_empty())
             {
-                given.entry(name).or_insert(value.into_bytes());
+                params.entry(name).or_insert(value.into_bytes());
             }
         }
-        let mut given = Unused(given);
+        let mut params = RemainingParams(params);
         let home = variable("HOME").map(PathBuf::from);
-        let password = given.0.remove("password");
-        let password_file = given.take("passfile").map(PathBuf::from);
+        let password = params.0.remove("password");
+        let password_file = params.take("passfile").map(PathBuf::from);
         let password_file = password_file.or_else(|| Some(home.as_ref()?.join(".pgpass")));
 
-        if !given.0.contains_key("host") {
+        if !params.0.contains_key("host") {
             // The driver needs a host name for TLS.
-            let hosts = given.0.get("hostaddr").cloned().unwrap_or(DEFAULT_HOSTS.into());
-            given.0.insert("host", hosts);
+            let hosts = params.0.get("hostaddr").cloned().unwrap_or(DEFAULT_HOSTS.into());
+            params.0.insert("host", hosts);
         }
-        let hosts = String::from_utf8_lossy(&given.0["host"]).into_owned();
+        let hosts = String::from_utf8_lossy(&params.0["host"]).into_owned();
         let is_local =
-            !given.0.contains_key("hostaddr") && hosts.split(',').all(|it| it.starts_with('/'));
-        let (mode, fallback, tls) = security(&mut given, is_local, has_connector, home.as_deref())?;
-        let role = server_role(given.take("target_session_attrs"), hosts.contains(','))?;
+            !params.0.contains_key("hostaddr") && hosts.split(',').all(|it| it.starts_with('/'));
+        let (mode, fallback, tls) =
+            tls_options(&mut params, is_local, has_connector, home.as_deref())?;
+        let role = server_role(params.take("target_session_attrs"), hosts.contains(','))?;
 
-        let mut config = driver_config(given)?;
+        let mut config = driver_config(params)?;
         config.ssl_mode(mode).target_session_attrs(role);
         let password_file = password_file.filter(|_| password.is_none());
         if let Some(password) = password {
             config.password(password);
         }
         // If a password contains `@`, its rest is parsed as the host.
-        let place = if hosts.contains('@') { "the server".into() } else { format_hosts(&config) };
-        Ok(Self { config, fallback, tls, place, password_file })
+        let endpoints =
+            if hosts.contains('@') { "the server".into() } else { format_hosts(&config) };
+        Ok(Self { config, fallback, tls, endpoints, password_file })
     }
 
     /// As in libpq, a file that cannot be read is skipped, because the server may need no password.
@@ -117,9 +119,12 @@ impl Target {
 }
 
 /// Among several hosts, the queue needs the one that accepts writes.
-fn server_role(wanted: Option<String>, has_choice: bool) -> Result<TargetSessionAttrs, String> {
-    match wanted.as_deref() {
-        None | Some("any" | "prefer-standby") if !has_choice => Ok(TargetSessionAttrs::Any),
+fn server_role(
+    requested: Option<String>,
+    has_several_hosts: bool,
+) -> Result<TargetSessionAttrs, String> {
+    match requested.as_deref() {
+        None | Some("any" | "prefer-standby") if !has_several_hosts => Ok(TargetSessionAttrs::Any),
         None | Some("any" | "prefer-standby" | "primary" | "read-write") => {
             Ok(TargetSessionAttrs::ReadWrite)
         }
@@ -129,22 +134,22 @@ fn server_role(wanted: Option<String>, has_choice: bool) -> Result<TargetSession
 }
 
 /// Returns the modes of the first and the second try, and the settings of the built-in TLS.
-fn security(
-    given: &mut Unused,
+fn tls_options(
+    params: &mut RemainingParams,
     is_local: bool,
     has_connector: bool,
     home: Option<&Path>,
 ) -> Result<(SslMode, Option<SslMode>, Option<TlsSettings>), String> {
     let [root, revocations, certificate, key] =
-        ["sslrootcert", "sslcrl", "sslcert", "sslkey"].map(|name| given.take(name));
-    let names_files = [&root, &revocations, &certificate, &key].iter().any(|it| it.is_some());
+        ["sslrootcert", "sslcrl", "sslcert", "sslkey"].map(|name| params.take(name));
+    let has_tls_files = [&root, &revocations, &certificate, &key].iter().any(|it| it.is_some());
     let is_system = root.as_deref() == Some("system");
-    let implied = match given.take("ssl").as_deref() {
+    let implied = match params.take("ssl").as_deref() {
         _ if is_system => "verify-full",
         Some("true") => "require",
         _ => "prefer",
     };
-    let name = given.take("sslmode").unwrap_or_else(|| implied.into());
+    let name = params.take("sslmode").unwrap_or_else(|| implied.into());
     let (mode, fallback) = match name.as_str() {
         "disable" => (SslMode::Disable, None),
         "allow" => (SslMode::Disable, Some(SslMode::Require)),
@@ -156,21 +161,21 @@ fn security(
                 .into());
         }
     };
-    let mut version = |name, default: &str| match given.take(name).map(|it| it.to_lowercase()) {
+    let mut version = |name, default: &str| match params.take(name).map(|it| it.to_lowercase()) {
         None => Ok(default.to_owned()),
         Some(it) if ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(&&*it) => Ok(it),
         Some(_) => Err(format!("invalid `{name}`; use `TLSv1.2` or `TLSv1.3`")),
     };
     let versions = version("ssl_min_protocol_version", "tlsv1.2")?
         ..=version("ssl_max_protocol_version", "tlsv1.3")?;
-    let sends_name = given.take("sslsni").as_deref() != Some("0");
+    let enable_sni = params.take("sslsni").as_deref() != Some("0");
 
     // As in libpq, a Unix socket is never encrypted.
     if is_local || name == "disable" {
         return Ok((SslMode::Disable, None, None));
     }
     if has_connector {
-        if names_files {
+        if has_tls_files {
             return Err("`sslrootcert`, `sslcrl`, `sslcert` and `sslkey` do not apply to the \
                         connector of `.tls(..)`; remove them, or use the feature `tls` instead"
                 .into());
@@ -188,18 +193,18 @@ fn security(
         return Ok((SslMode::Disable, None, None));
     }
 
-    let file = |given: Option<String>, default: &str| {
+    let file = |path: Option<String>, default: &str| {
         let default = || Some(home?.join(".postgresql").join(default)).filter(|it| it.is_file());
-        given.map(PathBuf::from).or_else(default)
+        path.map(PathBuf::from).or_else(default)
     };
-    let checks_name = name == "verify-full";
+    let verifies_hostname = name == "verify-full";
     let roots = match file(root, "root.crt") {
         // Anyone can get a certificate from a public authority, so the name must be checked.
-        Some(_) if is_system && !checks_name => {
+        Some(_) if is_system && !verifies_hostname => {
             return Err("`sslrootcert=system` needs `sslmode=verify-full`".into());
         }
         Some(path) if !is_system => Some(Roots::File(path)),
-        _ if checks_name => Some(Roots::System),
+        _ if verifies_hostname => Some(Roots::System),
         _ if name == "verify-ca" => return Err("`sslmode=verify-ca` needs `sslrootcert`".into()),
         _ => None,
     };
@@ -209,21 +214,21 @@ fn security(
     };
     let settings = TlsSettings {
         roots,
-        checks_name,
+        verifies_hostname,
         revocations: file(revocations, "root.crl"),
         identity,
         allows_tls12: versions.contains(&"tlsv1.2".to_owned()),
         allows_tls13: versions.contains(&"tlsv1.3".to_owned()),
-        sends_name,
+        enable_sni,
     };
     Ok((mode, fallback, Some(settings)))
 }
 
 /// Passes the remaining parameters to the driver, which validates their values.
-fn driver_config(mut given: Unused) -> Result<Config, String> {
-    let application = given.take("fallback_application_name");
+fn driver_config(mut params: RemainingParams) -> Result<Config, String> {
+    let application = params.take("fallback_application_name");
     let mut pairs = String::new();
-    for (name, value) in given.0 {
+    for (name, value) in params.0 {
         let value = String::from_utf8(value).map_err(|_| format!("`{name}` must be UTF-8"))?;
         let name = match name {
             "keepalives_count" => "keepalives_retries",
@@ -251,7 +256,7 @@ fn driver_config(mut given: Unused) -> Result<Config, String> {
         config.connect_timeout(HOST_CONNECT_TIMEOUT);
     }
     if config.get_keepalives_idle() == Config::new().get_keepalives_idle() {
-        config.keepalives_idle(KEEPALIVE);
+        config.keepalives_idle(KEEPALIVE_IDLE);
     }
     if config.get_application_name().is_none() {
         config.application_name(application.as_deref().unwrap_or("nebula-jobs"));
@@ -323,9 +328,13 @@ mod tests {
     fn environment_completes_only_a_string_without_a_host() {
         let variables = [("PGHOST", "env"), ("PGPORT", "7"), ("PGPASSWORD", "p")];
         let variable = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
-        for (text, place) in [("", "env:7"), ("port=8", "env:8"), ("postgres://db", "db:5432")] {
+        for (text, endpoints) in [("", "env:7"), ("port=8", "env:8"), ("postgres://db", "db:5432")]
+        {
             let target = Target::new(text, false, variable).unwrap();
-            assert_eq!((&*target.place, target.config.get_password()), (place, Some(&b"p"[..])));
+            assert_eq!(
+                (&*target.endpoints, target.config.get_password()),
+                (endpoints, Some(&b"p"[..]))
+            );
         }
     }
 

@@ -24,7 +24,7 @@ pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, Str
     let chain = settings.roots.as_ref().map(|roots| chain_verifier(roots, settings, &provider));
     let verifier = Verifier {
         chain: chain.transpose()?,
-        checks_name: settings.checks_name,
+        verifies_hostname: settings.verifies_hostname,
         provider: Arc::clone(&provider),
     };
     let versions = [(&TLS13, settings.allows_tls13), (&TLS12, settings.allows_tls12)];
@@ -43,7 +43,7 @@ pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, Str
                 .map_err(|error| format!("cannot use `sslcert` and `sslkey`: {error}"))?
         }
     };
-    config.enable_sni = settings.sends_name;
+    config.enable_sni = settings.enable_sni;
     // `sslnegotiation=direct` requires this.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     Ok(MakeRustlsConnect::new(config))
@@ -51,7 +51,7 @@ pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, Str
 
 /// Reads the items of a PEM file, of which there must be at least one.
 fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
-    let failed = |why: String| format!("cannot read `{parameter}` {}: {why}", path.display());
+    let failed = |reason: String| format!("cannot read `{parameter}` {}: {reason}", path.display());
     let bytes = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     match T::pem_slice_iter(text).collect::<Result<Vec<T>, _>>() {
@@ -83,7 +83,7 @@ fn chain_verifier(
 struct Verifier {
     /// `None` accepts any certificate, as `sslmode=require` does without a root certificate.
     chain: Option<Arc<WebPkiServerVerifier>>,
-    checks_name: bool,
+    verifies_hostname: bool,
     provider: Arc<CryptoProvider>,
 }
 
@@ -101,7 +101,7 @@ impl ServerCertVerifier for Verifier {
         match chain.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.checks_name => Ok(ServerCertVerified::assertion()),
+            )) if !self.verifies_hostname => Ok(ServerCertVerified::assertion()),
             verified => verified,
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
 
-const EXPECTED: &str =
+const SYNTAX_HINT: &str =
     "expected `postgres://user:password@host:port/database?option=value`, or `key=value` pairs";
 
 /// Each parameter, with the environment variable that libpq reads for it, if any.
@@ -72,7 +72,7 @@ pub(super) fn parse(text: &str) -> Result<Parameters, String> {
 }
 
 fn malformed() -> String {
-    format!("invalid connection string; {EXPECTED}")
+    format!("invalid connection string; {SYNTAX_HINT}")
 }
 
 fn known(name: &str) -> Option<&'static str> {
@@ -159,7 +159,7 @@ fn collect(pairs: Vec<(&str, Vec<u8>)>) -> Result<Parameters, String> {
             return Err(if is_word && !parameters.contains_key("password") {
                 format!("unknown connection parameter `{key}`; remove it from the URL")
             } else {
-                format!("invalid connection string or unknown parameter; {EXPECTED}")
+                format!("invalid connection string or unknown parameter; {SYNTAX_HINT}")
             });
         };
         match parameters.get_mut(name) {

@@ -14,9 +14,9 @@ use nebula::{CallError, Node};
 use tokio::time::Instant;
 
 use super::Runner;
-use super::ends::Ended;
-use super::leases::{Lease, LeaseEnd};
+use super::leases::{Lease, LeaseLoss};
 use super::logic::{Outcome, sanitize_error};
+use super::results::FinishedAttempt;
 use super::scheduler::{Providers as _, Slot};
 use crate::current::JOB_HEADER;
 use crate::jobs::Queue;
@@ -36,41 +36,43 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Always returns a result, which frees the job's slot.
-    pub(super) async fn run(mut self, runner: &Runner) -> Ended {
+    pub(super) async fn run(mut self, runner: &Runner) -> FinishedAttempt {
         let queue = &*runner.queue;
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.job.call), Format::Cbor);
         let limits = call.as_ref().ok().map(|call| call.limits_on(&queue.node));
         if runner.scheduler.lock().started(&self.slot, limits) {
-            runner.has_room.notify_one();
+            runner.has_capacity.notify_one();
         }
         // Catch panics, because the application's interceptors and metrics recorder run in this
         // task.
-        let made = AssertUnwindSafe(async {
-            metrics::taken(queue, self.job.late.as_secs_f64());
+        let response = AssertUnwindSafe(async {
+            metrics::claimed(queue, self.job.overdue.as_secs_f64());
             match &call {
                 _ if self.job.history.is_exhausted() => {
-                    (Outcome::Refused, "the runner of the final attempt was lost".to_owned())
+                    (Outcome::Rejected, "the runner of the final attempt was lost".to_owned())
                 }
-                Ok(call) => self.make(call, runner).await,
+                Ok(call) => self.call_under_lease(call, runner).await,
                 // A runner of a newer release may be able to decode the call.
-                Err(error) => (Outcome::Refused, format!("cannot decode the stored call: {error}")),
+                Err(error) => {
+                    (Outcome::Rejected, format!("cannot decode the stored call: {error}"))
+                }
             }
         });
         let panicked = |_| (Outcome::Failed, "the call panicked on the runner".to_owned());
-        let (outcome, error) = made.catch_unwind().await.unwrap_or_else(panicked);
+        let (outcome, error) = response.catch_unwind().await.unwrap_or_else(panicked);
 
         let Self { job, slot, .. } = self;
         match outcome {
-            Outcome::Refused if queue.node.count(&slot.method) == 0 => {
-                runner.scheduler.lock().found_absent(
+            Outcome::Rejected if queue.node.count(&slot.method) == 0 => {
+                runner.scheduler.lock().record_no_provider(
                     &slot,
-                    job.history.refused_for,
+                    job.history.rejected_for,
                     Instant::now(),
                 );
             }
-            Outcome::Refused => runner.scheduler.lock().found_refused(&slot),
+            Outcome::Rejected => runner.scheduler.lock().record_rejection(&slot),
             Outcome::Busy(delay) => {
-                runner.scheduler.lock().found_busy(&slot, delay, Instant::now())
+                runner.scheduler.lock().record_overload(&slot, delay, Instant::now())
             }
             _ => {}
         }
@@ -81,20 +83,20 @@ impl Attempt {
             has_key: job.has_key,
             is_finished: outcome == Outcome::Done && !is_recurring,
             error: sanitize_error(&error),
-            verdict: job.history.judge(outcome, is_recurring, &queue.settings, rand::random()),
+            verdict: job.history.verdict(outcome, is_recurring, &queue.settings, rand::random()),
             next_run: job.schedule.as_ref().map(|schedule| next_run(queue, &job, schedule)),
         };
         // The process's panic hook has already reported any panic.
         let _ = catch_unwind(AssertUnwindSafe(|| report(queue, &slot.method, &result)));
-        Ended { result, slot, at: Instant::now() }
+        FinishedAttempt { result, slot, finished_at: Instant::now() }
     }
 
-    async fn make(&self, call: &StoredCall, runner: &Runner) -> (Outcome, String) {
+    async fn call_under_lease(&self, call: &StoredCall, runner: &Runner) -> (Outcome, String) {
         let node = &runner.queue.node;
         let ClaimedJob { id, history, .. } = &self.job;
-        let lease_ended = |end| match end {
-            LeaseEnd::Revoked => (Outcome::Released, "the job's lease was revoked".to_owned()),
-            LeaseEnd::Expired => (
+        let lease_lost = |loss| match loss {
+            LeaseLoss::Revoked => (Outcome::Released, "the job's lease was revoked".to_owned()),
+            LeaseLoss::Expired => (
                 if runner.leases.is_waiting_for_database() {
                     Outcome::Interrupted
                 } else {
@@ -110,24 +112,24 @@ impl Attempt {
             runner.leases.renew_now();
             match runner.release.run_until_cancelled(self.lease.renewed_after(arrived)).await {
                 Some(Ok(())) => {}
-                Some(Err(end)) => return lease_ended(end),
+                Some(Err(loss)) => return lease_lost(loss),
                 None => return released(),
             }
         }
 
         let value = format!("{id} {} {}", history.attempts, history.max_attempts);
         let headers = [(JOB_HEADER, value.as_str())];
-        let mut made = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
+        let mut response = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
         // Many calls finish in their first poll, and need no timer.
-        let first = std::future::poll_fn(|task| Poll::Ready(made.as_mut().poll(task))).await;
-        let (result, reply_headers) = match first {
-            Poll::Ready(made) => made,
+        let first_poll = std::future::poll_fn(|cx| Poll::Ready(response.as_mut().poll(cx))).await;
+        let (result, reply_headers) = match first_poll {
+            Poll::Ready(response) => response,
             Poll::Pending => tokio::select! {
                 // Check the lease first, so that a handler does not resume after the process was
                 // frozen.
                 biased;
-                end = self.lease.ended() => return lease_ended(end),
-                made = made => made,
+                loss = self.lease.lost() => return lease_lost(loss),
+                response = response => response,
                 () = runner.release.cancelled() => return released(),
             },
         };
@@ -169,19 +171,19 @@ fn next_run(queue: &Queue, job: &ClaimedJob, schedule: &Schedule) -> SystemTime 
 
 fn report(queue: &Queue, method: &str, result: &AttemptResult) {
     let AttemptResult { id: job, error, verdict, next_run, .. } = result;
-    metrics::ended(queue, method, verdict.outcome.as_str());
+    metrics::attempt_finished(queue, method, verdict.outcome.as_str());
     let queue = &queue.name;
     match (verdict.outcome, verdict.backoff) {
         (Outcome::Done, _) => {}
-        (_, Some(pause)) => tracing::debug!(
+        (_, Some(backoff)) => tracing::debug!(
             target: "nebula_jobs::runner::attempt",
             queue,
             job,
             error,
-            ?pause,
+            pause = ?backoff,
             "job attempt did not succeed; retrying"
         ),
-        (_, None) if verdict.holds => tracing::warn!(
+        (_, None) if verdict.puts_on_hold => tracing::warn!(
             target: "nebula_jobs::runner::attempt",
             queue,
             job,

@@ -1,4 +1,4 @@
-//! The loop that surveys the queue, claims what the scheduler plans, and starts the attempts.
+//! The loop that peeks at the queue, claims what the scheduler plans, and starts the attempts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::Attempt;
-use super::ends::Ended;
 use super::logic::lease_for;
+use super::results::FinishedAttempt;
 use super::scheduler::{CONTENDED_DELAY, Providers};
 use super::{RETRY_DELAY, Runner};
 use crate::error::JobsError;
-use crate::store::{Claim, Quota, Survey};
+use crate::store::{Claim, QueueHeads, Quota};
 
-/// A survey serves several claims, but only for this long.
-const MAX_SURVEY_AGE: Duration = Duration::from_millis(20);
+/// The heads of the queue serve several claims, but only for this long.
+const MAX_HEADS_AGE: Duration = Duration::from_millis(20);
 
 impl Providers for Node {
     fn count(&self, method: &str) -> usize {
@@ -34,9 +34,9 @@ impl Providers for Node {
     }
 }
 
-struct CachedSurvey {
-    survey: Survey,
-    at: Instant,
+struct CachedHeads {
+    peeked: QueueHeads,
+    fetched_at: Instant,
     is_used: bool,
     /// Whether heads were removed because they had no more due jobs.
     is_trimmed: bool,
@@ -44,24 +44,27 @@ struct CachedSurvey {
 
 pub(super) struct Claimer {
     runner: Arc<Runner>,
-    ended: mpsc::UnboundedSender<Ended>,
+    result_sender: mpsc::UnboundedSender<FinishedAttempt>,
     attempts: JoinSet<()>,
-    cached: Option<CachedSurvey>,
+    cached: Option<CachedHeads>,
 }
 
 impl Claimer {
-    pub(super) fn new(runner: Arc<Runner>, ended: mpsc::UnboundedSender<Ended>) -> Self {
-        Self { runner, ended, attempts: JoinSet::new(), cached: None }
+    pub(super) fn new(
+        runner: Arc<Runner>,
+        result_sender: mpsc::UnboundedSender<FinishedAttempt>,
+    ) -> Self {
+        Self { runner, result_sender, attempts: JoinSet::new(), cached: None }
     }
 
     /// Claims jobs until the runner stops, then waits for the in-flight calls.
     pub(super) async fn run(mut self) {
         let runner = Arc::clone(&self.runner);
-        let Runner { queue, stop, has_room, has_work, .. } = &*runner;
+        let Runner { queue, stop, has_capacity, has_work, .. } = &*runner;
         while !stop.is_cancelled() && !queue.node.mesh().is_draining() {
             while self.attempts.try_join_next().is_some() {}
             if !runner.scheduler.lock().can_claim() {
-                stop.run_until_cancelled(has_room.notified()).await;
+                stop.run_until_cancelled(has_capacity.notified()).await;
                 continue;
             }
             let idle_time = self.step().await;
@@ -71,7 +74,7 @@ impl Claimer {
                     biased;
                     () = stop.cancelled() => {}
                     () = has_work.notified() => self.cached = None,
-                    () = has_room.notified() => {}
+                    () = has_capacity.notified() => {}
                     () = sleep(*time) => self.cached = None,
                 },
                 Err(_) => {
@@ -91,22 +94,27 @@ impl Claimer {
         let Runner { queue, scheduler, has_work, .. } = &*runner;
         let is_outdated = has_work.notified().now_or_never().is_some();
         let cached =
-            self.cached.take().filter(|it| !is_outdated && it.at.elapsed() < MAX_SURVEY_AGE);
+            self.cached.take().filter(|it| !is_outdated && it.fetched_at.elapsed() < MAX_HEADS_AGE);
         let mut cached = match cached {
             Some(cached) => cached,
             None => {
-                let survey = queue.store.survey().await?;
-                CachedSurvey { survey, at: Instant::now(), is_used: false, is_trimmed: false }
+                let peeked = queue.store.peek_heads().await?;
+                CachedHeads {
+                    peeked,
+                    fetched_at: Instant::now(),
+                    is_used: false,
+                    is_trimmed: false,
+                }
             }
         };
-        let heads = &mut cached.survey.heads;
+        let heads = &mut cached.peeked.heads;
         let now = Instant::now();
-        let plan = scheduler.lock().plan(heads, now - cached.at, now, &queue.node);
+        let plan = scheduler.lock().plan(heads, now - cached.fetched_at, now, &queue.node);
         if plan.quotas.is_empty() {
             if cached.is_trimmed {
                 return Ok(None);
             }
-            let waits = [plan.retry_in, cached.survey.is_partial.then_some(CONTENDED_DELAY)];
+            let waits = [plan.retry_in, cached.peeked.is_partial.then_some(CONTENDED_DELAY)];
             self.cached = Some(cached);
             return Ok(Some(
                 waits.into_iter().flatten().fold(queue.settings.poll_interval, Ord::min),
@@ -115,13 +123,13 @@ impl Claimer {
 
         let counts = self.claim(&plan.quotas).await?;
         for (quota, jobs) in plan.quotas.iter().zip(counts) {
-            scheduler.lock().filled(quota, jobs, !cached.is_used, Instant::now());
+            scheduler.lock().record_claimed(quota, jobs, !cached.is_used, Instant::now());
             if jobs < quota.jobs {
                 heads.retain(|it| (&it.method, it.priority) != (&quota.method, quota.priority));
                 cached.is_trimmed = true;
             }
         }
-        self.cached = Some(CachedSurvey { is_used: true, ..cached });
+        self.cached = Some(CachedHeads { is_used: true, ..cached });
         Ok(None)
     }
 
@@ -139,30 +147,33 @@ impl Claimer {
             seed: rand::random(),
             runner: queue.node.name(),
             lease: queue.settings.lease,
-            first_backoff: queue.settings.first_pause,
+            initial_backoff: queue.settings.initial_backoff,
         };
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut jobs = queue.store.claim(&claim).await?;
-        jobs.sort_by_key(|job| (job.quota, std::cmp::Reverse(job.late), job.id));
+        jobs.sort_by_key(|job| (job.quota, std::cmp::Reverse(job.overdue), job.id));
 
         let mut counts = vec![0; quotas.len()];
         let now = Instant::now();
         let mut scheduler = scheduler.lock();
-        scheduler.measured(jobs.iter().map(|job| job.call.len()).sum(), now - asked);
+        scheduler
+            .record_claim_time(jobs.iter().map(|job| job.call.len()).sum(), now - requested_at);
         let attempts = Vec::from_iter(jobs.into_iter().map(|mut job| {
             counts[job.quota] += 1;
-            let (slot, absent_for) = scheduler.occupy(&quotas[job.quota], &job, now);
+            let (slot, no_provider_for) = scheduler.acquire_slot(&quotas[job.quota], &job, now);
             // The job would have been rejected all that time, had it been tried.
-            job.history.refused_for = job.history.refused_for.max(absent_for.min(job.late));
-            let lease = leases.add(job.id, job.token, lease_for(job.timeout, claim.lease), asked);
+            job.history.rejected_for =
+                job.history.rejected_for.max(no_provider_for.min(job.overdue));
+            let lease =
+                leases.add(job.id, job.token, lease_for(job.timeout, claim.lease), requested_at);
             Attempt { job, slot, lease }
         }));
         drop(scheduler);
         for attempt in attempts {
             let runner = Arc::clone(&self.runner);
-            let ended = self.ended.clone();
+            let result_sender = self.result_sender.clone();
             self.attempts
-                .spawn(async move { drop(ended.send(attempt.run(&runner).await)) }.boxed());
+                .spawn(async move { drop(result_sender.send(attempt.run(&runner).await)) }.boxed());
         }
         Ok(counts)
     }

@@ -25,6 +25,6 @@ pub(crate) fn uses_attempt(losses: u32) -> bool {
 }
 
 /// How often a job with this many losses in a row was lost with no other suspect beside it.
-pub(crate) fn losses_alone(losses: u32) -> u32 {
+pub(crate) fn isolated_losses(losses: u32) -> u32 {
     losses.saturating_sub(3)
 }

@@ -19,21 +19,21 @@ use crate::jobs::Queue;
 use crate::store::{Renewal, Token};
 
 /// How often the leases are examined.
-const TICK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct Lease {
     id: JobId,
     token: Token,
-    length: Duration,
+    duration: Duration,
     /// When the last renewal was requested: a lower bound for its start in the database. `None`
     /// once the token is invalid.
-    since: Mutex<Option<Instant>>,
+    renewed_at: Mutex<Option<Instant>>,
     changed: Notify,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum LeaseEnd {
+pub(super) enum LeaseLoss {
     /// The job was cancelled, removed or claimed by another runner.
     Revoked,
     Expired,
@@ -42,33 +42,33 @@ pub(super) enum LeaseEnd {
 impl Lease {
     /// Whether a call can start without a renewal.
     pub(super) fn is_fresh(&self) -> bool {
-        self.since.lock().is_some_and(|since| since.elapsed() <= LEASE_MARGIN / 2)
+        self.renewed_at.lock().is_some_and(|renewed_at| renewed_at.elapsed() <= LEASE_MARGIN / 2)
     }
 
     /// Waits for a renewal that is requested after `time`.
-    pub(super) async fn renewed_after(&self, time: Instant) -> Result<(), LeaseEnd> {
-        while self.since.lock().ok_or(LeaseEnd::Revoked)? < time {
+    pub(super) async fn renewed_after(&self, time: Instant) -> Result<(), LeaseLoss> {
+        while self.renewed_at.lock().ok_or(LeaseLoss::Revoked)? < time {
             self.changed.notified().await;
         }
         Ok(())
     }
 
     /// Returns when the call must be cancelled.
-    pub(super) async fn ended(&self) -> LeaseEnd {
+    pub(super) async fn lost(&self) -> LeaseLoss {
         loop {
-            let Some(since) = *self.since.lock() else { return LeaseEnd::Revoked };
-            let until = since + self.length - LEASE_MARGIN / 2;
-            if Instant::now() >= until {
-                return LeaseEnd::Expired;
+            let Some(renewed_at) = *self.renewed_at.lock() else { return LeaseLoss::Revoked };
+            let deadline = renewed_at + self.duration - LEASE_MARGIN / 2;
+            if Instant::now() >= deadline {
+                return LeaseLoss::Expired;
             }
-            let _ = timeout_at(until, self.changed.notified()).await;
+            let _ = timeout_at(deadline, self.changed.notified()).await;
         }
     }
 
     /// The lease's age as a multiple of its renewal interval.
     fn staleness(&self) -> Option<f64> {
-        let interval = MAX_RENEWAL_INTERVAL.min(self.length / 5);
-        Some(self.since.lock().as_ref()?.elapsed().div_duration_f64(interval))
+        let interval = MAX_RENEWAL_INTERVAL.min(self.duration / 5);
+        Some(self.renewed_at.lock().as_ref()?.elapsed().div_duration_f64(interval))
     }
 }
 
@@ -85,12 +85,12 @@ impl Leases {
         &self,
         id: JobId,
         token: Token,
-        length: Duration,
-        asked: Instant,
+        duration: Duration,
+        requested_at: Instant,
     ) -> Arc<Lease> {
-        let since = Mutex::new(Some(asked));
+        let renewed_at = Mutex::new(Some(requested_at));
         let changed = Notify::new();
-        let lease = Arc::new(Lease { id, token, length, since, changed });
+        let lease = Arc::new(Lease { id, token, duration, renewed_at, changed });
         self.held.lock().insert(token, Arc::clone(&lease));
         self.added.notify_one();
         lease
@@ -112,12 +112,12 @@ impl Leases {
     }
 
     /// Never returns.
-    pub(super) async fn keep(&self, queue: &Queue) {
+    pub(super) async fn renew_periodically(&self, queue: &Queue) {
         loop {
             while self.held.lock().is_empty() {
                 self.added.notified().await;
             }
-            let is_requested = timeout(TICK, self.requested.notified()).await.is_ok();
+            let is_requested = timeout(CHECK_INTERVAL, self.requested.notified()).await.is_ok();
             let mut due = Vec::from_iter(self.held.lock().values().cloned());
             if !is_requested && due.iter().all(|lease| lease.staleness() < Some(1.0)) {
                 continue;
@@ -131,8 +131,8 @@ impl Leases {
     }
 
     async fn renew(&self, queue: &Queue, leases: &[Arc<Lease>]) {
-        let renewal = |it: &Arc<Lease>| Renewal { id: it.id, token: it.token, lease: it.length };
-        let asked = Instant::now();
+        let renewal = |it: &Arc<Lease>| Renewal { id: it.id, token: it.token, lease: it.duration };
+        let requested_at = Instant::now();
         self.is_waiting.store(true, Relaxed);
         let renewed = queue.store.renew(&Vec::from_iter(leases.iter().map(renewal))).await;
         queue.health.record(&queue.name, "renew leases", &renewed);
@@ -141,7 +141,7 @@ impl Leases {
         };
         for lease in leases {
             if let Some(is_valid) = renewed.get(&lease.token) {
-                *lease.since.lock() = is_valid.then_some(asked);
+                *lease.renewed_at.lock() = is_valid.then_some(requested_at);
                 lease.changed.notify_one();
             }
         }

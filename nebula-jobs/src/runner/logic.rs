@@ -10,13 +10,13 @@ use nebula::{CallError, Executed};
 use nebula_util::backoff::{Backoff, jitter};
 
 use super::isolation;
-use crate::add::storable;
+use crate::add::storable_duration;
 use crate::current::{DISCARD, SNOOZE};
 
 /// The time that a statement, and then a call or its cancellation, may take to arrive.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
 /// A recurring job is reported as failing after this many unsuccessful attempts in a row.
-pub(crate) const FAILING_AFTER: u32 = 3;
+pub(crate) const FAILING_THRESHOLD: u32 = 3;
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// Maximum backoff while no node accepts a call.
 const MAX_REJECTED_BACKOFF: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ pub(crate) struct Settings {
     pub(crate) cluster_limits: BTreeMap<String, usize>,
     pub(crate) default_timeout: Duration,
     pub(crate) lease: Duration,
-    pub(crate) first_pause: Duration,
+    pub(crate) initial_backoff: Duration,
     pub(crate) give_up_after: Duration,
     pub(crate) poll_interval: Duration,
 }
@@ -45,21 +45,21 @@ impl Default for Settings {
             cluster_limits: BTreeMap::new(),
             default_timeout: Duration::from_secs(1800),
             lease: Duration::from_secs(15),
-            first_pause: Duration::from_secs(1),
+            initial_backoff: Duration::from_secs(1),
             give_up_after: Duration::from_secs(86_400),
             poll_interval: Duration::from_secs(1),
         }
     }
 }
 
-/// The lease of a job with this timeout, on a runner whose setting is `longest`.
-pub(crate) fn lease_for(timeout: Duration, longest: Duration) -> Duration {
-    longest.min(timeout + LEASE_MARGIN)
+/// The lease of a job with this timeout, on a runner whose setting is `max_lease`.
+pub(crate) fn lease_for(timeout: Duration, max_lease: Duration) -> Duration {
+    max_lease.min(timeout + LEASE_MARGIN)
 }
 
 /// The backoff after the `nth` failure.
-pub(crate) fn exponential_backoff(first: Duration, nth: u32) -> Duration {
-    Backoff::new(first, MAX_BACKOFF).delay(nth.saturating_sub(1))
+pub(crate) fn exponential_backoff(initial: Duration, nth: u32) -> Duration {
+    Backoff::new(initial, MAX_BACKOFF).delay(nth.saturating_sub(1))
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -73,7 +73,7 @@ pub(crate) enum Outcome {
     /// The handler's node or the runner's lease was lost, so the handler may still be running.
     Lost,
     /// No node accepts the call.
-    Refused,
+    Rejected,
     /// The service had no capacity. Holds the delay that it asked for.
     Busy(Duration),
     /// The call was cancelled, or its handler stopped, through no fault of the job.
@@ -93,7 +93,7 @@ impl Outcome {
             return Self::Discarded;
         }
         if let Some(millis) = decision.and_then(|it| it.strip_prefix(SNOOZE)?.parse().ok()) {
-            return Self::Snoozed(storable(Duration::from_millis(millis)));
+            return Self::Snoozed(storable_duration(Duration::from_millis(millis)));
         }
         let Err(error) = result else { return Self::Done };
         match (error, error.executed(), error.attempts().last().map(|it| &it.outcome)) {
@@ -102,7 +102,7 @@ impl Outcome {
                 Self::Busy(*retry_after)
             }
             (CallError::Deadline(_), Executed::No, _) => Self::Busy(Duration::ZERO),
-            (_, Executed::No, _) => Self::Refused,
+            (_, Executed::No, _) => Self::Rejected,
             // Providers omit the value since 0.1.1, so the reply of a `Result` was its error.
             (.., Some(CallOutcome::ReplyTooLarge | CallOutcome::ReplyUnwritable(_))) => {
                 if is_fallible {
@@ -125,16 +125,16 @@ impl Outcome {
             Self::Discarded => "discarded",
             Self::Snoozed(_) => "snoozed",
             Self::TimedOut | Self::Lost => "unknown",
-            Self::Refused | Self::Busy(_) => "refused",
+            Self::Rejected | Self::Busy(_) => "refused",
             Self::Released | Self::Interrupted => "released",
         }
     }
 
     /// The most that the job keeps of its lease, because the handler may still be running.
-    pub(crate) fn kept_lease(self) -> Option<Duration> {
+    pub(crate) fn retained_lease(self) -> Option<Duration> {
         match self {
             Self::TimedOut | Self::Released => Some(LEASE_MARGIN),
-            Self::Lost | Self::Interrupted => Some(storable(Duration::MAX)),
+            Self::Lost | Self::Interrupted => Some(storable_duration(Duration::MAX)),
             _ => None,
         }
     }
@@ -151,7 +151,7 @@ pub(crate) struct History {
     /// Unsuccessful attempts since the last success.
     pub(crate) failures: u32,
     /// How long the job's calls have been continuously rejected.
-    pub(crate) refused_for: Duration,
+    pub(crate) rejected_for: Duration,
 }
 
 /// The state of a job after an attempt.
@@ -164,12 +164,12 @@ pub(crate) struct Verdict {
     pub(crate) losses: u32,
     pub(crate) failures: u32,
     /// Whether a recurring job is put on hold, because its next run would crash a process again.
-    pub(crate) holds: bool,
+    pub(crate) puts_on_hold: bool,
 }
 
 impl Verdict {
     pub(crate) fn is_still_rejected(&self) -> bool {
-        self.outcome == Outcome::Refused && self.backoff.is_some()
+        self.outcome == Outcome::Rejected && self.backoff.is_some()
     }
 }
 
@@ -186,7 +186,7 @@ impl History {
 
     /// Jitter shortens a backoff by up to 25%, scaled by `random` (0 to 1), so that jobs that
     /// failed together are not retried together.
-    pub(crate) fn judge(
+    pub(crate) fn verdict(
         &self,
         outcome: Outcome,
         is_recurring: bool,
@@ -198,12 +198,12 @@ impl History {
         let losses = match outcome {
             Done | Failed | Discarded | Snoozed(_) | TimedOut => 0,
             Lost => self.losses + 1,
-            Refused | Busy(_) | Released | Interrupted => self.losses,
+            Rejected | Busy(_) | Released | Interrupted => self.losses,
         };
         let uses_attempt = match outcome {
             Done | Failed | Discarded | TimedOut => true,
             Lost => isolation::uses_attempt(losses),
-            Snoozed(_) | Refused | Busy(_) | Released | Interrupted => false,
+            Snoozed(_) | Rejected | Busy(_) | Released | Interrupted => false,
         };
         let attempts = self.attempts.saturating_sub(u32::from(!uses_attempt));
         let jittered = |backoff: Duration| Some(jitter(backoff, 0.25, 1.0 - random));
@@ -213,24 +213,24 @@ impl History {
             Snoozed(delay) => Some(delay),
             Released | Interrupted => Some(Duration::ZERO),
             Busy(delay) => Some(delay.clamp(MIN_BUSY_BACKOFF, MAX_REJECTED_BACKOFF)),
-            Refused if self.refused_for >= settings.give_up_after => None,
-            Refused => {
-                jittered(self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF))
+            Rejected if self.rejected_for >= settings.give_up_after => None,
+            Rejected => {
+                jittered(self.rejected_for.max(settings.initial_backoff).min(MAX_REJECTED_BACKOFF))
             }
             Failed | TimedOut | Lost => {
-                jittered(exponential_backoff(settings.first_pause, attempts))
+                jittered(exponential_backoff(settings.initial_backoff, attempts))
             }
         };
         let failures = match outcome {
             Done => 0,
             Snoozed(_) | Busy(_) | Released | Interrupted => self.failures,
-            _ if backoff.is_none() => self.failures.max(FAILING_AFTER),
+            _ if backoff.is_none() => self.failures.max(FAILING_THRESHOLD),
             _ => (self.failures + 1).min(i32::MAX as u32 / 2),
         };
-        let ends_run = is_recurring && backoff.is_none();
-        let holds = ends_run && isolation::losses_alone(losses) > 0;
-        let attempts = if ends_run { 0 } else { attempts };
-        Verdict { outcome, backoff, attempts, losses, failures, holds }
+        let finishes_run = is_recurring && backoff.is_none();
+        let puts_on_hold = finishes_run && isolation::isolated_losses(losses) > 0;
+        let attempts = if finishes_run { 0 } else { attempts };
+        Verdict { outcome, backoff, attempts, losses, failures, puts_on_hold }
     }
 }
 
@@ -245,35 +245,37 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn history(attempts: u32, refused_for: u32) -> History {
-        let refused_for = refused_for * SECOND;
-        History { attempts, max_attempts: 100, losses: 0, failures: 0, refused_for }
+    fn history(attempts: u32, rejected_for: u32) -> History {
+        let rejected_for = rejected_for * SECOND;
+        History { attempts, max_attempts: 100, losses: 0, failures: 0, rejected_for }
     }
 
-    fn pause(outcome: Outcome, attempts: u32, refused_for: u32) -> Option<u64> {
+    fn backoff_secs(outcome: Outcome, attempts: u32, rejected_for: u32) -> Option<u64> {
         let verdict =
-            history(attempts, refused_for).judge(outcome, false, &Settings::default(), 0.0);
-        verdict.backoff.map(|pause| pause.as_secs())
+            history(attempts, rejected_for).verdict(outcome, false, &Settings::default(), 0.0);
+        verdict.backoff.map(|backoff| backoff.as_secs())
     }
 
     #[test]
     fn backoff_doubles_up_to_an_hour_until_no_attempt_is_left() {
-        let pauses = [1, 2, 3, 13, 99, 100].map(|attempts| pause(Outcome::Failed, attempts, 0));
-        assert_eq!(pauses, [Some(1), Some(2), Some(4), Some(3600), Some(3600), None]);
+        let delays =
+            [1, 2, 3, 13, 99, 100].map(|attempts| backoff_secs(Outcome::Failed, attempts, 0));
+        assert_eq!(delays, [Some(1), Some(2), Some(4), Some(3600), Some(3600), None]);
     }
 
     #[test]
     fn rejection_uses_no_attempt_and_fails_the_job_after_a_day() {
-        let pauses = [0, 8, 500, 86_400].map(|seconds| pause(Outcome::Refused, 100, seconds));
-        assert_eq!(pauses, [Some(1), Some(8), Some(60), None]);
-        assert_eq!(pause(Outcome::Refused, 101, 0), None);
+        let delays =
+            [0, 8, 500, 86_400].map(|seconds| backoff_secs(Outcome::Rejected, 100, seconds));
+        assert_eq!(delays, [Some(1), Some(8), Some(60), None]);
+        assert_eq!(backoff_secs(Outcome::Rejected, 101, 0), None);
     }
 
     #[test]
     fn waiting_never_fails_a_job() {
         use Outcome::*;
         for outcome in [Busy(SECOND), Snoozed(SECOND), Released, Interrupted] {
-            assert!(pause(outcome, 100, 1_000_000).is_some(), "{outcome:?}");
+            assert!(backoff_secs(outcome, 100, 1_000_000).is_some(), "{outcome:?}");
         }
     }
 
@@ -281,7 +283,7 @@ mod tests {
     fn losses_that_isolate_a_suspect_use_no_attempt() {
         let attempts = [0, 1, 2, 3].map(|losses| {
             let history = History { losses, ..history(5, 0) };
-            history.judge(Outcome::Lost, false, &Settings::default(), 0.0).attempts
+            history.verdict(Outcome::Lost, false, &Settings::default(), 0.0).attempts
         });
         assert_eq!(attempts, [5, 4, 4, 5]);
     }

@@ -5,10 +5,10 @@
 
 mod attempt;
 mod claim;
-mod ends;
 pub(crate) mod isolation;
 mod leases;
 pub(crate) mod logic;
+mod results;
 mod scheduler;
 
 use std::borrow::Cow;
@@ -41,7 +41,7 @@ const MAX_RELEASE_TIME: Duration = Duration::from_secs(1);
 /// How long after the grace period a runner may still try to store results.
 const STOP_MARGIN: Duration = Duration::from_secs(5);
 /// Interval for counting the jobs and for deleting expired unique keys.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs jobs for the lifetime of its service.
 pub(crate) struct RunnerPlugin(pub(crate) Jobs);
@@ -68,7 +68,7 @@ struct Runner {
     release: CancellationToken,
     scheduler: Mutex<Scheduler>,
     leases: Leases,
-    has_room: Notify,
+    has_capacity: Notify,
     has_work: Notify,
 }
 
@@ -79,32 +79,34 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
         stop,
         release: CancellationToken::new(),
         leases: Leases::default(),
-        has_room: Notify::new(),
+        has_capacity: Notify::new(),
         has_work: Notify::new(),
     });
-    let (ended, ends) = mpsc::unbounded_channel();
-    let ends = tokio::sync::Mutex::new(ends);
+    let (result_sender, result_receiver) = mpsc::unbounded_channel();
+    let result_receiver = tokio::sync::Mutex::new(result_receiver);
     let work = async {
         tokio::join!(
-            runner.store_results(0, &ends),
-            runner.store_results(1, &ends),
-            Claimer::new(Arc::clone(&runner), ended).run(),
+            runner.store_results(0, &result_receiver),
+            runner.store_results(1, &result_receiver),
+            Claimer::new(Arc::clone(&runner), result_sender).run(),
         )
     };
-    let support = async {
+    let background = async {
         tokio::join!(
             runner.listen::<JobsChanged>(|| runner.has_work.notify_one()),
             runner.listen::<JobsCancelled>(|| runner.leases.renew_now()),
             runner.release_after_grace(),
-            runner.upkeep(),
+            runner.maintain(),
         )
     };
-    let own = Arc::clone(&runner);
-    let renewer = tokio::spawn(async move { own.leases.keep(&own.queue).await }.boxed());
+    let renewing = Arc::clone(&runner);
+    let renewer = tokio::spawn(
+        async move { renewing.leases.renew_periodically(&renewing.queue).await }.boxed(),
+    );
     tokio::select! {
         biased;
         _ = work => {}
-        _ = support => {}
+        _ = background => {}
         // The supervisor restarts the runner after a panic.
         Err(error) = AbortOnDropHandle::new(renewer) => {
             if let Ok(panic) = error.try_into_panic() {
@@ -166,13 +168,13 @@ impl Runner {
     }
 
     /// Never returns.
-    async fn upkeep(&self) {
+    async fn maintain(&self) {
         let Queue { name, store, health, .. } = &*self.queue;
         let mut unknown = BTreeSet::new();
         loop {
             health.record(name, "count jobs", &metrics::report_counts(&self.queue).await);
             self.warn_of_unknown_methods(&mut unknown);
-            sleep(UPKEEP_INTERVAL).await;
+            sleep(MAINTENANCE_INTERVAL).await;
             let mut has_more = Ok(true);
             while has_more == Ok(true) {
                 has_more = store.purge_unique_keys().await;

@@ -2,7 +2,7 @@
 //!
 //! A job is claimed only if it can start: its method has a provider with capacity, and is within
 //! its limits. Higher priorities go first. Within a priority, methods share the free slots equally
-//! (max-min fairness) and take turns. The last eighth of the slots goes only to methods with few
+//! (max-min fairness) in round-robin. The last eighth of the slots goes only to methods with few
 //! jobs in flight, by a threshold that falls as the reserve fills, so that slow methods always
 //! leave slots for another one. After no node has accepted a job, its method and priority go last
 //! in the next claim, so that jobs that cannot run do not starve less urgent ones.
@@ -38,9 +38,9 @@ const MIN_BATCH: usize = 4;
 /// Range of the size of the calls of a claim.
 const CLAIM_BYTES: (usize, usize) = (256 << 10, 32 << 20);
 /// Claims are sized to take about this long, which is how long they delay an urgent job.
-const CLAIM_TIME: Duration = Duration::from_millis(200);
-/// A method counts as mostly refused once its refusals outnumber its runs by this many.
-const MANY_REFUSALS: u8 = 100;
+const TARGET_CLAIM_TIME: Duration = Duration::from_millis(200);
+/// A method counts as mostly rejected once its rejections outnumber its runs by this many.
+const REJECTION_THRESHOLD: u8 = 100;
 /// Idle methods are forgotten once this many are known.
 const MAX_IDLE_METHODS: usize = 1024;
 
@@ -69,15 +69,15 @@ struct MethodState {
     /// Read from the method's calls, so unknown until the first job starts.
     limits: Option<ConcurrencyLimits>,
     batch: usize,
-    last_turn: u64,
-    /// By priority: whether a job was refused since the last claim.
-    yields: [bool; 3],
-    /// A saturating counter of refusals minus runs.
-    refusals: u8,
+    last_served: u64,
+    /// By priority: whether a job was rejected since the last claim.
+    deprioritized: [bool; 3],
+    /// A saturating counter of rejections minus runs.
+    rejections: u8,
     delayed_until: Option<Instant>,
     saturated_since: Option<Instant>,
     /// Since when, and for how long before that, calls were rejected for lack of a provider.
-    absent: Option<(Instant, Duration)>,
+    no_provider: Option<(Instant, Duration)>,
 }
 
 impl MethodState {
@@ -85,8 +85,8 @@ impl MethodState {
         self.in_flight.iter().sum()
     }
 
-    fn absent_for(&self, now: Instant) -> Duration {
-        self.absent.map_or(Duration::ZERO, |(since, before)| before + (now - since))
+    fn no_provider_for(&self, now: Instant) -> Duration {
+        self.no_provider.map_or(Duration::ZERO, |(since, before)| before + (now - since))
     }
 }
 
@@ -113,10 +113,10 @@ pub(super) struct Scheduler {
     methods: BTreeMap<Arc<str>, MethodState>,
     in_flight: usize,
     weight: u32,
-    turn: u64,
+    round_robin_counter: u64,
     claim_bytes: usize,
     /// The number of result statements that wait for the database to recover.
-    stuck: usize,
+    stalled_writes: usize,
 }
 
 fn service_of(method: &str) -> &str {
@@ -127,16 +127,25 @@ impl Scheduler {
     pub(super) fn new(settings: Settings) -> Self {
         let methods = BTreeMap::new();
         let claim_bytes = 4 * CLAIM_BYTES.0;
-        Self { settings, methods, in_flight: 0, weight: 0, turn: 0, claim_bytes, stuck: 0 }
+        Self {
+            settings,
+            methods,
+            in_flight: 0,
+            weight: 0,
+            round_robin_counter: 0,
+            claim_bytes,
+            stalled_writes: 0,
+        }
     }
 
     /// False while results are stuck, because their jobs would be claimed again.
     pub(super) fn can_claim(&self) -> bool {
-        self.stuck == 0 && self.in_flight < self.settings.concurrency
+        self.stalled_writes == 0 && self.in_flight < self.settings.concurrency
     }
 
-    pub(super) fn set_stuck(&mut self, is_stuck: bool) {
-        self.stuck = if is_stuck { self.stuck + 1 } else { self.stuck - 1 };
+    pub(super) fn set_stalled(&mut self, is_stalled: bool) {
+        self.stalled_writes =
+            if is_stalled { self.stalled_writes + 1 } else { self.stalled_writes - 1 };
     }
 
     pub(super) fn spare_weight(&self) -> u32 {
@@ -147,7 +156,7 @@ impl Scheduler {
         self.claim_bytes
     }
 
-    /// Plans a claim from a survey that is `age` old.
+    /// Plans a claim from heads that are `age` old.
     pub(super) fn plan(
         &mut self,
         heads: &[Head],
@@ -162,8 +171,8 @@ impl Scheduler {
         let mut due = Vec::new();
         for head in heads {
             let state = self.methods.entry(Arc::clone(&head.method)).or_default();
-            if state.absent.is_some() && providers.count(&head.method) > 0 {
-                state.absent = None;
+            if state.no_provider.is_some() && providers.count(&head.method) > 0 {
+                state.no_provider = None;
                 state.delayed_until = None;
             }
             let due_in = Duration::try_from_secs_f64(head.due_in.max(0.0)).unwrap_or(Duration::MAX);
@@ -171,7 +180,10 @@ impl Scheduler {
             match delay.max(due_in.saturating_sub(age)) {
                 Duration::ZERO => {
                     let level = head.priority.index();
-                    due.push(((state.yields[level], level, state.total(), state.last_turn), head))
+                    due.push((
+                        (state.deprioritized[level], level, state.total(), state.last_served),
+                        head,
+                    ))
                 }
                 wait => plan.retry_within(wait),
             }
@@ -179,25 +191,25 @@ impl Scheduler {
         due.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.due_in.total_cmp(&b.1.due_in)));
         // A method without capacity must not count when the slots are divided.
         due.retain(|(_, head)| self.capacity(&head.method, &mut plan, now, providers).0 > 0);
-        for (at, (_, head)) in due.iter().enumerate() {
-            let peers = due[at..].iter().take_while(|it| it.1.priority == head.priority).count();
+        for (index, (_, head)) in due.iter().enumerate() {
+            let peers = due[index..].iter().take_while(|it| it.1.priority == head.priority).count();
             let (capacity, cluster_limit) = self.capacity(&head.method, &mut plan, now, providers);
             let jobs = capacity.min(self.share(head, peers, &plan));
             if jobs > 0 {
                 let method = Arc::clone(&head.method);
                 let priority = head.priority;
-                let is_mostly_refused = self.methods[&method].refusals >= MANY_REFUSALS;
+                let is_mostly_rejected = self.methods[&method].rejections >= REJECTION_THRESHOLD;
                 plan.quotas.push(Quota {
                     method,
                     priority,
                     jobs,
                     cluster_limit,
-                    is_mostly_refused,
+                    is_mostly_rejected,
                 });
             }
         }
         if !plan.quotas.is_empty() {
-            self.methods.values_mut().for_each(|state| state.yields = [false; 3]);
+            self.methods.values_mut().for_each(|state| state.deprioritized = [false; 3]);
         }
         plan
     }
@@ -209,16 +221,16 @@ impl Scheduler {
         let is_exempt = method_limits.get(&*head.method).is_some_and(|limit| limit >= concurrency);
         let reserve = if is_exempt || *concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
         let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
-        let open = free.saturating_sub(reserve);
+        let unreserved = free.saturating_sub(reserve);
         // Less urgent jobs do not count, so an urgent job can pass slow jobs of its own method.
-        let own = state.in_flight[..=head.priority.index()].iter().sum::<usize>()
+        let method_jobs = state.in_flight[..=head.priority.index()].iter().sum::<usize>()
             + plan.jobs(|quota| quota.method == head.method)
-            + open;
+            + unreserved;
         // A job gets a reserved slot if its method has fewer jobs than a quarter of the free slots.
-        let reserved = (free - open).saturating_sub(4 * own).div_ceil(5);
+        let reserved = (free - unreserved).saturating_sub(4 * method_jobs).div_ceil(5);
         // At most half of the slots, so that the database finds the next jobs while these run.
         let batch = state.batch.max(MIN_BATCH).min(concurrency.div_ceil(2));
-        (open + reserved).div_ceil(peers).min(batch)
+        (unreserved + reserved).div_ceil(peers).min(batch)
     }
 
     /// How many more jobs the method's limits allow on this runner, and its cluster-wide limit.
@@ -231,17 +243,18 @@ impl Scheduler {
     ) -> (usize, Option<usize>) {
         let state = &self.methods[method];
         let planned = plan.jobs(|quota| quota.method == *method);
-        let own = state.total() + planned;
-        let left =
+        let method_jobs = state.total() + planned;
+        let remaining =
             |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
-        let mut capacity = left(self.settings.method_limits.get(&**method).copied(), own);
+        let mut capacity =
+            remaining(self.settings.method_limits.get(&**method).copied(), method_jobs);
         let cluster_limit = self.settings.cluster_limits.get(&**method).copied();
-        capacity = capacity.min(left(cluster_limit, own));
+        capacity = capacity.min(remaining(cluster_limit, method_jobs));
         // Once its jobs are to fail, a method without a provider is no longer probed job by job.
         let is_probed =
-            state.absent.is_some() && state.absent_for(now) < self.settings.give_up_after;
+            state.no_provider.is_some() && state.no_provider_for(now) < self.settings.give_up_after;
         if is_probed || state.limits.is_none() {
-            capacity = capacity.min(left(Some(1), own));
+            capacity = capacity.min(remaining(Some(1), method_jobs));
         }
         let spare = providers.spare(method);
         let limits = state.limits.unwrap_or_default();
@@ -251,23 +264,24 @@ impl Scheduler {
 
         let is_sibling = |other: &str| service_of(other) == service_of(method);
         let siblings = || self.methods.iter().filter(|it| is_sibling(it.0)).map(|it| it.1);
-        let all_planned = plan.jobs(|quota| is_sibling(&quota.method));
-        let all = siblings().map(MethodState::total).sum::<usize>() + all_planned;
+        let service_planned = plan.jobs(|quota| is_sibling(&quota.method));
+        let service_jobs = siblings().map(MethodState::total).sum::<usize>() + service_planned;
         let nodes = providers.count(method).max(1);
         let total = |limit: Option<u32>| limit.map(|limit| (limit as usize).saturating_mul(nodes));
-        capacity =
-            capacity.min(left(total(limits.method), own)).min(left(total(limits.service), all));
+        capacity = capacity
+            .min(remaining(total(limits.method), method_jobs))
+            .min(remaining(total(limits.service), service_jobs));
         let Some(spare) = spare else {
             // All runners call the same providers, so they share their capacity.
             let limits = [cluster_limit, total(limits.method), total(limits.service)];
             return (capacity, limits.into_iter().flatten().min());
         };
 
-        let all_starting = siblings().map(|it| it.starting).sum::<usize>() + all_planned;
-        let mut free = left(spare.method.map(|it| it as usize), state.starting + planned)
-            .min(left(spare.service.map(|it| it as usize), all_starting));
+        let service_starting = siblings().map(|it| it.starting).sum::<usize>() + service_planned;
+        let mut free = remaining(spare.method.map(|it| it as usize), state.starting + planned)
+            .min(remaining(spare.service.map(|it| it as usize), service_starting));
         let since = &mut self.methods.entry(Arc::clone(method)).or_default().saturated_since;
-        if free > 0 || own > 0 || capacity == 0 {
+        if free > 0 || method_jobs > 0 || capacity == 0 {
             *since = None;
         } else if now - *since.get_or_insert(now) >= MAX_SATURATED_WAIT {
             free = 1;
@@ -279,11 +293,17 @@ impl Scheduler {
     }
 
     /// Records that a quota got `jobs` jobs. `is_first` says that no earlier claim has used the
-    /// survey, so a quota without jobs means that its due jobs cannot be claimed.
-    pub(super) fn filled(&mut self, quota: &Quota, jobs: usize, is_first: bool, now: Instant) {
-        self.turn += 1;
+    /// heads, so a quota without jobs means that its due jobs cannot be claimed.
+    pub(super) fn record_claimed(
+        &mut self,
+        quota: &Quota,
+        jobs: usize,
+        is_first: bool,
+        now: Instant,
+    ) {
+        self.round_robin_counter += 1;
         let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
-        state.last_turn = self.turn;
+        state.last_served = self.round_robin_counter;
         state.batch = if jobs < quota.jobs { jobs } else { state.batch.max(4 * jobs) };
         if jobs == 0 && is_first {
             let is_limited = quota.cluster_limit.is_some();
@@ -293,16 +313,17 @@ impl Scheduler {
     }
 
     /// Adapts the size of claims to the bandwidth of the database's link.
-    pub(super) fn measured(&mut self, bytes: usize, took: Duration) {
-        let (least, most) = CLAIM_BYTES;
-        if bytes >= least / 2 {
-            let fitting = bytes as f64 * CLAIM_TIME.div_duration_f64(took);
-            self.claim_bytes = (fitting as usize).min(2 * self.claim_bytes).clamp(least, most);
+    pub(super) fn record_claim_time(&mut self, bytes: usize, elapsed: Duration) {
+        let (min_bytes, max_bytes) = CLAIM_BYTES;
+        if bytes >= min_bytes / 2 {
+            let target_bytes = bytes as f64 * TARGET_CLAIM_TIME.div_duration_f64(elapsed);
+            self.claim_bytes =
+                (target_bytes as usize).min(2 * self.claim_bytes).clamp(min_bytes, max_bytes);
         }
     }
 
     /// Takes a slot for a claimed job. Also returns for how long its method has had no provider.
-    pub(super) fn occupy(
+    pub(super) fn acquire_slot(
         &mut self,
         quota: &Quota,
         job: &ClaimedJob,
@@ -315,7 +336,7 @@ impl Scheduler {
         state.starting += 1;
         self.in_flight += 1;
         self.weight += job.history.weight();
-        (Slot { method, priority, weight: job.history.weight() }, state.absent_for(now))
+        (Slot { method, priority, weight: job.history.weight() }, state.no_provider_for(now))
     }
 
     /// Records that a job is about to make its call. Returns whether this allows more claims.
@@ -327,22 +348,22 @@ impl Scheduler {
     }
 
     /// Records that a call was rejected because no node serves its method.
-    pub(super) fn found_absent(&mut self, slot: &Slot, refused_for: Duration, now: Instant) {
+    pub(super) fn record_no_provider(&mut self, slot: &Slot, rejected_for: Duration, now: Instant) {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
-        state.absent = Some((now, state.absent_for(now).max(refused_for)));
-        let interval = self.settings.first_pause.clamp(CONTENDED_DELAY, MAX_PROBE_INTERVAL);
+        state.no_provider = Some((now, state.no_provider_for(now).max(rejected_for)));
+        let interval = self.settings.initial_backoff.clamp(CONTENDED_DELAY, MAX_PROBE_INTERVAL);
         state.delayed_until = Some(now + interval);
     }
 
     /// Records that no provider of the method has accepted a call, as when none matches its selector.
-    pub(super) fn found_refused(&mut self, slot: &Slot) {
+    pub(super) fn record_rejection(&mut self, slot: &Slot) {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
-        state.yields[slot.priority.index()] = true;
-        state.refusals = state.refusals.saturating_add(1);
+        state.deprioritized[slot.priority.index()] = true;
+        state.rejections = state.rejections.saturating_add(1);
     }
 
     /// Records that a call was rejected as overloaded.
-    pub(super) fn found_busy(&mut self, slot: &Slot, retry_after: Duration, now: Instant) {
+    pub(super) fn record_overload(&mut self, slot: &Slot, retry_after: Duration, now: Instant) {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
         state.batch = 0;
         state.delayed_until = Some(now + retry_after.clamp(MIN_BUSY_BACKOFF, MAX_PROBE_INTERVAL));
@@ -355,8 +376,8 @@ impl Scheduler {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
         state.in_flight[slot.priority.index()] -= 1;
         if has_run {
-            state.refusals = state.refusals.saturating_sub(1);
-            state.absent = None;
+            state.rejections = state.rejections.saturating_sub(1);
+            state.no_provider = None;
             state.delayed_until = None;
         }
     }
@@ -402,10 +423,10 @@ mod tests {
                 max_attempts: 1,
                 losses: 0,
                 failures: 0,
-                refused_for: zero,
+                rejected_for: zero,
             },
             has_key: false,
-            late: zero,
+            overdue: zero,
             claimed: SystemTime::UNIX_EPOCH,
             schedule: None,
         };
@@ -416,9 +437,9 @@ mod tests {
                 return slots;
             }
             for quota in quotas {
-                scheduler.filled(&quota, quota.jobs, true, now);
+                scheduler.record_claimed(&quota, quota.jobs, true, now);
                 for _ in 0..quota.jobs {
-                    let (slot, _) = scheduler.occupy(&quota, &job, now);
+                    let (slot, _) = scheduler.acquire_slot(&quota, &job, now);
                     scheduler.started(&slot, None);
                     slots.push(slot);
                 }
@@ -445,9 +466,10 @@ mod tests {
             for _ in 0..30 {
                 let methods = Vec::from_iter((0..5).filter(|_| random.random()));
                 slots.extend(fill(&mut scheduler, &methods));
-                let of = |n| slots.iter().filter(|it| *it.method == format!("S.m{n}")).count();
-                assert!(slots.len() <= concurrency && of(0) <= limit, "seed {seed}");
-                let is_served = methods.iter().all(|n| of(*n) > 0);
+                let slots_for =
+                    |n| slots.iter().filter(|it| *it.method == format!("S.m{n}")).count();
+                assert!(slots.len() <= concurrency && slots_for(0) <= limit, "seed {seed}");
+                let is_served = methods.iter().all(|n| slots_for(*n) > 0);
                 assert!(is_served || slots.len() == concurrency, "seed {seed}");
                 for slot in slots.extract_if(.., |_| random.random()) {
                     scheduler.release(&slot, true);

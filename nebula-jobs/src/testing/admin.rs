@@ -7,7 +7,7 @@ use super::table::{Row, Table, epoch_millis};
 use crate::JobId;
 use crate::admin::{Change, Job, JobCount, JobFilter, JobState, MAX_ROWS};
 use crate::error::JobsError;
-use crate::runner::logic::FAILING_AFTER;
+use crate::runner::logic::FAILING_THRESHOLD;
 use crate::schedule::Rule;
 use crate::store::{CANCELLED_BY_OPERATOR, CANCELLED_LEASE, StoredJob};
 
@@ -39,10 +39,10 @@ impl Table {
                 failing: 0,
                 is_paused: self.paused.contains(method),
             });
-            let late = now.duration_since(row.due).unwrap_or_default();
+            let overdue = now.duration_since(row.due).unwrap_or_default();
             count.jobs += 1;
-            count.late_ms = count.late_ms.max(late.as_millis() as u64);
-            count.failing += u64::from(row.name.is_some() && row.failures >= FAILING_AFTER);
+            count.late_ms = count.late_ms.max(overdue.as_millis() as u64);
+            count.failing += u64::from(row.name.is_some() && row.failures >= FAILING_THRESHOLD);
         }
         Ok(counts.into_values().take(MAX_ROWS as usize).collect())
     }

@@ -9,13 +9,13 @@ use crate::add::Priority;
 use crate::error::JobsError;
 use crate::runner::isolation;
 use crate::runner::logic::{History, Outcome, exponential_backoff, lease_for};
-use crate::store::{AttemptResult, Claim, ClaimedJob, Head, Quota, Renewal, Survey, Token};
+use crate::store::{AttemptResult, Claim, ClaimedJob, Head, QueueHeads, Quota, Renewal, Token};
 
 /// How long a suspect waits if the runner has no budget for it.
 const SUSPECT_DELAY: Duration = Duration::from_millis(1500);
 
 impl Table {
-    pub(crate) fn survey(&self) -> Result<Survey, JobsError> {
+    pub(crate) fn peek_heads(&self) -> Result<QueueHeads, JobsError> {
         let now = self.now();
         let mut heads = Vec::new();
         let mut next = self.ready.first();
@@ -23,7 +23,7 @@ impl Table {
             if !self.paused.contains(&**method) {
                 let due_in = match due.duration_since(now) {
                     Ok(ahead) => ahead.as_secs_f64(),
-                    Err(late) => -late.duration().as_secs_f64(),
+                    Err(overdue) => -overdue.duration().as_secs_f64(),
                 };
                 let method = Arc::clone(method);
                 let priority = Priority::from_level(*level);
@@ -34,7 +34,7 @@ impl Table {
                 .range((Arc::clone(method), level + 1, SystemTime::UNIX_EPOCH, 0)..)
                 .next();
         }
-        Ok(Survey { heads, is_partial: false })
+        Ok(QueueHeads { heads, is_partial: false })
     }
 
     pub(crate) fn claim(&mut self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
@@ -49,7 +49,9 @@ impl Table {
                     break;
                 }
                 self.update(id, |row| {
-                    let Some(weight) = row.isolate(spare, claim.first_backoff, now) else { return };
+                    let Some(weight) = row.isolate(spare, claim.initial_backoff, now) else {
+                        return;
+                    };
                     spare -= weight;
                     bytes += size;
                     row.counted = quota.cluster_limit.is_some();
@@ -76,7 +78,7 @@ impl Table {
         let unrefused = self.unrefused.range(due).map(|(.., id)| *id);
         let overtaking = match seed & 3 {
             1 | 3 if has_refused => Vec::from_iter(unrefused.take(limit)),
-            2 if quota.is_mostly_refused => Vec::from_iter(unrefused.rev().take(limit)),
+            2 if quota.is_mostly_rejected => Vec::from_iter(unrefused.rev().take(limit)),
             _ => return oldest,
         };
         oldest.retain(|id| !overtaking.contains(id));
@@ -97,7 +99,7 @@ impl Table {
 
     pub(crate) fn finish(
         &mut self,
-        _lane: usize,
+        _connection_index: usize,
         results: &[&AttemptResult],
     ) -> Result<usize, JobsError> {
         let now = self.now();
@@ -121,7 +123,7 @@ impl Table {
 
 impl Row {
     /// Records a lost attempt, and returns the job's weight if it may start.
-    fn isolate(&mut self, spare: u32, first_backoff: Duration, now: SystemTime) -> Option<u32> {
+    fn isolate(&mut self, spare: u32, initial_backoff: Duration, now: SystemTime) -> Option<u32> {
         let max_attempts = self.job.max_attempts;
         if self.token.take().is_some() {
             self.add_log_entry(now, "lost", "the lease ended without a result");
@@ -129,9 +131,9 @@ impl Row {
             self.refused_since = None;
             self.losses += 1;
             self.failures += 1;
-            let alone = isolation::losses_alone(self.losses);
-            if alone > 0 && self.attempts < max_attempts {
-                self.due = now + exponential_backoff(first_backoff, alone);
+            let isolated_losses = isolation::isolated_losses(self.losses);
+            if isolated_losses > 0 && self.attempts < max_attempts {
+                self.due = now + exponential_backoff(initial_backoff, isolated_losses);
             }
             self.attempts =
                 self.attempts.saturating_sub(u32::from(!isolation::uses_attempt(self.losses)));
@@ -146,7 +148,7 @@ impl Row {
     fn claim(&mut self, quota: usize, claim: &Claim<'_>, now: SystemTime) -> ClaimedJob {
         let since = |time| now.duration_since(time).unwrap_or_default();
         let token = claim.seed ^ self.id;
-        let late = since(self.due);
+        let overdue = since(self.due);
         self.attempts += 1;
         self.due = now + lease_for(self.job.timeout, claim.lease);
         self.token = Some(token);
@@ -165,17 +167,18 @@ impl Row {
                 max_attempts: self.job.max_attempts,
                 losses: self.losses,
                 failures: self.failures,
-                refused_for: self.refused_since.map(since).unwrap_or_default(),
+                rejected_for: self.refused_since.map(since).unwrap_or_default(),
             },
             has_key: self.job.key.is_some(),
-            late,
+            overdue,
             claimed: now,
             schedule: self.schedule.clone(),
         }
     }
 
     fn shorten_lease(&mut self, outcome: Outcome, now: SystemTime) {
-        self.lease = outcome.kept_lease().zip(self.lease).map(|(kept, end)| end.min(now + kept));
+        self.lease =
+            outcome.retained_lease().zip(self.lease).map(|(kept, end)| end.min(now + kept));
     }
 
     fn finish(&mut self, result: &AttemptResult, now: SystemTime) {
@@ -188,7 +191,7 @@ impl Row {
         self.due = self.lease.into_iter().chain(retry).fold(now, Ord::max);
         self.token = None;
         self.failed = verdict.backoff.is_none() && self.name.is_none();
-        self.held |= verdict.holds;
+        self.held |= verdict.puts_on_hold;
         self.attempts = verdict.attempts;
         self.losses = verdict.losses;
         self.failures = verdict.failures;

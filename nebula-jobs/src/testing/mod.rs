@@ -161,13 +161,13 @@ impl MemoryStore {
     /// Panics if jobs are due for five minutes while none is running or retrying, as without a
     /// runner or a provider.
     pub async fn until_idle(&self) {
-        let mut progress = tokio::time::Instant::now();
+        let mut last_progress = tokio::time::Instant::now();
         while self.table().has_job_in(&[JobState::Due, JobState::Running, JobState::Retrying]) {
             if self.table().has_job_in(&[JobState::Running, JobState::Retrying]) {
-                progress = tokio::time::Instant::now();
+                last_progress = tokio::time::Instant::now();
             }
             assert!(
-                progress.elapsed() < STALL_TIMEOUT,
+                last_progress.elapsed() < STALL_TIMEOUT,
                 "jobs are due, but none has started for {STALL_TIMEOUT:?}; call `jobs.run()`, and \
                  serve their services"
             );
@@ -179,14 +179,14 @@ impl MemoryStore {
     fn expect(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
         let call = call.expect("the expected call is invalid");
         let all = self.enqueued();
-        let found = all.iter().filter(|it| identity(&it.call) == identity(&call));
-        let found = Vec::from_iter(found.map(|it| it.job.clone()));
+        let found = all.iter().filter(|enqueued| identity(&enqueued.call) == identity(&call));
+        let found = Vec::from_iter(found.map(|enqueued| enqueued.job.clone()));
         assert!(
             found.len() == count,
             "expected {count} of {}, but found {}; the store has [{}]",
             describe(&call),
             found.len(),
-            Vec::from_iter(all.iter().map(|it| describe(&it.call))).join(", ")
+            Vec::from_iter(all.iter().map(|enqueued| describe(&enqueued.call))).join(", ")
         );
         found
     }

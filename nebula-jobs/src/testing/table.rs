@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use tokio::time::Instant;
 
 use crate::JobId;
-use crate::add::storable;
+use crate::add::storable_duration;
 use crate::admin::LogEntry;
 use crate::error::JobsError;
 use crate::schedule::{Rescheduled, Schedule};
@@ -123,7 +123,7 @@ pub(crate) struct Table {
 impl Table {
     pub(super) fn new(time: SystemTime) -> Self {
         let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let time = SystemTime::UNIX_EPOCH + storable(since_epoch);
+        let time = SystemTime::UNIX_EPOCH + storable_duration(since_epoch);
         Self {
             started: (time, Instant::now()),
             last_ids: (0, 0),
@@ -268,12 +268,15 @@ impl Table {
         Ok(false)
     }
 
-    fn named(&self, name: &str) -> Option<&Row> {
+    fn find_recurring(&self, name: &str) -> Option<&Row> {
         self.rows.values().find(|row| row.name.as_deref() == Some(name))
     }
 
     pub(crate) fn origin(&self, name: &str) -> Result<(SystemTime, Option<SystemTime>), JobsError> {
-        Ok((self.now(), self.named(name).and_then(|row| Some(row.schedule.as_ref()?.origin))))
+        Ok((
+            self.now(),
+            self.find_recurring(name).and_then(|row| Some(row.schedule.as_ref()?.origin)),
+        ))
     }
 
     pub(crate) fn upsert(
@@ -283,7 +286,7 @@ impl Table {
         Rescheduled { schedule, first, next }: &Rescheduled,
     ) -> Result<JobId, JobsError> {
         let now = self.now();
-        let Some(id) = self.named(name).map(|row| row.id) else {
+        let Some(id) = self.find_recurring(name).map(|row| row.id) else {
             self.last_ids.0 += 1;
             let name = Some(name.to_owned());
             let schedule = Some(schedule.clone());
@@ -306,6 +309,6 @@ impl Table {
     }
 
     pub(crate) fn remove_recurring(&mut self, name: &str) -> Result<bool, JobsError> {
-        Ok(self.named(name).map(|row| row.id).map(|id| self.delete(id)).is_some())
+        Ok(self.find_recurring(name).map(|row| row.id).map(|id| self.delete(id)).is_some())
     }
 }

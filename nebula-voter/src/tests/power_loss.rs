@@ -57,18 +57,22 @@ impl SimulatedVoter {
         Self::start_release(node, disk, false).await
     }
 
-    /// Starts a voter that, if `is_old` is set, appears to the others as 0.1.0-beta.
-    pub(super) async fn start_release(node: TestNode, disk: SimulatedDisk, is_old: bool) -> Self {
-        Self::start_among(node, disk, is_old, NAMES).await
+    /// Starts a voter that, if `is_old_release` is set, appears to the others as 0.1.0-beta.
+    pub(super) async fn start_release(
+        node: TestNode,
+        disk: SimulatedDisk,
+        is_old_release: bool,
+    ) -> Self {
+        Self::start_among(node, disk, is_old_release, NAMES).await
     }
 
     pub(super) async fn start_among(
         node: TestNode,
         disk: SimulatedDisk,
-        is_old: bool,
+        is_old_release: bool,
         names: [&str; 3],
     ) -> Self {
-        let storage = VoterStorage::Simulated { disk: disk.clone(), is_old };
+        let storage = VoterStorage::Simulated { disk: disk.clone(), is_old_release };
         let voter = Voter::with_storage(storage).among(names);
         let running = voter.start_on(&node).await.unwrap();
         Self { node, disk, running }

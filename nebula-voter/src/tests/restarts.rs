@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Voter;
 use crate::journal::earlier_copy;
-use crate::role::NEW_COMMANDS_AFTER;
+use crate::role::NEW_COMMANDS_DELAY;
 use crate::table::Command;
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
@@ -18,11 +18,13 @@ fn run(seed: u64, test: impl AsyncFnOnce(Cluster)) {
     });
 }
 
-async fn start_voters(cluster: &mut Cluster, is_old: bool) -> Vec<SimulatedVoter> {
+async fn start_voters(cluster: &mut Cluster, is_old_release: bool) -> Vec<SimulatedVoter> {
     let mut voters = Vec::new();
     for name in NAMES {
         let node = cluster.node(name).start().await;
-        voters.push(SimulatedVoter::start_release(node, SimulatedDisk::default(), is_old).await);
+        voters.push(
+            SimulatedVoter::start_release(node, SimulatedDisk::default(), is_old_release).await,
+        );
     }
     for voter in &voters {
         voter.running.ready(30 * SECOND).await.unwrap();
@@ -92,7 +94,7 @@ fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_o
                 voter.running.ready(20 * SECOND).await.unwrap();
                 voters.insert(number, voter);
                 let all_are_new = upgraded == 2;
-                sleep(3 * SECOND + if all_are_new { NEW_COMMANDS_AFTER } else { ms(0) }).await;
+                sleep(3 * SECOND + if all_are_new { NEW_COMMANDS_DELAY } else { ms(0) }).await;
                 take_lock(&job, &mut last).await;
                 // The holder's lease may expire during an election between 0.1.0-beta voters.
                 if let Some(next) = job.lock("invoices").try_now().await.unwrap() {

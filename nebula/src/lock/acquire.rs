@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::contract::{Claim, ClaimState, LockHolder, MAX_NAME_BYTES};
-use super::session::{LocalClaim, LockHub, LockPurpose, SessionState, VoterSession};
-use super::standby::Turn;
+use super::session::{LocalClaim, LockManager, LockPurpose, SessionState, VoterSession};
+use super::standby::AcquireMode;
 use super::{Lock, LockError};
 use crate::builtin::spawn;
 use crate::node::Node;
@@ -120,7 +120,7 @@ async fn request(
     wait: bool,
     limit: Option<Duration>,
 ) -> Result<Lock, LockError> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let acquired = match limit {
         Some(limit) => timeout(limit, acquire(&mut claim, wait, limit)).await,
         None => Ok(acquire(&mut claim, wait, MAX_UNAVAILABLE).await),
@@ -131,16 +131,19 @@ async fn request(
             Err(holder) => Some(holder),
         },
         Err(_) => {
-            let ask = claim.hub.voters.ask(HOLDER_LOOKUP_TIMEOUT / 3, |voters, to| {
-                voters.holder(claim.name.to_string()).to(to).no_wait()
-            });
+            let lookup =
+                claim.manager.voters.call_leader(HOLDER_LOOKUP_TIMEOUT / 3, |voters, target| {
+                    voters.holder(claim.name.to_string()).to(target).no_wait()
+                });
             // If this fails, the request was waiting for the voters, not for the lock.
-            timeout(HOLDER_LOOKUP_TIMEOUT, ask).await.map_err(|_| claim.hub.unavailable())??
+            timeout(HOLDER_LOOKUP_TIMEOUT, lookup)
+                .await
+                .map_err(|_| claim.manager.unavailable())??
         }
     };
     let name = claim.name.to_string();
     let holder = holder.map(|holder| holder.node);
-    Err(LockError::Timeout { name, waited: began.elapsed(), holder })
+    Err(LockError::Timeout { name, waited: started_at.elapsed(), holder })
 }
 
 /// Retries until the claim holds the lock. Returns the fencing token, or the current holder if
@@ -150,7 +153,7 @@ async fn acquire(
     wait: bool,
     max_unavailable: Duration,
 ) -> Result<Result<u64, LockHolder>, LockError> {
-    let hub = Arc::clone(&guard.hub);
+    let manager = Arc::clone(&guard.manager);
     let mut warning = pin!(sleep(NAME_CONFLICT_WARNING_DELAY));
     let mut is_warned = !wait;
     // A singleton always queues: if it fails to start on some nodes, every other node must get a
@@ -158,65 +161,67 @@ async fn acquire(
     let ticket = guard.ticket;
     let is_job = guard.purpose == LockPurpose::Job;
     // Kept until the voters have replied, since an abandoned request may have acquired the lock.
-    let mut turn = None;
+    let mut mode = None;
     loop {
-        let session = open_session(&hub, max_unavailable).await?;
+        let session = open_session(&manager, max_unavailable).await?;
         let acquire = async {
-            if is_job && turn.is_none() {
-                turn = Some(hub.standby.turn(&guard.name).await);
+            if is_job && mode.is_none() {
+                mode = Some(manager.standby.acquire_mode(&guard.name).await);
             }
             let claim = guard.set_session(&session);
-            let wait = wait && !matches!(turn, Some(Turn::Try));
+            let wait = wait && !matches!(mode, Some(AcquireMode::Try));
             let name = &guard.name;
-            let state = hub.voters.ask(max_unavailable, |voters, to| {
-                voters.acquire(claim, name.to_string(), wait).to(to).no_wait()
+            let state = manager.voters.call_leader(max_unavailable, |voters, target| {
+                voters.acquire(claim, name.to_string(), wait).to(target).no_wait()
             });
             state.await
         };
         let state = tokio::select! {
             state = acquire => state?,
-            () = session.ended.cancelled() => continue,
+            () = session.closed.cancelled() => continue,
             () = &mut warning, if !is_warned => {
                 is_warned = true;
-                hub.warn_of_same_name(ticket);
+                manager.warn_of_name_conflict(ticket);
                 // Resending is safe, because the request is idempotent.
                 continue;
             }
         };
         match state {
-            ClaimState::Held(token) if hub.is_held(&session) => return Ok(Ok(token)),
-            ClaimState::Taken(_) if is_job => turn = None,
+            ClaimState::Held(token) if manager.is_held(&session) => return Ok(Ok(token)),
+            ClaimState::Taken(_) if is_job => mode = None,
             ClaimState::Taken(holder) => return Ok(Err(holder)),
             ClaimState::Full => {
-                hub.refusals.explain(&hub.voters, &guard.name).await;
+                manager.rejections.explain(&manager.voters, &guard.name).await;
                 return Err(LockError::Full);
             }
             ClaimState::Waiting(_) => {}
             // The request is queued again in the next session.
-            ClaimState::Held(_) | ClaimState::NoSession => session.ended.cancel(),
+            ClaimState::Held(_) | ClaimState::NoSession => session.closed.cancel(),
         }
     }
 }
 
 /// Waits until the node has a session.
 async fn open_session(
-    hub: &LockHub,
+    manager: &LockManager,
     max_unavailable: Duration,
 ) -> Result<Arc<VoterSession>, LockError> {
-    let began = Instant::now();
-    let mut state = hub.watch();
+    let started_at = Instant::now();
+    let mut state = manager.watch();
     loop {
         match &*state.borrow_and_update() {
-            SessionState::Open(session) if hub.is_held(session) => return Ok(Arc::clone(session)),
+            SessionState::Open(session) if manager.is_held(session) => {
+                return Ok(Arc::clone(session));
+            }
             SessionState::Closed(error) => return Err(error.clone()),
             // This failure predates the request, and may be stale.
-            SessionState::Failed(_, at) if *at < began => {}
+            SessionState::Failed(_, at) if *at < started_at => {}
             SessionState::Failed(LockError::Unavailable { .. }, _)
-                if began.elapsed() < max_unavailable => {}
+                if started_at.elapsed() < max_unavailable => {}
             SessionState::Failed(error, _) => return Err(error.clone()),
             SessionState::Open(_) | SessionState::None => {}
         }
-        // The sender lives as long as the hub.
+        // The sender lives as long as the manager.
         let _ = state.changed().await;
     }
 }
@@ -224,7 +229,7 @@ async fn open_session(
 /// A lock that this node has requested or holds. Dropping it releases the lock or cancels the
 /// request.
 pub(super) struct ClaimGuard {
-    pub(super) hub: Arc<LockHub>,
+    pub(super) manager: Arc<LockManager>,
     runtime: Handle,
     pub(super) name: Arc<str>,
     purpose: LockPurpose,
@@ -235,9 +240,9 @@ pub(super) struct ClaimGuard {
 
 impl ClaimGuard {
     pub(super) fn new(node: &Node, name: Arc<str>, purpose: LockPurpose) -> Self {
-        let hub = LockHub::for_node(node);
-        let ticket = hub.add_claim(LocalClaim { name: Arc::clone(&name), purpose });
-        Self { hub, runtime: node.runtime().clone(), name, purpose, ticket, session: None }
+        let manager = LockManager::for_node(node);
+        let ticket = manager.add_claim(LocalClaim { name: Arc::clone(&name), purpose });
+        Self { manager, runtime: node.runtime().clone(), name, purpose, ticket, session: None }
     }
 
     /// Records the lock session in which the lock is requested.
@@ -254,7 +259,7 @@ impl ClaimGuard {
 
     /// Whether the lock may be held: the session in which it was requested has not expired.
     pub(super) fn is_held(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| self.hub.is_held(session))
+        self.session.as_ref().is_some_and(|session| self.manager.is_held(session))
     }
 
     /// Releases the lock. Returns when the voters confirm, or after 4.5 s without a reply.
@@ -267,13 +272,13 @@ impl ClaimGuard {
 
     /// Releases the lock in a task, unless it is already released or the session has expired.
     fn begin_release(&mut self) -> Option<JoinHandle<()>> {
-        self.hub.remove_claim(self.ticket);
+        self.manager.remove_claim(self.ticket);
         let claim = self.claim();
-        self.session.take().filter(|session| self.hub.is_held(session))?;
+        self.session.take().filter(|session| self.manager.is_held(session))?;
         let claim = claim?;
-        let hub = Arc::clone(&self.hub);
+        let manager = Arc::clone(&self.manager);
         let name = Arc::clone(&self.name);
-        Some(self.runtime.spawn(async move { hub.release(claim, &name).await }.boxed()))
+        Some(self.runtime.spawn(async move { manager.release(claim, &name).await }.boxed()))
     }
 }
 

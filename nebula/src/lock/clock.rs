@@ -18,31 +18,31 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct LeaseClock {
     /// Tokio's clock, which tests can advance.
-    began: Instant,
+    started_at: Instant,
     suspended: Mutex<SuspendedTime>,
 }
 
 impl LeaseClock {
     pub(super) fn new() -> Self {
         let suspended = SuspendedTime::new(&SystemClocks::read(), uptime());
-        Self { began: Instant::now(), suspended: Mutex::new(suspended) }
+        Self { started_at: Instant::now(), suspended: Mutex::new(suspended) }
     }
 
     pub(super) fn now(&self) -> Duration {
         let mut suspended = self.suspended.lock();
-        self.began.elapsed() + suspended.update(&SystemClocks::read(), uptime)
+        self.started_at.elapsed() + suspended.update(&SystemClocks::read(), uptime)
     }
 }
 
 /// System clocks that can be read without a system call.
 struct SystemClocks {
     instant: std::time::Instant,
-    time_of_day: SystemTime,
+    wall_clock: SystemTime,
 }
 
 impl SystemClocks {
     fn read() -> Self {
-        Self { instant: std::time::Instant::now(), time_of_day: SystemTime::now() }
+        Self { instant: std::time::Instant::now(), wall_clock: SystemTime::now() }
     }
 }
 
@@ -62,7 +62,7 @@ struct SuspendedTime {
     first: std::time::Instant,
     first_uptime: Option<Duration>,
     /// When both clocks were last seen to agree.
-    last: (std::time::Instant, SystemTime),
+    last_in_sync: (std::time::Instant, SystemTime),
     /// The suspended time according to the uptime.
     measured: Duration,
     /// The forward jumps of the wall clock while the uptime was unknown. They are added to
@@ -74,11 +74,11 @@ struct SuspendedTime {
 
 impl SuspendedTime {
     fn new(clocks: &SystemClocks, uptime: Option<Duration>) -> Self {
-        let last = (clocks.instant, clocks.time_of_day);
+        let last_in_sync = (clocks.instant, clocks.wall_clock);
         Self {
             first: clocks.instant,
             first_uptime: uptime,
-            last,
+            last_in_sync,
             measured: Duration::ZERO,
             assumed: Duration::ZERO,
             is_stale: false,
@@ -92,13 +92,13 @@ impl SuspendedTime {
         clocks: &SystemClocks,
         uptime: impl FnOnce() -> Option<Duration>,
     ) -> Duration {
-        let moved = clocks.instant - self.last.0;
-        let expected = self.last.1 + moved;
-        let ahead = clocks.time_of_day.duration_since(expected).unwrap_or_default();
-        let behind = expected.duration_since(clocks.time_of_day).unwrap_or_default();
+        let monotonic_elapsed = clocks.instant - self.last_in_sync.0;
+        let expected = self.last_in_sync.1 + monotonic_elapsed;
+        let ahead = clocks.wall_clock.duration_since(expected).unwrap_or_default();
+        let behind = expected.duration_since(clocks.wall_clock).unwrap_or_default();
         let has_diverged = ahead.max(behind) > SUSPEND_THRESHOLD;
         if has_diverged {
-            self.last = (clocks.instant, clocks.time_of_day);
+            self.last_in_sync = (clocks.instant, clocks.wall_clock);
         }
         if has_diverged || self.is_stale {
             let elapsed = self.first_uptime.and_then(|first| Some(uptime()?.saturating_sub(first)));
@@ -123,9 +123,9 @@ mod tests {
     #[test]
     fn clock_counts_the_time_in_which_the_machine_was_suspended() {
         let start = SystemClocks::read();
-        let after = |awake: Duration, time_of_day: Duration| SystemClocks {
+        let after = |awake: Duration, wall_clock: Duration| SystemClocks {
             instant: start.instant + awake,
-            time_of_day: start.time_of_day + time_of_day,
+            wall_clock: start.wall_clock + wall_clock,
         };
         let mut suspended = SuspendedTime::new(&start, Some(HOUR));
         let second = Duration::from_secs(1);
@@ -146,10 +146,10 @@ mod tests {
     fn clock_counts_forward_wall_clock_jumps_when_the_uptime_is_unknown() {
         let start = SystemClocks::read();
         let mut suspended = SuspendedTime::new(&start, None);
-        let mut after = |awake: u32, time_of_day: u32| {
+        let mut after = |awake: u32, wall_clock: u32| {
             let instant = start.instant + awake * HOUR;
-            let time_of_day = start.time_of_day + time_of_day * HOUR;
-            suspended.update(&SystemClocks { instant, time_of_day }, || None)
+            let wall_clock = start.wall_clock + wall_clock * HOUR;
+            suspended.update(&SystemClocks { instant, wall_clock }, || None)
         };
         assert_eq!(after(1, 1), Duration::ZERO);
         assert_eq!(after(2, 5), 3 * HOUR);
@@ -163,9 +163,9 @@ mod tests {
     fn clock_misses_no_suspend_when_the_uptime_is_temporarily_unreadable() {
         let start = SystemClocks::read();
         let mut suspended = SuspendedTime::new(&start, Some(HOUR));
-        let mut after = |time_of_day: u32, uptime: Option<u32>| {
-            let time_of_day = start.time_of_day + time_of_day * HOUR;
-            let clocks = SystemClocks { instant: start.instant, time_of_day };
+        let mut after = |wall_clock: u32, uptime: Option<u32>| {
+            let wall_clock = start.wall_clock + wall_clock * HOUR;
+            let clocks = SystemClocks { instant: start.instant, wall_clock };
             suspended.update(&clocks, || uptime.map(|hours| hours * HOUR))
         };
         // The clock cannot tell whether this jump is a suspend.

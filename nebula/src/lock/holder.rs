@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::acquire::ClaimGuard;
 use super::contract::{Claim, LockHolder, SERVICE};
-use super::session::LockHub;
+use super::session::LockManager;
 use super::{LockError, LockLost};
 use crate::builtin::{run_in_task, spawn};
 use crate::node::Node;
@@ -92,7 +92,7 @@ impl Lock {
     /// This method is cancel safe.
     pub async fn lost(&self) {
         if let Some(session) = &self.claim.session {
-            session.ended.cancelled().await;
+            session.closed.cancelled().await;
         }
     }
 
@@ -118,12 +118,12 @@ impl Lock {
     pub async fn hold<F: Future>(&self, work: F) -> Result<F::Output, LockLost> {
         let mut work = pin!(work);
         let mut lost = pin!(self.lost());
-        poll_fn(|task| {
+        poll_fn(|cx| {
             // Also check the clock: timers fire late after the process was paused.
-            if lost.as_mut().poll(task).is_ready() || !self.is_held() {
+            if lost.as_mut().poll(cx).is_ready() || !self.is_held() {
                 return Poll::Ready(Err(LockLost { name: self.name().to_owned() }));
             }
-            work.as_mut().poll(task).map(Ok)
+            work.as_mut().poll(cx).map(Ok)
         })
         .await
     }
@@ -150,7 +150,7 @@ impl fmt::Debug for Lock {
 }
 
 /// Timeout for reaching the voters.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay after the voters did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -200,10 +200,14 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
         // The query would otherwise block until a voter appears.
         return Ok(Vec::new());
     }
-    let hub = LockHub::for_node(node);
-    let ask =
-        async move { hub.voters.ask(TIMEOUT, |voters, to| voters.held().to(to).no_wait()).await };
-    let locks = run_in_task(node, ask).await?.into_iter().map(|lock| HeldLock {
+    let manager = LockManager::for_node(node);
+    let lookup = async move {
+        manager
+            .voters
+            .call_leader(VOTER_TIMEOUT, |voters, target| voters.held().to(target).no_wait())
+            .await
+    };
+    let locks = run_in_task(node, lookup).await?.into_iter().map(|lock| HeldLock {
         name: lock.name,
         leader: Leader::new(lock.holder),
         waiting: lock.waiting,
@@ -214,11 +218,16 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
 
 /// The current holder of a lock.
 pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, LockError> {
-    let hub = LockHub::for_node(node);
-    let ask = async move {
-        hub.voters.ask(TIMEOUT, |voters, to| voters.holder(name.clone()).to(to).no_wait()).await
+    let manager = LockManager::for_node(node);
+    let lookup = async move {
+        manager
+            .voters
+            .call_leader(VOTER_TIMEOUT, |voters, target| {
+                voters.holder(name.clone()).to(target).no_wait()
+            })
+            .await
     };
-    Ok(run_in_task(node, ask).await?.map(Leader::new))
+    Ok(run_in_task(node, lookup).await?.map(Leader::new))
 }
 
 /// Watches a lock for changes of its holder: see
@@ -231,7 +240,7 @@ pub struct LeaderWatch {
 impl LeaderWatch {
     pub(super) fn new(node: &Node, name: String) -> Self {
         let (sender, leader) = watch::channel(None);
-        spawn(node, follow(node.clone(), name, sender));
+        spawn(node, watch_holder(node.clone(), name, sender));
         Self { leader }
     }
 
@@ -246,20 +255,20 @@ impl LeaderWatch {
 }
 
 /// Long-polls the voters for changes, until the watch is dropped or the node stops.
-async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>) {
-    let hub = LockHub::for_node(&node);
+async fn watch_holder(node: Node, name: String, leader: watch::Sender<Option<Leader>>) {
+    let manager = LockManager::for_node(&node);
     let changes = async {
         // A sentinel that matches no token, so that the first long poll returns immediately.
-        let mut known = Some(u64::MAX);
+        let mut known_token = Some(u64::MAX);
         loop {
-            let changed = hub.voters.ask(TIMEOUT, |voters, to| {
-                voters.changed_holder(name.clone(), known).to(to).no_wait()
+            let changed = manager.voters.call_leader(VOTER_TIMEOUT, |voters, target| {
+                voters.changed_holder(name.clone(), known_token).to(target).no_wait()
             });
             match changed.await {
                 Ok(holder) => {
                     let token = holder.as_ref().map(|holder| holder.token);
-                    if token != known {
-                        known = token;
+                    if token != known_token {
+                        known_token = token;
                         leader.send_replace(holder.map(Leader::new));
                     }
                 }
@@ -278,6 +287,6 @@ async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>)
     tokio::select! {
         () = changes => {}
         () = leader.closed() => {}
-        () = hub.closed() => {}
+        () = manager.closed() => {}
     }
 }

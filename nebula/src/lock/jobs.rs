@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::last_run::{LastRun, LastRunStore};
-use super::session::{LockHub, LockPurpose};
+use super::session::{LockManager, LockPurpose};
 use super::{Acquire, FencingToken, LockError};
 use crate::builtin::spawn;
 use crate::node::Node;
@@ -57,27 +57,27 @@ where
     let last_runs = LastRunStore::new(&node);
     // A zero period would starve other tasks.
     let period = period.max(Duration::from_millis(1));
-    let mut logged = None;
+    let mut logged_error = None;
     while !node.mesh().is_draining() {
         let lock = match Acquire::new(&node, name.clone()).purpose(LockPurpose::Job).await {
             Ok(lock) => lock,
             Err(LockError::NodeStopped) => return,
             Err(error) => {
                 // Log only when the error changes, since retries mostly fail with the same error.
-                if logged.as_ref() != Some(&error) {
+                if logged_error.as_ref() != Some(&error) {
                     tracing::warn!(
                         target: "nebula::lock::jobs",
                         job = name,
                         %error,
                         "periodic job is waiting for the Raft voters"
                     );
-                    logged = Some(error);
+                    logged_error = Some(error);
                 }
                 sleep(RETRY_DELAY).await;
                 continue;
             }
         };
-        logged = None;
+        logged_error = None;
         tracing::info!(
             target: "nebula::lock::jobs",
             job = name,
@@ -85,24 +85,24 @@ where
             "running periodic job on this node"
         );
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
-        let hub = LockHub::for_node(&node);
+        let manager = LockManager::for_node(&node);
         let is_running = AtomicBool::new(false);
         let runs = async {
-            let _job = hub.running_jobs.token();
-            let mut last = last_runs.find(&hub, &name).await;
+            let _job = manager.running_jobs.token();
+            let mut last = last_runs.find(&manager, &name).await;
             loop {
                 let wait =
                     last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));
                 tokio::select! {
                     biased;
-                    () = hub.ending_jobs.cancelled() => break,
+                    () = manager.stopping_jobs.cancelled() => break,
                     () = sleep(wait) => {}
                 }
                 // A draining node finishes the current run, and leaves the next run to other nodes.
                 if node.mesh().is_draining() {
                     break;
                 }
-                let begun = LastRun::begin();
+                let current_run = LastRun::begin();
                 is_running.store(true, Ordering::Relaxed);
                 if let Err(error) = run(&job, lock.token()).await {
                     tracing::error!(
@@ -113,15 +113,15 @@ where
                     );
                 }
                 is_running.store(false, Ordering::Relaxed);
-                last = Some(begun);
+                last = Some(current_run);
                 if period >= MIN_RECORDED_PERIOD {
-                    last_runs.keep(&hub, &lock, &begun).await;
+                    last_runs.record(&manager, &lock, &current_run).await;
                 }
             }
             if let Some(last) = last {
                 // Resets the voters' timers, including those of voters that restarted since the
                 // run.
-                last_runs.keep(&hub, &lock, &last).await;
+                last_runs.record(&manager, &lock, &last).await;
             }
         };
         let is_lost = lock.hold(runs).await.is_err();
@@ -143,10 +143,10 @@ where
 {
     // The closure itself may panic too, not only its future.
     let run = AssertUnwindSafe(async { job(token).await.into_end() }).catch_unwind();
-    run.await.unwrap_or_else(|panic| Err(message(&*panic)))
+    run.await.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
 }
 
-fn message(panic: &(dyn Any + Send)) -> String {
+fn describe_panic(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     format!("panicked: {}", text.unwrap_or("no message"))

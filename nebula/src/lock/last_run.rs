@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Lock;
 use super::contract::{JobRun, LEASE_DURATION, time_of_day};
-use super::session::LockHub;
+use super::session::LockManager;
 use crate::node::Node;
 use crate::shared::{Key, Map};
 
@@ -23,21 +23,21 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LastRun {
     /// Start time in milliseconds since the Unix epoch, by its node's clock.
-    time_of_day: u64,
-    /// The age of the run at the instant `at`.
+    wall_clock: u64,
+    /// The age of the run at the instant `measured_at`.
     ago: Duration,
-    at: Instant,
+    measured_at: Instant,
 }
 
 impl LastRun {
     /// A run that begins now.
     pub(super) fn begin() -> Self {
-        Self { time_of_day: now_ms(), ago: Duration::ZERO, at: Instant::now() }
+        Self { wall_clock: now_ms(), ago: Duration::ZERO, measured_at: Instant::now() }
     }
 
     /// Time since the run started.
     pub(super) fn elapsed(&self) -> Duration {
-        self.ago + self.at.elapsed()
+        self.ago + self.measured_at.elapsed()
     }
 }
 
@@ -52,32 +52,32 @@ impl LastRunStore {
     }
 
     /// The last run of a job, if it has ever run.
-    pub(super) async fn find(&self, hub: &LockHub, name: &str) -> Option<LastRun> {
-        let kept = if hub.voters.all_support("keep_run") {
-            let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
-                voters.last_run(name.to_owned()).to(to).no_wait()
+    pub(super) async fn find(&self, manager: &LockManager, name: &str) -> Option<LastRun> {
+        let recorded = if manager.voters.all_support("keep_run") {
+            let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
+                voters.last_run(name.to_owned()).to(target).no_wait()
             });
-            kept.await.ok().flatten()
+            recorded.await.ok().flatten()
         } else {
             None
         };
-        if kept.is_none() {
+        if recorded.is_none() {
             // Without this sync, the job would run at every start of its node.
             let _ = timeout(SYNC_TIMEOUT, self.shared.synced()).await;
         }
-        let (time_of_day, ago) = latest(kept, self.shared.get(name), now_ms())?;
-        Some(LastRun { time_of_day, ago: Duration::from_millis(ago), at: Instant::now() })
+        let (wall_clock, ago) = latest(recorded, self.shared.get(name), now_ms())?;
+        Some(LastRun { wall_clock, ago: Duration::from_millis(ago), measured_at: Instant::now() })
     }
 
     /// Records a run of the job that holds this lock.
-    pub(super) async fn keep(&self, hub: &LockHub, lock: &Lock, run: &LastRun) {
-        if let Some(claim) = lock.claim().filter(|_| hub.voters.all_support("keep_run")) {
-            let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
+    pub(super) async fn record(&self, manager: &LockManager, lock: &Lock, run: &LastRun) {
+        if let Some(claim) = lock.claim().filter(|_| manager.voters.all_support("keep_run")) {
+            let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);
-                let run = JobRun { began: run.time_of_day, ago };
-                voters.keep_run(claim, lock.name().to_owned(), run).to(to).no_wait()
+                let run = JobRun { began: run.wall_clock, ago };
+                voters.keep_run(claim, lock.name().to_owned(), run).to(target).no_wait()
             });
-            if let Err(error) = kept.await {
+            if let Err(error) = recorded.await {
                 tracing::debug!(
                     target: "nebula::lock::jobs",
                     job = lock.name(),
@@ -86,7 +86,7 @@ impl LastRunStore {
                 );
             }
         }
-        if let Err(error) = self.shared.insert(lock.name(), run.time_of_day) {
+        if let Err(error) = self.shared.insert(lock.name(), run.wall_clock) {
             tracing::debug!(
                 target: "nebula::lock::jobs",
                 job = lock.name(),
@@ -100,13 +100,13 @@ impl LastRunStore {
 /// Returns the later of the runs recorded by the voters and in shared state, with its age in
 /// milliseconds. `now` is used only if the voters have no record, since this node's clock may be
 /// wrong.
-fn latest(kept: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u64, u64)> {
-    let Some(JobRun { began, ago }) = kept else {
+fn latest(recorded: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u64, u64)> {
+    let Some(JobRun { began, ago }) = recorded else {
         return shared.map(|began| (began, now.saturating_sub(began)));
     };
     // A node of an older release may have run the job since then, without notifying the voters.
-    let later = shared.map_or(0, |shared| shared.saturating_sub(began));
-    Some((began + later, ago.saturating_sub(later)))
+    let newer_by = shared.map_or(0, |shared| shared.saturating_sub(began));
+    Some((began + newer_by, ago.saturating_sub(newer_by)))
 }
 
 fn now_ms() -> u64 {
@@ -121,27 +121,35 @@ mod tests {
     fn last_run_is_that_of_the_voters_unless_an_older_release_has_run_the_job_since() {
         const HOUR: u64 = 3_600_000;
         let now = 500_000 * HOUR;
-        let kept = |began, ago| Some(JobRun { began, ago });
-        for (kept, shared, expected) in [
+        let recorded = |began, ago| Some(JobRun { began, ago });
+        for (recorded, shared, expected) in [
             (None, None, None),
             (None, Some(now - 5), Some((now - 5, 5))),
             // The clock of this node is behind, and then ahead.
             (None, Some(now + HOUR), Some((now + HOUR, 0))),
-            (kept(now + HOUR, 7), Some(now + HOUR), Some((now + HOUR, 7))),
-            (kept(now - 2 * HOUR, 7), Some(now - 2 * HOUR), Some((now - 2 * HOUR, 7))),
-            (kept(now - HOUR, HOUR), None, Some((now - HOUR, HOUR))),
+            (recorded(now + HOUR, 7), Some(now + HOUR), Some((now + HOUR, 7))),
+            (recorded(now - 2 * HOUR, 7), Some(now - 2 * HOUR), Some((now - 2 * HOUR, 7))),
+            (recorded(now - HOUR, HOUR), None, Some((now - HOUR, HOUR))),
             // This node's replica of the shared state is stale.
-            (kept(now - HOUR, HOUR), Some(now - 3 * HOUR), Some((now - HOUR, HOUR))),
-            (kept(now - HOUR, HOUR), Some(now - 5), Some((now - 5, 5))),
+            (recorded(now - HOUR, HOUR), Some(now - 3 * HOUR), Some((now - HOUR, HOUR))),
+            (recorded(now - HOUR, HOUR), Some(now - 5), Some((now - 5, 5))),
             // Shared state is stale or newer, and this node's clock is behind.
-            (kept(now + 2 * HOUR, HOUR), Some(now + HOUR), Some((now + 2 * HOUR, HOUR))),
-            (kept(now + 9 * HOUR, 2 * HOUR), Some(now - HOUR), Some((now + 9 * HOUR, 2 * HOUR))),
-            (kept(now + HOUR, HOUR), Some(now + 2 * HOUR - 5), Some((now + 2 * HOUR - 5, 5))),
+            (recorded(now + 2 * HOUR, HOUR), Some(now + HOUR), Some((now + 2 * HOUR, HOUR))),
+            (
+                recorded(now + 9 * HOUR, 2 * HOUR),
+                Some(now - HOUR),
+                Some((now + 9 * HOUR, 2 * HOUR)),
+            ),
+            (recorded(now + HOUR, HOUR), Some(now + 2 * HOUR - 5), Some((now + 2 * HOUR - 5, 5))),
             // Shared state is newer, and this node's clock is ahead.
-            (kept(now - 9 * HOUR, HOUR), Some(now - 8 * HOUR - 5), Some((now - 8 * HOUR - 5, 5))),
-            (kept(now - 9 * HOUR, 7), Some(now - 5), Some((now - 5, 0))),
+            (
+                recorded(now - 9 * HOUR, HOUR),
+                Some(now - 8 * HOUR - 5),
+                Some((now - 8 * HOUR - 5, 5)),
+            ),
+            (recorded(now - 9 * HOUR, 7), Some(now - 5), Some((now - 5, 0))),
         ] {
-            assert_eq!(latest(kept, shared, now), expected, "{kept:?}, {shared:?}");
+            assert_eq!(latest(recorded, shared, now), expected, "{recorded:?}, {shared:?}");
         }
     }
 }

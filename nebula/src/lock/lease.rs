@@ -13,30 +13,30 @@ use super::contract::LEASE_DURATION;
 /// The node's side of a session. Times are on the node's own clock, relative to a fixed origin.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Lease {
-    until: Duration,
+    expires_at: Duration,
 }
 
 impl Lease {
-    /// Creates the lease for a new session. `sent` is when its `open` request was first sent.
-    pub fn new(sent: Duration) -> Self {
-        Self { until: sent + LEASE_DURATION }
+    /// Creates the lease for a new session. `sent_at` is when its `open` request was first sent.
+    pub fn new(sent_at: Duration) -> Self {
+        Self { expires_at: sent_at + LEASE_DURATION }
     }
 
     /// Whether the lease is still valid.
     pub fn is_held(&self, now: Duration) -> bool {
-        now < self.until
+        now < self.expires_at
     }
 
     /// Time until the lease expires.
     pub fn remaining(&self, now: Duration) -> Duration {
-        self.until.saturating_sub(now)
+        self.expires_at.saturating_sub(now)
     }
 
-    /// Extends the lease after a renewal sent at `sent` was acknowledged. A late reply does not
+    /// Extends the lease after a renewal sent at `sent_at` was acknowledged. A late reply does not
     /// revive an expired lease.
-    pub fn renew(&mut self, sent: Duration, now: Duration) {
+    pub fn renew(&mut self, sent_at: Duration, now: Duration) {
         if self.is_held(now) {
-            self.until = self.until.max(sent + LEASE_DURATION);
+            self.expires_at = self.expires_at.max(sent_at + LEASE_DURATION);
         }
     }
 }

@@ -32,8 +32,9 @@ impl<'n> LockLimit<'n> {
     /// this guesses the limit that is closest to being reached.
     fn reached(name: &'n str, held: &[HeldLockInfo]) -> Self {
         let Some(lock) = held.iter().find(|lock| lock.name == name) else { return Self::Locks };
-        let all = held.iter().fold(0, |all, lock| lock.waiting.saturating_add(all));
-        if lock.waiting.saturating_mul((MAX_WAITING / MAX_COUNT) as u64) >= all {
+        let total_waiting =
+            held.iter().fold(0, |total_waiting, lock| lock.waiting.saturating_add(total_waiting));
+        if lock.waiting.saturating_mul((MAX_WAITING / MAX_COUNT) as u64) >= total_waiting {
             Self::Queue(name)
         } else {
             Self::AllQueues
@@ -67,14 +68,15 @@ impl RejectionLog {
     }
 
     /// Whether the rate limit allows logging a rejection now.
-    pub(super) fn is_due(&self) -> bool {
+    pub(super) fn may_log(&self) -> bool {
         self.0.lock().may_log(Instant::now()).is_some()
     }
 
     /// Logs which limit rejected a request, subject to the rate limit.
     pub(super) async fn explain(&self, voters: &VoterClient, name: &str) {
-        if self.is_due() {
-            let held = voters.ask(LOOKUP_TIMEOUT, |voters, to| voters.held().to(to).no_wait());
+        if self.may_log() {
+            let held = voters
+                .call_leader(LOOKUP_TIMEOUT, |voters, target| voters.held().to(target).no_wait());
             if let Ok(Ok(held)) = timeout(LOOKUP_TIMEOUT, held).await {
                 LockLimit::reached(name, &held).log();
             }

@@ -1,4 +1,4 @@
-//! A node's session with the Raft voters, which all its locks share: [`LockHub`].
+//! A node's session with the Raft voters, which all its locks share: [`LockManager`].
 //!
 //! One task opens the session on the first lock request, and renews it every second. The task
 //! closes the session when it has been unused for a while, and when the node stops.
@@ -29,7 +29,7 @@ use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
 
 /// Session renewal interval.
-const RENEW_PERIOD: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Idle timeout of a session without locks.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay for opening a session.
@@ -64,22 +64,23 @@ pub(super) struct LocalClaim {
 
 /// Detects a name conflict. Returns the claim for `ticket`, and an earlier claim on the same name
 /// by a job or a singleton.
-fn same_name(
+fn find_name_conflict(
     claims: &BTreeMap<u64, LocalClaim>,
     ticket: u64,
 ) -> Option<(&LocalClaim, &LocalClaim)> {
     let waiting = claims.get(&ticket)?;
-    let is_same =
+    let conflicts =
         |other: &&LocalClaim| other.name == waiting.name && other.purpose != LockPurpose::Lock;
-    Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(is_same)?))
+    Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(conflicts)?))
 }
 
 /// A session with the voters, which may already have expired or been closed.
 pub(super) struct VoterSession {
     pub(super) id: SessionId,
     lease: Mutex<Lease>,
-    /// Cancelled when the session expires or closes. [`LockHub::is_held`] may detect that earlier.
-    pub(super) ended: CancellationToken,
+    /// Cancelled when the session expires or closes. [`LockManager::is_held`] may detect that
+    /// earlier.
+    pub(super) closed: CancellationToken,
 }
 
 /// Whether the node has a session now.
@@ -95,10 +96,10 @@ pub(super) enum SessionState {
 }
 
 /// The locks of a node.
-pub(super) struct LockHub {
+pub(super) struct LockManager {
     pub(super) voters: VoterClient,
     pub(super) standby: Standby,
-    pub(super) refusals: RejectionLog,
+    pub(super) rejections: RejectionLog,
     clock: LeaseClock,
     next_ticket: AtomicU64,
     /// The locks that this node has requested or holds, by ticket.
@@ -107,39 +108,39 @@ pub(super) struct LockHub {
     /// Tracks the periodic jobs whose lock this node holds. Node shutdown waits for them.
     pub(super) running_jobs: TaskTracker,
     /// Cancelled when the periodic jobs must stop.
-    pub(super) ending_jobs: CancellationToken,
+    pub(super) stopping_jobs: CancellationToken,
     /// Cancelled when the node stops.
     closing: CancellationToken,
 }
 
-impl LockHub {
-    /// Returns the node's hub. The first call spawns the session task.
+impl LockManager {
+    /// Returns the node's manager. The first call spawns the session task.
     pub(super) fn for_node(node: &Node) -> Arc<Self> {
         let mut is_new = false;
-        let hub = node.extensions().get_or_insert_with(|| {
+        let manager = node.extensions().get_or_insert_with(|| {
             is_new = true;
             Self {
                 voters: VoterClient::new(node),
                 standby: Standby::new(),
-                refusals: RejectionLog::new(),
+                rejections: RejectionLog::new(),
                 clock: LeaseClock::new(),
                 next_ticket: AtomicU64::new(0),
                 claims: watch::Sender::default(),
                 state: watch::Sender::new(SessionState::None),
                 running_jobs: TaskTracker::new(),
-                ending_jobs: CancellationToken::new(),
+                stopping_jobs: CancellationToken::new(),
                 closing: CancellationToken::new(),
             }
         });
         if is_new {
-            spawn(node, end_with_node(Arc::clone(&hub), node.clone()));
+            spawn(node, run_until_node_stops(Arc::clone(&manager), node.clone()));
         }
-        hub
+        manager
     }
 
     /// Whether the session's lease is still valid.
     pub(super) fn is_held(&self, session: &VoterSession) -> bool {
-        !session.ended.is_cancelled() && !self.remaining(session).is_zero()
+        !session.closed.is_cancelled() && !self.remaining(session).is_zero()
     }
 
     fn remaining(&self, session: &VoterSession) -> Duration {
@@ -168,16 +169,16 @@ impl LockHub {
 
     /// Warns if a request is blocked by a local job or singleton, which holds the lock
     /// indefinitely.
-    pub(super) fn warn_of_same_name(&self, ticket: u64) {
+    pub(super) fn warn_of_name_conflict(&self, ticket: u64) {
         let claims = self.claims.borrow();
-        if let Some((waiting, runs)) = same_name(&claims, ticket) {
+        if let Some((waiting, blocker)) = find_name_conflict(&claims, ticket) {
             tracing::warn!(
                 target: "nebula::lock::session",
                 lock = &*waiting.name,
                 "a {} is blocked until a {} with the same name on this node stops; give them \
                  different names",
                 waiting.purpose,
-                runs.purpose
+                blocker.purpose
             );
         }
     }
@@ -191,8 +192,8 @@ impl LockHub {
     /// Releases a lock, or leaves its queue. If the call fails, the next renewal detects the stale
     /// claim.
     pub(super) async fn release(&self, claim: Claim, name: &str) {
-        let released = self.voters.ask(LEASE_DURATION, |voters, to| {
-            voters.release(claim, name.to_owned()).to(to).no_wait()
+        let released = self.voters.call_leader(LEASE_DURATION, |voters, target| {
+            voters.release(claim, name.to_owned()).to(target).no_wait()
         });
         if let Err(error) = released.await {
             tracing::debug!(
@@ -205,7 +206,7 @@ impl LockHub {
     }
 
     /// Opens and renews sessions for as long as the node runs.
-    pub(super) async fn keep_sessions(self: Arc<Self>) {
+    pub(super) async fn maintain_sessions(self: Arc<Self>) {
         let mut claims = self.claims.subscribe();
         loop {
             tokio::select! {
@@ -222,7 +223,7 @@ impl LockHub {
                     self.state.send_replace(SessionState::Open(Arc::clone(&session)));
                     let is_open = self.keep_renewing(&session).await;
                     // Invalidate the session locally before the voters grant its locks to others.
-                    session.ended.cancel();
+                    session.closed.cancel();
                     self.state.send_replace(SessionState::None);
                     // The voters may keep the session for a few more seconds, and a new leader
                     // restarts the expiry timer.
@@ -244,7 +245,9 @@ impl LockHub {
 
     /// Closes a session at the voters, so that its locks become available immediately.
     async fn close_session(self: Arc<Self>, session: SessionId, limit: Duration) {
-        let closed = self.voters.ask(limit, |voters, to| voters.close(session).to(to).no_wait());
+        let closed = self
+            .voters
+            .call_leader(limit, |voters, target| voters.close(session).to(target).no_wait());
         let _ = timeout(limit, closed).await;
     }
 
@@ -252,18 +255,18 @@ impl LockHub {
         let id = rand::random();
         // The lease starts now, because the voters may register the session at any later time.
         let lease = Lease::new(self.clock.now());
-        let opened = self.voters.ask(LEASE_DURATION, |voters, to| {
-            let open = voters.open(id).to(to).no_wait();
+        let opened = self.voters.call_leader(LEASE_DURATION, |voters, target| {
+            let open = voters.open(id).to(target).no_wait();
             match self.voters.hidden_name() {
                 Some(name) => open.header(NAME_HEADER, name),
                 None => open,
             }
         });
         if opened.await? {
-            let ended = CancellationToken::new();
-            Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), ended }))
+            let closed = CancellationToken::new();
+            Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), closed }))
         } else {
-            if self.refusals.is_due() {
+            if self.rejections.may_log() {
                 LockLimit::Nodes.log();
             }
             Err(LockError::Full)
@@ -272,25 +275,25 @@ impl LockHub {
 
     /// Renews a session. Returns `true` if it is still open but no longer needed.
     async fn keep_renewing(self: &Arc<Self>, session: &VoterSession) -> bool {
-        let mut used = Instant::now();
+        let mut last_used = Instant::now();
         loop {
             let remaining = self.remaining(session);
             tokio::select! {
-                () = session.ended.cancelled() => return false,
+                () = session.closed.cancelled() => return false,
                 () = self.closing.cancelled() => return true,
                 // A new lease may be nearly expired, because it starts at the first attempt to open
                 // the session.
-                () = sleep(RENEW_PERIOD.min(remaining / 4)) => {}
+                () = sleep(RENEWAL_INTERVAL.min(remaining / 4)) => {}
             }
             if !self.claims.borrow().is_empty() {
-                used = Instant::now();
-            } else if used.elapsed() >= SESSION_IDLE_TIMEOUT {
+                last_used = Instant::now();
+            } else if last_used.elapsed() >= SESSION_IDLE_TIMEOUT {
                 return true;
             }
             match timeout(self.remaining(session), self.renew(session)).await {
                 Ok(Ok(Some(claims))) => {
-                    self.standby.note_claims(&claims);
-                    self.release_unwanted(session, claims);
+                    self.standby.wake_claimed(&claims);
+                    self.release_stale_claims(session, claims);
                 }
                 Ok(Err(error)) => tracing::debug!(
                     target: "nebula::lock::session",
@@ -315,9 +318,9 @@ impl LockHub {
     async fn renew(&self, session: &VoterSession) -> Result<Option<Vec<(String, u64)>>, LockError> {
         let sent = Mutex::new(Duration::ZERO);
 
-        let renewed = self.voters.ask(LEASE_DURATION, |voters, to| {
+        let renewed = self.voters.call_leader(LEASE_DURATION, |voters, target| {
             *sent.lock() = self.clock.now();
-            voters.renew(session.id).to(to).no_wait()
+            voters.renew(session.id).to(target).no_wait()
         });
         let claims = renewed.await?;
         if claims.is_some() {
@@ -330,16 +333,16 @@ impl LockHub {
 
     /// Releases stale claims: a request may have arrived after the release that was meant to cancel
     /// it. Runs in its own task, so that renewals continue.
-    fn release_unwanted(self: &Arc<Self>, session: &VoterSession, claims: Vec<(String, u64)>) {
-        let wanted = self.claims.borrow();
-        let unwanted = claims.into_iter().filter(|(_, ticket)| !wanted.contains_key(ticket));
-        let unwanted: Vec<_> = unwanted.collect();
-        if !unwanted.is_empty() {
-            let hub = Arc::clone(self);
+    fn release_stale_claims(self: &Arc<Self>, session: &VoterSession, claims: Vec<(String, u64)>) {
+        let local_claims = self.claims.borrow();
+        let stale = claims.into_iter().filter(|(_, ticket)| !local_claims.contains_key(ticket));
+        let stale: Vec<_> = stale.collect();
+        if !stale.is_empty() {
+            let manager = Arc::clone(self);
             let session = session.id;
             let release = async move {
-                for (name, ticket) in unwanted {
-                    hub.release(Claim { session, ticket }, &name).await;
+                for (name, ticket) in stale {
+                    manager.release(Claim { session, ticket }, &name).await;
                 }
             };
             tokio::spawn(release.boxed());
@@ -347,8 +350,8 @@ impl LockHub {
     }
 
     /// Prevents periodic jobs from starting new runs, and waits for the runs in progress.
-    pub(super) async fn end_jobs(&self) {
-        self.ending_jobs.cancel();
+    pub(super) async fn stop_jobs(&self) {
+        self.stopping_jobs.cancel();
         self.running_jobs.close();
         self.running_jobs.wait().await;
     }
@@ -369,7 +372,7 @@ impl LockHub {
     pub(super) fn set_closed(&self, reason: LockError) {
         self.closing.cancel();
         if let SessionState::Open(session) = self.state.send_replace(SessionState::Closed(reason)) {
-            session.ended.cancel();
+            session.closed.cancel();
         }
     }
 }
@@ -392,8 +395,8 @@ impl LockSession for LockSessionService {
 }
 
 /// Maintains the sessions of a node until it stops.
-pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
-    let stop = StopHook::new("CloseSessionOnStop", &hub, close_session);
+pub(super) async fn run_until_node_stops(manager: Arc<LockManager>, node: Node) {
+    let stop = StopHook::new("CloseSessionOnStop", &manager, close_session);
     let service = node.serve(Service::new(LockSessionService).plugin(stop)).await;
     let service = match service {
         Ok(service) => service,
@@ -405,26 +408,26 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
                     "cannot acquire locks on this node"
                 );
             }
-            return hub.set_closed(error.into());
+            return manager.set_closed(error.into());
         }
     };
     let mut status = service.watch();
     tokio::select! {
-        () = Arc::clone(&hub).keep_sessions() => {}
-        () = hub.standby.follow(&hub.voters) => {}
+        () = Arc::clone(&manager).maintain_sessions() => {}
+        () = manager.standby.poll_free_locks(&manager.voters) => {}
         // If the service exits without running its stop hook, the node has crashed.
         _ = status.wait_for(|status| status.has_ended()) => {}
     }
-    hub.set_closed(LockError::NodeStopped);
+    manager.set_closed(LockError::NodeStopped);
 }
 
-async fn close_session(hub: Arc<LockHub>, node: Option<Node>) -> crate::error::Result<()> {
+async fn close_session(manager: Arc<LockManager>, node: Option<Node>) -> crate::error::Result<()> {
     if let Some(node) = node {
         // Other services may still need their locks.
         other_services_stopped(&node).await;
-        hub.end_jobs().await;
+        manager.stop_jobs().await;
     }
-    hub.close().await;
+    manager.close().await;
     Ok(())
 }
 
@@ -435,7 +438,7 @@ mod tests {
     #[test]
     fn later_claim_is_warned_of_a_job_or_singleton_with_its_name() {
         use LockPurpose::{Job, Lock, Singleton};
-        let wanted = [
+        let local_claims = [
             ("a", Job),
             ("b", Job),
             ("a", Job),
@@ -449,10 +452,10 @@ mod tests {
             name: (*name).into(),
             purpose: *purpose,
         };
-        let claims = (0..).zip(wanted.iter().map(claim)).collect();
+        let claims = (0..).zip(local_claims.iter().map(claim)).collect();
         let warned = (0..9).filter_map(|ticket| {
-            let (waiting, runs) = same_name(&claims, ticket)?;
-            Some((ticket, waiting.purpose, runs.purpose))
+            let (waiting, blocker) = find_name_conflict(&claims, ticket)?;
+            Some((ticket, waiting.purpose, blocker.purpose))
         });
         // A job waits for an ordinary lock without a warning, because that lock will be released.
         assert_eq!(

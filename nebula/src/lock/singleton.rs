@@ -19,8 +19,8 @@ use crate::service::instance::{Service, ServiceHandle};
 use crate::service::plugin::{Around, Host, Plugin, Refusal};
 
 /// The reasons reported in the service status.
-const STANDBY: &str = "another node may run this singleton";
-const ELECTED: &str = "this node runs the singleton";
+const STANDBY_REASON: &str = "another node may run this singleton";
+const ELECTED_REASON: &str = "this node runs the singleton";
 /// Retry delay after the service failed to start here, or the voters did not respond. Other nodes
 /// may run it meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ impl Election {
             let _ = service.deactivate("starts paused").await;
         }
         let mut status = service.watch();
-        let mut logged = None;
+        let mut logged_error = None;
         loop {
             let admin = service.status().admin;
             set_standby(&service, admin != DesiredState::Inactive);
@@ -74,10 +74,10 @@ impl Election {
                     if !served.is_some_and(|served| served.watch().same_channel(&status)) {
                         return;
                     }
-                    let is_wanted =
+                    let is_candidate =
                         |status: &Arc<ServiceStatus>| status.admin != DesiredState::Inactive;
                     // Removing a service does not change its status, so poll for it.
-                    let _ = timeout(RETRY_DELAY, status.wait_for(is_wanted)).await;
+                    let _ = timeout(RETRY_DELAY, status.wait_for(is_candidate)).await;
                     continue;
                 }
             }
@@ -90,14 +90,14 @@ impl Election {
                 Err(LockError::NodeStopped) => return,
                 Err(error) => {
                     // Retries mostly fail with the same error.
-                    if logged.as_ref() != Some(&error) {
+                    if logged_error.as_ref() != Some(&error) {
                         tracing::warn!(
                             target: "nebula::lock::singleton",
                             service = service.name(),
                             %error,
                             "singleton is waiting for the Raft voters"
                         );
-                        logged = Some(error);
+                        logged_error = Some(error);
                     }
                     sleep(RETRY_DELAY).await;
                 }
@@ -116,7 +116,7 @@ impl Election {
             "running singleton on this node"
         );
         self.lock.send_replace(Some(Arc::clone(&lock)));
-        let has_started = service.activate(ELECTED).await.is_ok();
+        let has_started = service.activate(ELECTED_REASON).await.is_ok();
         if has_started {
             node.mesh().note_incident(IncidentKind::Moved, service.name(), "");
             set_standby(service, false);
@@ -151,16 +151,16 @@ fn set_standby(service: &ServiceHandle, stands_by: bool) {
 
 /// See [`ServiceHandle::stands_by`].
 pub(crate) fn stands_by(service: &ServiceHandle) -> bool {
-    let waits = service.extensions().get::<StandbyMarker>().is_some();
-    waits && service.is_live()
+    let is_standby = service.extensions().get::<StandbyMarker>().is_some();
+    is_standby && service.is_live()
 }
 
 /// Puts the service on standby until this node is elected. Errors mean that it was stopped
 /// permanently or that an operator intervened, which is handled afterwards.
 async fn stand_by(service: &ServiceHandle) {
-    let _ = service.deactivate(STANDBY).await;
-    if *service.status().reason == *STANDBY {
-        let _ = service.pause(STANDBY).await;
+    let _ = service.deactivate(STANDBY_REASON).await;
+    if *service.status().reason == *STANDBY_REASON {
+        let _ = service.pause(STANDBY_REASON).await;
     }
 }
 
@@ -199,7 +199,7 @@ impl Plugin for Singleton {
         }
         // If the lock may have been lost, the handler is dropped at its next await.
         match lock.hold(call.next()).await {
-            Ok(ended) => ended,
+            Ok(result) => result,
             Err(lost) => Err(Refusal::Unavailable(lost.to_string())),
         }
     }

@@ -26,17 +26,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The jobs of a node that do not hold their locks.
 pub(super) struct Standby {
     /// One permit for each request that may queue.
-    places: Semaphore,
+    permits: Semaphore,
     /// The jobs that have no permit, by the names of their locks.
-    unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<Turn<'static>>>>>,
+    unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<AcquireMode<'static>>>>>,
     added: Notify,
 }
 
 /// How a job may request its lock: by queueing, or by try-lock.
-pub(super) enum Turn<'s> {
+pub(super) enum AcquireMode<'s> {
     /// The request joins the lock's queue. It needs no permit if the voters cannot report which
     /// locks are free.
-    Queue { _place: Option<SemaphorePermit<'s>> },
+    Queue { _permit: Option<SemaphorePermit<'s>> },
     /// The lock was just reported free. The request does not queue if the lock is now held.
     Try,
 }
@@ -44,50 +44,50 @@ pub(super) enum Turn<'s> {
 impl Standby {
     pub(super) fn new() -> Self {
         Self {
-            places: Semaphore::new(MAX_QUEUED),
+            permits: Semaphore::new(MAX_QUEUED),
             unqueued: Mutex::default(),
             added: Notify::new(),
         }
     }
 
     /// Waits until a job may request its lock.
-    pub(super) async fn turn(&self, name: &Arc<str>) -> Turn<'_> {
+    pub(super) async fn acquire_mode(&self, name: &Arc<str>) -> AcquireMode<'_> {
         let unqueued = async {
-            let (sender, turn) = oneshot::channel();
+            let (sender, mode) = oneshot::channel();
             self.unqueued.lock().entry(Arc::clone(name)).or_default().push(sender);
             self.added.notify_one();
-            turn.await
+            mode.await
         };
         tokio::select! {
             biased;
-            place = self.places.acquire() => Turn::Queue { _place: place.ok() },
-            Ok(turn) = unqueued => turn,
+            permit = self.permits.acquire() => AcquireMode::Queue { _permit: permit.ok() },
+            Ok(mode) = unqueued => mode,
         }
     }
 
     /// Polls the voters for the locks of jobs without a permit. Never returns.
-    pub(super) async fn follow(&self, voters: &VoterClient) {
+    pub(super) async fn poll_free_locks(&self, voters: &VoterClient) {
         loop {
             let names = self.names();
-            let gathered = async {
+            let batch_ready = async {
                 self.added.notified().await;
                 sleep(BATCH_WINDOW).await;
             };
             if names.is_empty() {
-                gathered.await;
+                batch_ready.await;
                 continue;
             }
             if !voters.all_support("free_locks") {
-                self.wake_jobs(&names, || Turn::Queue { _place: None });
+                self.wake_jobs(&names, || AcquireMode::Queue { _permit: None });
                 continue;
             }
-            let free = voters.ask(LEASE_DURATION, |voters, to| {
-                voters.free_locks(names.clone()).to(to).no_wait()
+            let free = voters.call_leader(LEASE_DURATION, |voters, target| {
+                voters.free_locks(names.clone()).to(target).no_wait()
             });
             tokio::select! {
-                () = gathered => {}
+                () = batch_ready => {}
                 free = free => match free {
-                    Ok(free) => self.wake_jobs(&free, || Turn::Try),
+                    Ok(free) => self.wake_jobs(&free, || AcquireMode::Try),
                     Err(error) => {
                         tracing::debug!(
                             target: "nebula::lock::standby",
@@ -103,15 +103,15 @@ impl Standby {
 
     /// Wakes each unqueued job whose lock appears in `claims`, the voters' list of this node's
     /// claims. Such a lock was acquired by an abandoned request.
-    pub(super) fn note_claims(&self, claims: &[(String, u64)]) {
-        self.wake_jobs(claims.iter().map(|(name, _)| name), || Turn::Try);
+    pub(super) fn wake_claimed(&self, claims: &[(String, u64)]) {
+        self.wake_jobs(claims.iter().map(|(name, _)| name), || AcquireMode::Try);
     }
 
     /// The lock names of the unqueued jobs that are still waiting.
     fn names(&self) -> Vec<String> {
         let mut unqueued = self.unqueued.lock();
         unqueued.retain(|_, waiting| {
-            waiting.retain(|one| !one.is_closed());
+            waiting.retain(|sender| !sender.is_closed());
             !waiting.is_empty()
         });
         unqueued.keys().map(ToString::to_string).collect()
@@ -120,12 +120,12 @@ impl Standby {
     fn wake_jobs<'n>(
         &self,
         names: impl IntoIterator<Item = &'n String>,
-        turn: impl Fn() -> Turn<'static>,
+        mode: impl Fn() -> AcquireMode<'static>,
     ) {
         let mut unqueued = self.unqueued.lock();
         for waiting in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
             // The job may have obtained a permit, or been stopped.
-            let _ = waiting.send(turn());
+            let _ = waiting.send(mode());
         }
     }
 }
@@ -141,12 +141,12 @@ mod tests {
     #[test]
     fn unqueued_job_asks_again_when_the_voters_list_its_lock_for_this_node() {
         let (standby, name) = (Standby::new(), Arc::from("report"));
-        let _queued = standby.places.try_acquire_many(MAX_QUEUED as u32).unwrap();
-        let mut turn = pin!(standby.turn(&name));
-        assert!(turn.as_mut().now_or_never().is_none());
-        standby.note_claims(&[("another".into(), 1)]);
-        assert!(turn.as_mut().now_or_never().is_none());
-        standby.note_claims(&[("report".into(), 2)]);
-        assert!(matches!(turn.now_or_never(), Some(Turn::Try)));
+        let _queued = standby.permits.try_acquire_many(MAX_QUEUED as u32).unwrap();
+        let mut mode = pin!(standby.acquire_mode(&name));
+        assert!(mode.as_mut().now_or_never().is_none());
+        standby.wake_claimed(&[("another".into(), 1)]);
+        assert!(mode.as_mut().now_or_never().is_none());
+        standby.wake_claimed(&[("report".into(), 2)]);
+        assert!(matches!(mode.now_or_never(), Some(AcquireMode::Try)));
     }
 }

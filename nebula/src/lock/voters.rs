@@ -47,7 +47,7 @@ impl VoterClient {
 
     /// Calls the Raft leader. If it has lost leadership or does not respond, tries other voters for
     /// up to `limit`, so the call may be sent several times.
-    pub(super) async fn ask<'c, T, C>(
+    pub(super) async fn call_leader<'c, T, C>(
         &'c self,
         limit: Duration,
         call: impl Fn(&'c LockVotersClient, NodeId) -> C,
@@ -57,35 +57,36 @@ impl VoterClient {
     {
         let mut failing_since = None;
         // Voters that failed. They are retried only after all other voters have been tried.
-        let mut asked = BTreeSet::new();
+        let mut tried = BTreeSet::new();
         loop {
-            let known = *self.leader.borrow();
-            let Some(target) =
-                known.filter(|known| !asked.contains(known)).or_else(|| self.next(&asked))
+            let cached = *self.leader.borrow();
+            let Some(target) = cached
+                .filter(|cached| !tried.contains(cached))
+                .or_else(|| self.next_untried(&tried))
             else {
                 let since = *failing_since.get_or_insert_with(Instant::now);
-                if asked.is_empty() {
+                if tried.is_empty() {
                     self.wait_for_voters(since, limit).await?;
                 }
-                asked.clear();
+                tried.clear();
                 sleep(RETRY_DELAY).await;
                 continue;
             };
             self.has_known_voters.store(true, Ordering::Relaxed);
-            let answer = tokio::select! {
-                answer = call(&self.client, target).into_future() => answer,
+            let response = tokio::select! {
+                response = call(&self.client, target).into_future() => response,
                 // Another task has found the leader. This voter may never respond.
-                () = self.finds_leader_besides(&asked, target) => continue,
+                () = self.other_leader_found(&tried, target) => continue,
             };
-            let reason = match answer {
-                Ok(answer) => {
+            let reason = match response {
+                Ok(response) => {
                     self.set_leader(Some(target));
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Err(CallError::App(refused)) => {
-                    let leader = self.find(refused.leader.as_deref());
-                    self.set_leader(leader.filter(|leader| !asked.contains(leader)));
-                    refused.to_string()
+                Err(CallError::App(rejection)) => {
+                    let leader = self.find(rejection.leader.as_deref());
+                    self.set_leader(leader.filter(|leader| !tried.contains(leader)));
+                    rejection.to_string()
                 }
                 Err(failed) => {
                     self.leader
@@ -93,7 +94,7 @@ impl VoterClient {
                     self.describe_failure(target, &failed)
                 }
             };
-            asked.insert(target);
+            tried.insert(target);
             if failing_since.get_or_insert_with(Instant::now).elapsed() >= limit {
                 return Err(LockError::Unavailable { reason });
             }
@@ -106,7 +107,7 @@ impl VoterClient {
         match failed {
             CallError::NoProvider(_) | CallError::Deadline(_) | CallError::Disconnected(_) => {
                 let mut voters = self.node.cluster().instances(SERVICE).into_iter();
-                match voters.find(|one| one.node == voter) {
+                match voters.find(|instance| instance.node == voter) {
                     Some(voter) => {
                         format!("the voter on {} is unresponsive", Safe(&voter.node_name))
                     }
@@ -118,9 +119,9 @@ impl VoterClient {
     }
 
     /// A voter that has not been tried yet.
-    fn next(&self, asked: &BTreeSet<NodeId>) -> Option<NodeId> {
+    fn next_untried(&self, tried: &BTreeSet<NodeId>) -> Option<NodeId> {
         let voters = self.node.cluster().instances(SERVICE).into_iter().map(|voter| voter.node);
-        voters.into_iter().find(|voter| !asked.contains(voter))
+        voters.into_iter().find(|voter| !tried.contains(voter))
     }
 
     /// Finds a voter by node name.
@@ -155,10 +156,10 @@ impl VoterClient {
         self.leader.send_if_modified(|leader| std::mem::replace(leader, new) != new);
     }
 
-    /// Waits until a leader is known that is neither `target` nor in `asked`.
-    async fn finds_leader_besides(&self, asked: &BTreeSet<NodeId>, target: NodeId) {
+    /// Waits until a leader is known that is neither `target` nor in `tried`.
+    async fn other_leader_found(&self, tried: &BTreeSet<NodeId>, target: NodeId) {
         let is_new = |leader: &Option<NodeId>| {
-            leader.is_some_and(|leader| leader != target && !asked.contains(&leader))
+            leader.is_some_and(|leader| leader != target && !tried.contains(&leader))
         };
         // The sender lives as long as this call.
         let _ = self.leader.subscribe().wait_for(is_new).await;

@@ -7,10 +7,10 @@ use serde::de::{self, Expected, Unexpected};
 
 use super::error::ConfigError;
 use super::location::{KeyPath, Origin};
-use super::value::{ConfigValue, ValueKind, shown};
+use super::value::{ConfigValue, ValueKind, describe_value};
 
 /// The maximum length of a custom error message, in bytes.
-const MAX_REASON: usize = 256;
+const MAX_REASON_BYTES: usize = 256;
 
 /// The error type for serde. The location is added as the error propagates to enclosing values.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ enum DeserializeErrorKind {
 struct ErrorLocation {
     key: String,
     origin: Origin,
-    shown: String,
+    description: String,
     secret: bool,
     is_table: bool,
 }
@@ -51,7 +51,7 @@ impl ErrorLocation {
         Box::new(Self {
             key: key.to_string(),
             origin: node.origin.clone(),
-            shown: shown(node, secret),
+            description: describe_value(node, secret),
             secret,
             is_table: matches!(node.kind, ValueKind::Table(_)),
         })
@@ -80,7 +80,7 @@ impl DeserializeError {
     /// Converts this to a [`ConfigError`]. Without a location, the error refers to the whole
     /// `node`.
     pub(crate) fn into_error(self, key: &KeyPath<'_>, node: &ConfigValue) -> ConfigError {
-        let ErrorLocation { key, origin, shown, secret, is_table } =
+        let ErrorLocation { key, origin, description, secret, is_table } =
             *self.location.unwrap_or_else(|| ErrorLocation::new(key, node));
         let origin = Box::new(origin);
         match self.kind {
@@ -90,14 +90,14 @@ impl DeserializeError {
                 // With `flatten`, serde buffers the table before it reads the fields, so the key is
                 // lost.
                 let reason = format!("the table contains {found} where {expected} is expected");
-                ConfigError::Invalid { key, origin, value: shown, reason }
+                ConfigError::Invalid { key, origin, value: description, reason }
             }
             DeserializeErrorKind::Expected { mut expected, found } => {
                 let is_array = expected == "an array" || expected.starts_with("an array of length");
                 if is_array && !found.starts_with("an array") && origin.variable().is_some() {
                     expected.push_str(r#" in brackets, such as `["a", "b"]` or `[1, 2]`"#);
                 }
-                ConfigError::Value { key, origin, value: shown, expected }
+                ConfigError::Value { key, origin, value: description, expected }
             }
             DeserializeErrorKind::Unknown { known } => {
                 let name = key.rsplit('.').next().unwrap_or_default();
@@ -111,14 +111,14 @@ impl DeserializeError {
             }
             DeserializeErrorKind::Duplicate(field) => {
                 let reason = format!("`{field}` is set twice, under two of its names");
-                ConfigError::Invalid { key, origin, value: shown, reason }
+                ConfigError::Invalid { key, origin, value: description, reason }
             }
             DeserializeErrorKind::Other(_) if secret => {
                 let expected = "a different value".to_owned();
-                ConfigError::Value { key, origin, value: shown, expected }
+                ConfigError::Value { key, origin, value: description, expected }
             }
             DeserializeErrorKind::Other(reason) => {
-                ConfigError::Invalid { key, origin, value: shown, reason }
+                ConfigError::Invalid { key, origin, value: description, reason }
             }
         }
     }
@@ -127,7 +127,7 @@ impl DeserializeError {
 impl de::Error for DeserializeError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         let mut text = message.to_string();
-        text.truncate(text.floor_char_boundary(MAX_REASON));
+        text.truncate(text.floor_char_boundary(MAX_REASON_BYTES));
         Self::new(DeserializeErrorKind::Other(text))
     }
 
@@ -168,7 +168,7 @@ impl de::Error for DeserializeError {
 
 /// Converts the type names of serde to readable descriptions.
 fn describe_expected(expected: &str) -> String {
-    let plain = match expected {
+    let description = match expected {
         "u8" => "an integer from 0 to 255",
         "u16" => "an integer from 0 to 65535",
         "u32" => "an integer from 0 to 4294967295",
@@ -186,7 +186,7 @@ fn describe_expected(expected: &str) -> String {
         }
         other => other,
     };
-    plain
+    description
         .replace("a tuple of size", "an array of length")
         .replace("a nonzero", "a nonzero number of type")
 }

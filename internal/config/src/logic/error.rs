@@ -25,7 +25,7 @@ use super::location::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
 #[non_exhaustive]
 pub enum ConfigError {
     /// A value has the wrong type or is out of range.
-    #[error("invalid value for {} {origin}: expected {expected}, found {value}", subject(key))]
+    #[error("invalid value for {} {origin}: expected {expected}, found {value}", describe_key(key))]
     Value {
         /// The path of the key.
         key: String,
@@ -37,7 +37,7 @@ pub enum ConfigError {
         expected: String,
     },
     /// The configuration type, or its `validate`, rejected a value.
-    #[error("invalid value for {} {origin}: {reason} (found {value})", subject(key))]
+    #[error("invalid value for {} {origin}: {reason} (found {value})", describe_key(key))]
     Invalid {
         /// The path of the key.
         key: String,
@@ -49,7 +49,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// No layer contains a required value.
-    #[error("missing value for {}{}", subject(key), missing_suffix(reason))]
+    #[error("missing value for {}{}", describe_key(key), missing_suffix(reason))]
     Missing {
         /// The path of the key.
         key: String,
@@ -89,7 +89,7 @@ pub enum ConfigError {
     },
     /// A top-level key, or a field of the configuration type, has a name that is reserved for the
     /// service's identity.
-    #[error("reserved key `{key}` {origin}: {}", reserved(key, origin))]
+    #[error("reserved key `{key}` {origin}: {}", reserved_reason(key, origin))]
     Reserved {
         /// The key.
         key: String,
@@ -188,7 +188,7 @@ pub enum ConfigError {
     #[error(
         "`{key}` {origin} would be lost, because its type skips or masks it when \
          serialized; {}",
-        not_written(origin)
+        not_written_remedy(origin)
     )]
     NotWritten {
         /// The path of the key.
@@ -281,7 +281,7 @@ pub enum SectionId {
 impl SectionId {
     /// Returns the section with its name lowercased, as in environment variables, or `None` if that
     /// changes nothing.
-    pub(crate) fn lower_case(&self) -> Option<Self> {
+    pub(crate) fn lowercased(&self) -> Option<Self> {
         let Self::Plugin(name) = self else { return None };
         let lower = name.to_lowercase();
         (lower != **name).then(|| Self::Plugin(lower.into()))
@@ -298,7 +298,7 @@ impl fmt::Display for SectionId {
 }
 
 /// Names a key, or the whole configuration if the path is empty.
-fn subject(key: &str) -> String {
+fn describe_key(key: &str) -> String {
     match key {
         "" => "the configuration".to_owned(),
         key => format!("`{key}`"),
@@ -314,23 +314,24 @@ fn missing_suffix(reason: &Option<String>) -> String {
 
 fn hint(close: &Option<String>, what: &str, known: &[String]) -> String {
     /// The maximum number of listed names.
-    const LISTED: usize = 20;
+    const MAX_LISTED_NAMES: usize = 20;
     let close = close.as_ref().map(|key| format!(", did you mean `{key}`?")).unwrap_or_default();
-    let mut list: Vec<String> = known.iter().take(LISTED).map(|key| format!("`{key}`")).collect();
-    if known.len() > LISTED {
-        list.push(format!("{} more", known.len() - LISTED));
+    let mut list: Vec<String> =
+        known.iter().take(MAX_LISTED_NAMES).map(|key| format!("`{key}`")).collect();
+    if known.len() > MAX_LISTED_NAMES {
+        list.push(format!("{} more", known.len() - MAX_LISTED_NAMES));
     }
     if list.is_empty() { close } else { format!("{close} ({what}: {})", list.join(", ")) }
 }
 
-fn not_written(origin: &Origin) -> &'static str {
+fn not_written_remedy(origin: &Origin) -> &'static str {
     match origin.layer() {
         Layer::Code => "set it in the file or the environment, or make the type serialize it",
         _ => "pass the patch as a TOML string or a table",
     }
 }
 
-fn reserved(key: &str, origin: &Origin) -> &'static str {
+fn reserved_reason(key: &str, origin: &Origin) -> &'static str {
     match key {
         _ if origin.layer() == Layer::Code => {
             "the key is reserved for the service itself, so no layer could set this field; \

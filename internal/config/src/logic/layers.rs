@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use super::error::{ConfigError, SectionId};
-use super::given::LayerValues;
+use super::layer_values::LayerValues;
 use super::location::{Layer, MAX_VALUES};
 use super::section::{SectionDefinition, SectionDefinitions};
 use super::value::ConfigValue;
@@ -28,10 +28,10 @@ const MAX_SEPARATE_UPDATES: usize = 64;
 #[derive(Clone, Default)]
 pub(crate) struct OverrideLayers {
     /// The sections of each layer below the runtime layer.
-    given: BTreeMap<Layer, BTreeMap<SectionId, ConfigValue>>,
+    layer_values: BTreeMap<Layer, BTreeMap<SectionId, ConfigValue>>,
     /// The values supplied with plugins added at runtime. They take precedence over the start
     /// layer, but not over runtime updates.
-    added: BTreeMap<SectionId, ConfigValue>,
+    added_plugins: BTreeMap<SectionId, ConfigValue>,
     updates: BTreeMap<SectionId, RuntimeUpdates>,
 }
 
@@ -40,15 +40,15 @@ pub(crate) struct OverrideLayers {
 struct RuntimeUpdates {
     /// The merged result of older updates, which includes all lower layers.
     base: Option<ConfigValue>,
-    kept: Vec<ConfigValue>,
+    uncompacted: Vec<ConfigValue>,
     /// Whether these updates include the values supplied with the plugin, because those values
     /// arrived after some of the updates.
-    with_added: bool,
+    includes_added: bool,
 }
 
 impl RuntimeUpdates {
     fn nodes(&self) -> impl Iterator<Item = &ConfigValue> {
-        self.base.iter().chain(&self.kept)
+        self.base.iter().chain(&self.uncompacted)
     }
 }
 
@@ -61,36 +61,38 @@ impl OverrideLayers {
     /// and errors of a custom merge. The layers must not be used after an error.
     pub(crate) fn set(
         &mut self,
-        given: LayerValues,
+        layer_values: LayerValues,
         sections: &SectionDefinitions,
     ) -> Result<(), ConfigError> {
-        let LayerValues { layer, added, parts, .. } = given;
-        if layer != Layer::Runtime && !added {
-            self.given.insert(layer, parts);
+        let LayerValues { layer, from_added_plugin, by_section, .. } = layer_values;
+        if layer != Layer::Runtime && !from_added_plugin {
+            self.layer_values.insert(layer, by_section);
             return Ok(());
         }
-        for (part, node) in parts {
-            if added {
-                self.added.insert(part.clone(), node.clone());
+        for (section_id, node) in by_section {
+            if from_added_plugin {
+                self.added_plugins.insert(section_id.clone(), node.clone());
                 // The latest values override earlier updates.
-                let Some(updates) = self.updates.get_mut(&part) else { continue };
-                updates.with_added = true;
+                let Some(updates) = self.updates.get_mut(&section_id) else { continue };
+                updates.includes_added = true;
             }
             // With a custom merge, two updates cannot be combined in advance.
-            let apart = sections.get(&part).is_some_and(SectionDefinition::has_merge);
-            let kept = &mut self.updates.entry(part).or_default().kept;
-            match kept.last_mut() {
-                Some(last) if !apart => last.merge(node),
-                _ => kept.push(node),
+            let has_custom_merge =
+                sections.get(&section_id).is_some_and(SectionDefinition::has_merge);
+            let uncompacted = &mut self.updates.entry(section_id).or_default().uncompacted;
+            match uncompacted.last_mut() {
+                Some(last) if !has_custom_merge => last.merge(node),
+                _ => uncompacted.push(node),
             }
         }
-        let crowded = self.count() > MAX_VALUES;
-        for (part, section) in sections.iter().filter(|(_, section)| section.has_merge()) {
-            let kept = self.updates.get(part).map_or(0, |updates| updates.kept.len());
-            if kept > MAX_SEPARATE_UPDATES || crowded && kept > 0 {
-                let base = Some(self.fold(part, section)?);
-                let folded = RuntimeUpdates { base, ..RuntimeUpdates::default() };
-                self.updates.insert(part.clone(), folded);
+        let is_over_limit = self.count() > MAX_VALUES;
+        for (section_id, section) in sections.iter().filter(|(_, section)| section.has_merge()) {
+            let uncompacted =
+                self.updates.get(section_id).map_or(0, |updates| updates.uncompacted.len());
+            if uncompacted > MAX_SEPARATE_UPDATES || is_over_limit && uncompacted > 0 {
+                let base = Some(self.fold(section_id, section)?);
+                let compacted = RuntimeUpdates { base, ..RuntimeUpdates::default() };
+                self.updates.insert(section_id.clone(), compacted);
             }
         }
         match self.count() {
@@ -110,16 +112,16 @@ impl OverrideLayers {
     }
 
     /// Removes the updates of one section, and the values supplied with its plugin.
-    pub(crate) fn forget(&mut self, part: &SectionId) {
-        self.added.remove(part);
-        self.updates.remove(part);
+    pub(crate) fn remove_section(&mut self, section_id: &SectionId) {
+        self.added_plugins.remove(section_id);
+        self.updates.remove(section_id);
     }
 
     /// Rebases the runtime updates of a replaced section onto its replacement.
-    pub(crate) fn rebase_updates(&mut self, part: &SectionId) {
-        if let Some(updates) = self.updates.get_mut(part) {
-            updates.with_added |= updates.base.is_some();
-            updates.kept.splice(..0, updates.base.take());
+    pub(crate) fn rebase_updates(&mut self, section_id: &SectionId) {
+        if let Some(updates) = self.updates.get_mut(section_id) {
+            updates.includes_added |= updates.base.is_some();
+            updates.uncompacted.splice(..0, updates.base.take());
         }
     }
 
@@ -130,34 +132,34 @@ impl OverrideLayers {
     /// Errors of a custom merge, and exceeded limits.
     pub(crate) fn fold(
         &self,
-        part: &SectionId,
+        section_id: &SectionId,
         section: &SectionDefinition,
     ) -> Result<ConfigValue, ConfigError> {
-        match self.updates.get(part) {
-            Some(RuntimeUpdates { base: Some(base), kept, .. }) => {
-                section.fold(part, Some(base), kept.iter())
+        match self.updates.get(section_id) {
+            Some(RuntimeUpdates { base: Some(base), uncompacted, .. }) => {
+                section.fold(section_id, Some(base), uncompacted.iter())
             }
-            _ => section.fold(part, None, self.values_of(part)),
+            _ => section.fold(section_id, None, self.values_of(section_id)),
         }
     }
 
     /// Returns the sections that have values in any layer.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = &SectionId> {
-        let given = self.given.values().flat_map(BTreeMap::keys);
-        given.chain(self.added.keys()).chain(self.updates.keys())
+    pub(crate) fn section_ids(&self) -> impl Iterator<Item = &SectionId> {
+        let layer_values = self.layer_values.values().flat_map(BTreeMap::keys);
+        layer_values.chain(self.added_plugins.keys()).chain(self.updates.keys())
     }
 
     /// Returns the values of a section, from the lowest-precedence layer to the highest.
-    pub(crate) fn values_of(&self, part: &SectionId) -> impl Iterator<Item = &ConfigValue> {
-        let lower = part.lower_case();
-        let given = self.given.iter().filter_map(move |(layer, values)| {
+    pub(crate) fn values_of(&self, section_id: &SectionId) -> impl Iterator<Item = &ConfigValue> {
+        let lowercase_id = section_id.lowercased();
+        let layer_values = self.layer_values.iter().filter_map(move |(layer, values)| {
             // Names from environment variables are always lowercased.
-            let lower = lower.as_ref().filter(|_| *layer == Layer::Environment);
-            values.get(part).or_else(|| values.get(lower?))
+            let lowercase_id = lowercase_id.as_ref().filter(|_| *layer == Layer::Environment);
+            values.get(section_id).or_else(|| values.get(lowercase_id?))
         });
-        let updates = self.updates.get(part);
-        let is_among = updates.is_some_and(|updates| updates.with_added);
-        let added = self.added.get(part).filter(|_| !is_among);
-        given.chain(added).chain(updates.into_iter().flat_map(RuntimeUpdates::nodes))
+        let updates = self.updates.get(section_id);
+        let is_in_updates = updates.is_some_and(|updates| updates.includes_added);
+        let added = self.added_plugins.get(section_id).filter(|_| !is_in_updates);
+        layer_values.chain(added).chain(updates.into_iter().flat_map(RuntimeUpdates::nodes))
     }
 }

@@ -36,12 +36,12 @@ pub enum Layer {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Origin {
     layer: Layer,
-    place: PlaceInLayer,
+    position: PositionInLayer,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-enum PlaceInLayer {
-    Whole,
+enum PositionInLayer {
+    Unspecified,
     File { path: Arc<Path>, line: usize },
     Line(usize),
     Variable(Arc<OsStr>),
@@ -55,57 +55,57 @@ impl Origin {
 
     /// Returns the file, for [`Layer::File`].
     pub fn file(&self) -> Option<&Path> {
-        match &self.place {
-            PlaceInLayer::File { path, .. } => Some(path),
+        match &self.position {
+            PositionInLayer::File { path, .. } => Some(path),
             _ => None,
         }
     }
 
     /// Returns the 1-based line number in the file or TOML string.
     pub fn line(&self) -> Option<usize> {
-        match self.place {
-            PlaceInLayer::File { line, .. } | PlaceInLayer::Line(line) => Some(line),
+        match self.position {
+            PositionInLayer::File { line, .. } | PositionInLayer::Line(line) => Some(line),
             _ => None,
         }
     }
 
     /// Returns the name of the variable, for [`Layer::Environment`].
     pub fn variable(&self) -> Option<&OsStr> {
-        match &self.place {
-            PlaceInLayer::Variable(name) => Some(name),
+        match &self.position {
+            PositionInLayer::Variable(name) => Some(name),
             _ => None,
         }
     }
 
     /// Describes the file, the variable or else the layer, without a line.
     pub(crate) fn source(&self) -> String {
-        match &self.place {
-            PlaceInLayer::File { path, .. } => {
+        match &self.position {
+            PositionInLayer::File { path, .. } => {
                 format!("the file `{}`", Safe(&path.to_string_lossy()))
             }
-            PlaceInLayer::Variable(name) => {
+            PositionInLayer::Variable(name) => {
                 format!("the variable `{}`", Safe(&name.to_string_lossy()))
             }
-            PlaceInLayer::Whole | PlaceInLayer::Line(_) => self.layer.to_string(),
+            PositionInLayer::Unspecified | PositionInLayer::Line(_) => self.layer.to_string(),
         }
     }
 
     /// Creates the origin of a whole layer.
-    pub(crate) fn whole(layer: Layer) -> Self {
-        Self { layer, place: PlaceInLayer::Whole }
+    pub(crate) fn in_layer(layer: Layer) -> Self {
+        Self { layer, position: PositionInLayer::Unspecified }
     }
 
     pub(crate) fn in_file(path: &Arc<Path>, line: usize) -> Self {
-        Self { layer: Layer::File, place: PlaceInLayer::File { path: path.clone(), line } }
+        Self { layer: Layer::File, position: PositionInLayer::File { path: path.clone(), line } }
     }
 
     /// Creates the origin of a line in a TOML string from code.
     pub(crate) fn in_text(layer: Layer, line: usize) -> Self {
-        Self { layer, place: PlaceInLayer::Line(line) }
+        Self { layer, position: PositionInLayer::Line(line) }
     }
 
     pub(crate) fn in_variable(name: &OsStr) -> Self {
-        Self { layer: Layer::Environment, place: PlaceInLayer::Variable(name.into()) }
+        Self { layer: Layer::Environment, position: PositionInLayer::Variable(name.into()) }
     }
 }
 
@@ -123,11 +123,11 @@ impl fmt::Display for Layer {
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            PlaceInLayer::Whole => write!(f, "in {}", self.layer),
-            PlaceInLayer::File { line, .. } => write!(f, "in {}, line {line}", self.source()),
-            PlaceInLayer::Line(line) => write!(f, "in {}, line {line}", self.layer),
-            PlaceInLayer::Variable(name) => {
+        match &self.position {
+            PositionInLayer::Unspecified => write!(f, "in {}", self.layer),
+            PositionInLayer::File { line, .. } => write!(f, "in {}, line {line}", self.source()),
+            PositionInLayer::Line(line) => write!(f, "in {}, line {line}", self.layer),
+            PositionInLayer::Variable(name) => {
                 write!(f, "in {} ({})", self.layer, Safe(&name.to_string_lossy()))
             }
         }
@@ -135,7 +135,7 @@ impl fmt::Display for Origin {
 }
 
 /// The maximum number of characters of a key that are shown.
-const MAX_SHOWN_KEY: usize = 64;
+const MAX_SHOWN_KEY_CHARS: usize = 64;
 
 /// A key path, stored as a linked list on the stack of the functions that traverse the
 /// configuration.
@@ -231,9 +231,9 @@ impl fmt::Display for KeyPath<'_> {
                 }
                 let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
                 if !name.is_empty() && name.chars().all(bare) {
-                    write!(f, "{name:.MAX_SHOWN_KEY$}")
+                    write!(f, "{name:.MAX_SHOWN_KEY_CHARS$}")
                 } else {
-                    write!(f, "{:?}", name.chars().take(MAX_SHOWN_KEY).collect::<String>())
+                    write!(f, "{:?}", name.chars().take(MAX_SHOWN_KEY_CHARS).collect::<String>())
                 }
             }
         }

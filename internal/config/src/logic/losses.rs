@@ -12,8 +12,8 @@
 //! A `None` is restored. The other values cannot be recovered, so they are rejected.
 //!
 //! Limits: serde does not reveal fields with `skip`, nor which fields are read inside `flatten`,
-//! `tag` and `untagged`. Mask detection reads at most [`MAX_READ`] values, which is enough for any
-//! section of up to 700 values.
+//! `tag` and `untagged`. Mask detection reads at most [`MAX_PROBED_VALUES`] values, which is enough
+//! for any section of up to 700 values.
 
 use std::any::type_name;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,11 +25,11 @@ use toml::Value;
 
 use super::location::{KeyPath, KeyStep, Layer};
 use super::reader::{DeserializeTrace, TracedStruct, read_traced};
-use super::serialize::{WrittenValue, serialize};
+use super::serialize::{SerializedValue, serialize};
 use super::value::{ConfigValue, ValueKind};
 
 /// The maximum number of values that mask detection may read.
-const MAX_READ: usize = 1_000_000;
+const MAX_PROBED_VALUES: usize = 1_000_000;
 
 /// Placeholders for the redacted part of a longer string, such as the password in a URL.
 const MASKS: [&str; 4] = ["*", "•", "redacted", "xxx"];
@@ -42,7 +42,7 @@ type OwnedKeyPath = Vec<KeyStep>;
 pub(crate) struct RoundTrip {
     trace: DeserializeTrace,
     /// `None` after an error.
-    written: Option<WrittenValue>,
+    serialized: Option<SerializedValue>,
     /// Whether a field was set under two of its names.
     has_duplicate: bool,
 }
@@ -55,8 +55,8 @@ pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) ->
     let run = move || {
         let (value, trace) = read_traced::<C>(&node, &KeyPath::Top);
         let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
-        let written = value.ok().and_then(|value| serialize(&value).ok());
-        RoundTrip { trace, written, has_duplicate }
+        let serialized = value.ok().and_then(|value| serialize(&value).ok());
+        RoundTrip { trace, serialized, has_duplicate }
     };
     probing::isolate(&format!("configuration {}", type_name::<C>()), run).unwrap_or_default()
 }
@@ -66,22 +66,26 @@ pub(crate) struct LossCheck<'a> {
     merged: &'a ConfigValue,
     /// The parts of the value from code that no other layer has replaced: arrays, tables and
     /// custom-serialized strings.
-    remaining: BTreeMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
+    remaining: BTreeMap<OwnedKeyPath, (&'a SerializedValue, &'a ConfigValue)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
-    again: RoundTrip,
+    merged_round_trip: RoundTrip,
 }
 
 impl<'a> LossCheck<'a> {
     /// `source` is the value from code, and `layer` is its layer.
     pub(crate) fn new(
-        source: &'a WrittenValue,
+        source: &'a SerializedValue,
         layer: Layer,
         merged: &'a ConfigValue,
         round_trip: RoundTripFn,
     ) -> Self {
-        let mut check =
-            Self { merged, remaining: BTreeMap::new(), round_trip, again: round_trip(merged) };
+        let mut check = Self {
+            merged,
+            remaining: BTreeMap::new(),
+            round_trip,
+            merged_round_trip: round_trip(merged),
+        };
         check.add_remaining(source, merged, layer, OwnedKeyPath::new());
         check
     }
@@ -93,18 +97,19 @@ impl<'a> LossCheck<'a> {
     ///
     /// The path of a value that would be lost.
     pub(crate) fn check_defaults(&self, code: &ConfigValue) -> Result<ConfigValue, OwnedKeyPath> {
-        let lost = self.never_written(|_, _| true, true).or_else(|| self.short_tuple());
-        if let Some(path) = lost.or_else(|| self.masked()) {
+        let lost = self.find_unserialized(|_, _| true, true).or_else(|| self.find_short_tuple());
+        if let Some(path) = lost.or_else(|| self.find_masked()) {
             return Err(path);
         }
-        let alone = (self.round_trip)(code).written;
+        let defaults_only = (self.round_trip)(code).serialized;
         let mut complete = self.merged.clone();
-        for (path, is_none) in self.filled_in() {
+        for (path, is_none) in self.defaulted_fields() {
             // Skip fields that exist only because another layer selected a different variant.
-            if alone.as_ref().is_some_and(|alone| alone.at(&path).is_none()) {
+            if defaults_only.as_ref().is_some_and(|defaults_only| defaults_only.at(&path).is_none())
+            {
                 continue;
             }
-            if !is_none && !self.is_left_out_as_none(&path) {
+            if !is_none && !self.is_skipped_when_none(&path) {
                 return Err(path);
             }
             complete.put(&path, ValueKind::None);
@@ -115,104 +120,111 @@ impl<'a> LossCheck<'a> {
     /// Returns the path of a patch value that would be lost. A patch whose type differs from the
     /// configuration type omits the fields that it does not change.
     pub(crate) fn lost_in_patch(&self) -> Option<OwnedKeyPath> {
-        let skipped = self.structs().filter(|(_, read, written, _)| is_same_type(read, written));
-        let mut skipped = skipped.flat_map(|(path, read, written, _)| {
+        let skipped =
+            self.structs().filter(|(_, traced, serialized, _)| is_same_type(traced, serialized));
+        let mut skipped = skipped.flat_map(|(path, traced, serialized, _)| {
             let is_skipped =
-                |name: &&&str| matches!(written.get(name), Some(WrittenValue::Skipped));
-            read.fields.iter().filter(is_skipped).map(|name| below(path, name))
+                |name: &&&str| matches!(serialized.get(name), Some(SerializedValue::Skipped));
+            traced.fields.iter().filter(is_skipped).map(|name| child_path(path, name))
         });
         let has_other_value = |path: &OwnedKeyPath| {
-            let back = self.again.written.as_ref().and_then(|back| back.at(path));
+            let reserialized = self
+                .merged_round_trip
+                .serialized
+                .as_ref()
+                .and_then(|reserialized| reserialized.at(path));
             // A `None` changes nothing, even if it is skipped.
-            back.is_some() && !self.again.trace.options.contains(path)
+            reserialized.is_some() && !self.merged_round_trip.trace.options.contains(path)
         };
-        let lost = self.never_written(is_same_type, false);
-        lost.or_else(|| skipped.find(has_other_value)).or_else(|| self.masked())
+        let lost = self.find_unserialized(is_same_type, false);
+        lost.or_else(|| skipped.find(has_other_value)).or_else(|| self.find_masked())
     }
 
     fn add_remaining(
         &mut self,
-        written: &'a WrittenValue,
+        serialized: &'a SerializedValue,
         node: &'a ConfigValue,
         layer: Layer,
         path: OwnedKeyPath,
     ) {
-        let is_of_layer = |node: &ConfigValue| node.origin.layer() == layer;
-        match (written, &node.kind) {
-            (WrittenValue::Table { entries, .. }, ValueKind::Table(nodes)) => {
+        let is_from_layer = |node: &ConfigValue| node.origin.layer() == layer;
+        match (serialized, &node.kind) {
+            (SerializedValue::Table { entries, .. }, ValueKind::Table(nodes)) => {
                 for (name, entry) in entries {
                     if let Some(node) = nodes.get(name) {
-                        self.add_remaining(entry, node, layer, below(&path, name));
+                        self.add_remaining(entry, node, layer, child_path(&path, name));
                     }
                 }
             }
             // A custom merge may keep some of the elements.
-            (WrittenValue::Array(items), ValueKind::Array(nodes)) => {
+            (SerializedValue::Array(items), ValueKind::Array(nodes)) => {
                 for (index, (item, node)) in items.iter().zip(nodes).enumerate() {
-                    if is_of_layer(node) {
+                    if is_from_layer(node) {
                         let path = [&path[..], &[KeyStep::Index(index)]].concat();
                         self.add_remaining(item, node, layer, path);
                     }
                 }
-                if !is_of_layer(node) {
+                if !is_from_layer(node) {
                     return;
                 }
             }
-            (WrittenValue::CustomString(_), _) if is_of_layer(node) => {}
+            (SerializedValue::CustomString(_), _) if is_from_layer(node) => {}
             _ => return,
         }
-        self.remaining.insert(path, (written, node));
+        self.remaining.insert(path, (serialized, node));
     }
 
     /// The remaining values that were serialized and deserialized as structs.
     fn structs(
         &self,
-    ) -> impl Iterator<Item = (&OwnedKeyPath, &TracedStruct, &WrittenValue, &ConfigValue)> {
-        self.again.trace.structs.iter().filter_map(|(path, read)| {
-            let &(written, node) = self.remaining.get(path)?;
-            let is_struct = matches!(written, WrittenValue::Table { struct_type: Some(_), .. });
-            is_struct.then_some((path, read, written, node))
+    ) -> impl Iterator<Item = (&OwnedKeyPath, &TracedStruct, &SerializedValue, &ConfigValue)> {
+        self.merged_round_trip.trace.structs.iter().filter_map(|(path, traced)| {
+            let &(serialized, node) = self.remaining.get(path)?;
+            let is_struct =
+                matches!(serialized, SerializedValue::Table { struct_type: Some(_), .. });
+            is_struct.then_some((path, traced, serialized, node))
         })
     }
 
-    /// Finds a field that is deserialized but was not serialized, in the structs that `counts`
-    /// accepts. With `may_be_given`, a field that another layer sets does not count as lost.
-    fn never_written(
+    /// Finds a field that is deserialized but was not serialized, in the structs that `is_relevant`
+    /// accepts. With `allow_override`, a field that another layer sets does not count as lost.
+    fn find_unserialized(
         &self,
-        counts: impl Fn(&TracedStruct, &WrittenValue) -> bool,
-        may_be_given: bool,
+        is_relevant: impl Fn(&TracedStruct, &SerializedValue) -> bool,
+        allow_override: bool,
     ) -> Option<OwnedKeyPath> {
         let mut checked = BTreeSet::new();
-        let mut structs = self.structs().filter(|(_, read, written, _)| counts(read, written));
-        structs.find_map(|(path, read, written, node)| {
-            let (known, unknown): (Vec<&str>, Vec<&str>) = read.fields.iter().partition(|name| {
-                written.get(name).is_some() || may_be_given && node.get(name).is_some()
+        let mut structs =
+            self.structs().filter(|(_, traced, serialized, _)| is_relevant(traced, serialized));
+        structs.find_map(|(path, traced, serialized, node)| {
+            let (known, unknown): (Vec<&str>, Vec<&str>) = traced.fields.iter().partition(|name| {
+                serialized.get(name).is_some() || allow_override && node.get(name).is_some()
             });
             // Deduplicate, so that a list of similar structs is checked only once.
-            if unknown.is_empty() || !checked.insert((read.type_name, unknown.clone())) {
+            if unknown.is_empty() || !checked.insert((traced.type_name, unknown.clone())) {
                 return None;
             }
-            // `read.fields` includes aliases, so compare field ids instead of names.
+            // `traced.fields` includes aliases, so compare field ids instead of names.
             let known: Vec<_> = known.iter().map(|name| self.field_id(path, name)).collect();
             let lost = unknown.iter().find(|name| !known.contains(&self.field_id(path, name)))?;
-            Some(below(path, lost))
+            Some(child_path(path, lost))
         })
     }
 
     /// Resolves a name or alias to a field of the struct at `path`.
     fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
         let mut probe = self.merged.clone();
-        let field = below(path, name);
+        let field = child_path(path, name);
         probe.put(path, ValueKind::Table(BTreeMap::new()));
         probe.put(&field, ValueKind::None);
         (self.round_trip)(&probe).trace.field_ids.remove(&field)
     }
 
     /// Finds a tuple struct or variant that deserializes more fields than it serialized.
-    fn short_tuple(&self) -> Option<OwnedKeyPath> {
-        self.again.trace.tuples.iter().find_map(|(path, length)| {
+    fn find_short_tuple(&self) -> Option<OwnedKeyPath> {
+        self.merged_round_trip.trace.tuples.iter().find_map(|(path, length)| {
             match self.remaining.get(path)? {
-                (WrittenValue::Array(items), _) if items.len() < *length => Some(path.clone()),
+                (SerializedValue::Array(items), _) if items.len() < *length => Some(path.clone()),
                 _ => None,
             }
         })
@@ -220,40 +232,50 @@ impl<'a> LossCheck<'a> {
 
     /// Returns the fields that no layer sets but that deserialization fills in. The flag says
     /// whether the field was originally serialized as `None`.
-    fn filled_in(&self) -> Vec<(OwnedKeyPath, bool)> {
+    fn defaulted_fields(&self) -> Vec<(OwnedKeyPath, bool)> {
         let mut found = Vec::new();
-        for (path, (written, node)) in &self.remaining {
-            let back = self.again.written.as_ref().and_then(|back| back.at(path));
-            let Some(back @ WrittenValue::Table { entries, .. }) = back else { continue };
+        for (path, (serialized, node)) in &self.remaining {
+            let reserialized = self
+                .merged_round_trip
+                .serialized
+                .as_ref()
+                .and_then(|reserialized| reserialized.at(path));
+            let Some(reserialized @ SerializedValue::Table { entries, .. }) = reserialized else {
+                continue;
+            };
             let ValueKind::Table(nodes) = &node.kind else { continue };
-            if path.iter().any(|step| matches!(step, KeyStep::Index(_))) && !includes(back, written)
+            if path.iter().any(|step| matches!(step, KeyStep::Index(_)))
+                && !includes(reserialized, serialized)
             {
                 // A round trip reorders the elements of a set.
                 continue;
             }
             let may_have_alias = nodes.keys().any(|name| !entries.contains_key(name));
             for (name, value) in entries.iter().filter(|(name, _)| !nodes.contains_key(*name)) {
-                let field = below(path, name);
-                if value.is_present() && !(may_have_alias && self.is_given_by_alias(&field, value))
-                {
-                    found.push((field, matches!(written.get(name), Some(WrittenValue::None))));
+                let field = child_path(path, name);
+                if value.is_present() && !(may_have_alias && self.is_set_by_alias(&field, value)) {
+                    found
+                        .push((field, matches!(serialized.get(name), Some(SerializedValue::None))));
                 }
             }
         }
         found
     }
 
-    fn is_given_by_alias(&self, field: &OwnedKeyPath, value: &WrittenValue) -> bool {
+    fn is_set_by_alias(&self, field: &OwnedKeyPath, value: &SerializedValue) -> bool {
         let node = value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
-        node.and_then(Result::ok).is_some_and(|node| self.try_with(field, node.kind).has_duplicate)
+        node.and_then(Result::ok)
+            .is_some_and(|node| self.round_trip_with(field, node.kind).has_duplicate)
     }
 
     /// Whether the field can be `None`, and is skipped in that case.
-    fn is_left_out_as_none(&self, field: &OwnedKeyPath) -> bool {
-        self.try_with(field, ValueKind::None).written.is_some_and(|it| it.at(field).is_none())
+    fn is_skipped_when_none(&self, field: &OwnedKeyPath) -> bool {
+        self.round_trip_with(field, ValueKind::None)
+            .serialized
+            .is_some_and(|it| it.at(field).is_none())
     }
 
-    fn try_with(&self, path: &OwnedKeyPath, value: ValueKind) -> RoundTrip {
+    fn round_trip_with(&self, path: &OwnedKeyPath, value: ValueKind) -> RoundTrip {
         let mut probe = self.merged.clone();
         probe.put(path, value);
         (self.round_trip)(&probe)
@@ -261,21 +283,21 @@ impl<'a> LossCheck<'a> {
 
     /// Finds a mask: a string that its type still serializes after deserializing a different
     /// string.
-    fn masked(&self) -> Option<OwnedKeyPath> {
-        let texts = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
-        let texts: Vec<_> = texts.filter(|(_, text)| may_be_mask(text)).collect();
+    fn find_masked(&self) -> Option<OwnedKeyPath> {
+        let strings = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
+        let strings: Vec<_> = strings.filter(|(_, text)| may_be_mask(text)).collect();
         // Alter all strings together, and bisect if that is rejected.
-        let mut groups = VecDeque::from([&texts[..]]);
-        for _ in 0..MAX_READ / self.merged.count() {
+        let mut groups = VecDeque::from([&strings[..]]);
+        for _ in 0..MAX_PROBED_VALUES / self.merged.count() {
             let group = groups.pop_front().filter(|group| !group.is_empty())?;
             let mut probe = self.merged.clone();
             for (path, text) in group {
-                probe.put(path, ValueKind::Scalar(Value::String(other_text(text))));
+                probe.put(path, ValueKind::Scalar(Value::String(altered_string(text))));
             }
-            match (self.round_trip)(&probe).written {
-                Some(back) => {
+            match (self.round_trip)(&probe).serialized {
+                Some(reserialized) => {
                     let is_unchanged = |path: &OwnedKeyPath, text| {
-                        back.at(path).and_then(WrittenValue::text) == Some(text)
+                        reserialized.at(path).and_then(SerializedValue::text) == Some(text)
                     };
                     if let Some((path, _)) = group.iter().find(|it| is_unchanged(it.0, it.1)) {
                         return Some(OwnedKeyPath::clone(path));
@@ -291,23 +313,23 @@ impl<'a> LossCheck<'a> {
     }
 }
 
-fn below(path: &[KeyStep], name: &str) -> OwnedKeyPath {
+fn child_path(path: &[KeyStep], name: &str) -> OwnedKeyPath {
     [path, &[KeyStep::Field(name.to_owned())]].concat()
 }
 
 /// Whether a struct was serialized by the type that deserializes it, or by a reference to or a box
 /// of that type.
-fn is_same_type(read: &TracedStruct, written: &WrittenValue) -> bool {
-    let WrittenValue::Table { struct_type: Some(name), .. } = written else { return false };
-    name.trim_end_matches('>').ends_with(read.type_name.trim_end_matches('>'))
+fn is_same_type(traced: &TracedStruct, serialized: &SerializedValue) -> bool {
+    let SerializedValue::Table { struct_type: Some(name), .. } = serialized else { return false };
+    name.trim_end_matches('>').ends_with(traced.type_name.trim_end_matches('>'))
 }
 
-/// Whether every scalar entry of the table `part` has the same value in the table `all`.
-fn includes(all: &WrittenValue, part: &WrittenValue) -> bool {
-    let WrittenValue::Table { entries, .. } = part else { return false };
+/// Whether every scalar entry of the table `subset` has the same value in the table `superset`.
+fn includes(superset: &SerializedValue, subset: &SerializedValue) -> bool {
+    let SerializedValue::Table { entries, .. } = subset else { return false };
     entries.iter().all(|(name, value)| match value {
-        WrittenValue::Scalar(_) | WrittenValue::CustomString(_) => {
-            all.get(name).and_then(WrittenValue::to_value) == value.to_value()
+        SerializedValue::Scalar(_) | SerializedValue::CustomString(_) => {
+            superset.get(name).and_then(SerializedValue::to_value) == value.to_value()
         }
         _ => true,
     })
@@ -324,7 +346,7 @@ fn may_be_mask(text: &str) -> bool {
 
 /// Returns a copy of `text` with the mask altered, or the last character if there is no mask. The
 /// character count is preserved.
-fn other_text(text: &str) -> String {
+fn altered_string(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let mask = MASKS.iter().find_map(|mask| Some((lower.find(mask)?, mask.len())));
     let last = text.char_indices().last().map(|(at, last)| (at, last.len_utf8()));

@@ -5,7 +5,7 @@
 
 mod deserialize_error;
 pub(super) mod error;
-pub(super) mod given;
+pub(super) mod layer_values;
 mod layers;
 pub(super) mod location;
 mod losses;

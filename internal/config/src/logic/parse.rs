@@ -23,36 +23,37 @@ use super::location::{KeyPath, Layer, MAX_DEPTH, Origin};
 use super::value::{ConfigValue, ValueBudget, ValueKind};
 
 /// The maximum length of a file, an update or a variable, in bytes.
-pub(crate) const MAX_TEXT: usize = 1 << 20;
+pub(crate) const MAX_TEXT_BYTES: usize = 1 << 20;
 
 /// Parses a TOML document. `origin` maps a 1-based line number to the origin of a value.
 pub(crate) fn parse_text(
     text: &str,
     origin: &dyn Fn(usize) -> Origin,
 ) -> Result<ConfigValue, ConfigError> {
-    if text.len() > MAX_TEXT {
+    if text.len() > MAX_TEXT_BYTES {
         return Err(ConfigError::TooLong { origin: Box::new(origin(1)) });
     }
-    let after_breaks = text.match_indices('\n').map(|(at, _)| at + 1);
-    let line_starts: Vec<usize> = std::iter::once(0).chain(after_breaks).collect();
+    let after_newlines = text.match_indices('\n').map(|(at, _)| at + 1);
+    let line_starts: Vec<usize> = std::iter::once(0).chain(after_newlines).collect();
     let locate = |offset| {
         let line = line_starts.partition_point(|start| *start <= offset);
         let start = line_starts.get(line.saturating_sub(1)).copied().unwrap_or_default();
         let before = text.get(start..offset).unwrap_or_default();
         (origin(line), before.chars().count() + 1)
     };
-    let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
-    let document = DeTable::parse(text)
-        .map_err(|error| walk.syntax(error.span().unwrap_or_default().start, error.message()))?;
-    walk.value(&DeValue::Table(document.into_inner()), 0, &KeyPath::Top)
+    let mut converter = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
+    let document = DeTable::parse(text).map_err(|error| {
+        converter.syntax_error(error.span().unwrap_or_default().start, error.message())
+    })?;
+    converter.value(&DeValue::Table(document.into_inner()), 0, &KeyPath::Top)
 }
 
 /// Parses the value of a variable. Returns `None` if it is not TOML or if a number is too large.
 pub(crate) fn parse_value(text: &str, origin: &Origin) -> Result<Option<ConfigValue>, ConfigError> {
     let Ok(value) = DeValue::parse(text) else { return Ok(None) };
     let locate = |_| (origin.clone(), 1);
-    let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
-    match walk.value(value.get_ref(), 0, &KeyPath::Top) {
+    let mut converter = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
+    match converter.value(value.get_ref(), 0, &KeyPath::Top) {
         Err(ConfigError::Syntax { .. }) => Ok(None),
         node => node.map(Some),
     }
@@ -74,13 +75,13 @@ impl DocumentConverter<'_> {
         key: &KeyPath<'_>,
     ) -> Result<ConfigValue, ConfigError> {
         let (origin, _) = (self.locate)(start);
-        let too_large = || self.syntax(start, "number is too large");
+        let too_large = || self.syntax_error(start, "number is too large");
         let scalar = match value {
             DeValue::Table(table) => {
                 self.budget.enter(key, &origin)?;
-                let nodes = table.iter().map(|(name, it)| {
+                let nodes = table.iter().map(|(name, item)| {
                     let name = name.get_ref().to_string();
-                    let node = self.value(it.get_ref(), it.span().start, &key.field(&name))?;
+                    let node = self.value(item.get_ref(), item.span().start, &key.field(&name))?;
                     Ok((name, node))
                 });
                 let kind = ValueKind::Table(nodes.collect::<Result<_, ConfigError>>()?);
@@ -89,8 +90,8 @@ impl DocumentConverter<'_> {
             DeValue::Array(values) => {
                 self.budget.enter(key, &origin)?;
                 let nodes = values.iter().enumerate();
-                let nodes =
-                    nodes.map(|(i, it)| self.value(it.get_ref(), it.span().start, &key.index(i)));
+                let nodes = nodes
+                    .map(|(i, item)| self.value(item.get_ref(), item.span().start, &key.index(i)));
                 let kind = ValueKind::Array(nodes.collect::<Result<_, _>>()?);
                 return Ok(ConfigValue::new(kind, origin));
             }
@@ -100,14 +101,14 @@ impl DocumentConverter<'_> {
                 Value::Integer(parsed.map_err(|_| too_large())?)
             }
             DeValue::Float(float) => Value::Float(float.as_str().parse().map_err(|_| too_large())?),
-            DeValue::Boolean(yes) => Value::Boolean(*yes),
+            DeValue::Boolean(boolean) => Value::Boolean(*boolean),
             DeValue::Datetime(time) => Value::Datetime(*time),
         };
         self.budget.enter(key, &origin)?;
         Ok(ConfigValue::new(ValueKind::Scalar(scalar), origin))
     }
 
-    fn syntax(&self, offset: usize, reason: &str) -> ConfigError {
+    fn syntax_error(&self, offset: usize, reason: &str) -> ConfigError {
         let (origin, column) = (self.locate)(offset);
         ConfigError::Syntax { origin: Box::new(origin), column, reason: reason.to_owned() }
     }
@@ -122,22 +123,22 @@ pub(crate) fn parse_environment(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<ConfigValue, ConfigError> {
     check_prefix(prefix)?;
-    let begin = format!("{prefix}{SEPARATOR}");
+    let name_prefix = format!("{prefix}{SEPARATOR}");
     // Sorted, so that the error about conflicting variables is deterministic.
-    let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&begin);
+    let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&name_prefix);
     let matching: BTreeMap<_, _> = variables.into_iter().filter(has_prefix).collect();
-    let mut all = ConfigValue::empty(Origin::whole(Layer::Environment));
+    let mut merged = ConfigValue::empty(Origin::in_layer(Layer::Environment));
     for (name, value) in matching {
-        let one = variable(&name, &value, &begin)?;
-        join(&mut all, one, &KeyPath::Top)?;
+        let addition = variable(&name, &value, &name_prefix)?;
+        join(&mut merged, addition, &KeyPath::Top)?;
     }
-    all.check_limits()?;
-    Ok(all)
+    merged.check_limits()?;
+    Ok(merged)
 }
 
 fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
-    let word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
-    if prefix.split('_').all(word) {
+    let is_word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
+    if prefix.split('_').all(is_word) {
         Ok(())
     } else {
         Err(ConfigError::Prefix { prefix: prefix.to_owned() })
@@ -145,19 +146,19 @@ fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
 }
 
 /// Returns the table of one variable.
-fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, ConfigError> {
-    let refuse =
+fn variable(name: &OsStr, value: &OsStr, name_prefix: &str) -> Result<ConfigValue, ConfigError> {
+    let invalid =
         |reason| ConfigError::Variable { variable: name.to_string_lossy().into_owned(), reason };
     let origin = Origin::in_variable(name);
-    let text = name.to_str().ok_or_else(|| refuse("name is not valid Unicode"))?;
-    let value = value.to_str().ok_or_else(|| refuse("value is not valid Unicode"))?;
-    if value.len() > MAX_TEXT {
+    let text = name.to_str().ok_or_else(|| invalid("name is not valid Unicode"))?;
+    let value = value.to_str().ok_or_else(|| invalid("value is not valid Unicode"))?;
+    if value.len() > MAX_TEXT_BYTES {
         return Err(ConfigError::TooLong { origin: Box::new(origin) });
     }
-    let path = text.strip_prefix(begin).unwrap_or_default();
+    let path = text.strip_prefix(name_prefix).unwrap_or_default();
     let keys: Vec<String> = path.split(SEPARATOR).map(str::to_lowercase).collect();
     if keys.iter().any(String::is_empty) {
-        return Err(refuse("empty key between two `__` separators, or after the last one"));
+        return Err(invalid("empty key between two `__` separators, or after the last one"));
     }
     if keys.len() > MAX_DEPTH {
         let key = keys.get(..MAX_DEPTH).unwrap_or_default().join(".");
@@ -177,11 +178,15 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, Con
 
 /// Merges one variable's table into the table built from the preceding variables. A duplicate key
 /// is an error.
-fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
-    match (&mut all.kind, one.kind) {
+fn join(
+    merged: &mut ConfigValue,
+    addition: ConfigValue,
+    key: &KeyPath<'_>,
+) -> Result<(), ConfigError> {
+    match (&mut merged.kind, addition.kind) {
         (ValueKind::Table(nodes), ValueKind::Table(others)) => {
             // The table now combines several variables, so no single raw text represents it.
-            all.raw = None;
+            merged.raw = None;
             for (name, other) in others {
                 match nodes.get_mut(&name) {
                     Some(node) => join(node, other, &key.field(&name))?,
@@ -193,8 +198,8 @@ fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<()
         _ => {
             let name =
                 |origin: &Origin| origin.variable().unwrap_or_default().display().to_string();
-            let first = name(&all.origin);
-            let second = name(&one.origin);
+            let first = name(&merged.origin);
+            let second = name(&addition.origin);
             Err(ConfigError::Twice { key: key.to_string(), first, second })
         }
     }
@@ -228,22 +233,24 @@ mod tests {
 
     #[test]
     fn syntax_error_contains_line_and_column() {
-        let told = read("a = 1\n'bé' = [1, many]").err().unwrap();
-        assert!(told.contains("line 2, column 12"), "{told}");
-        let told = read("a = 1\nb = 99999999999999999999").err().unwrap();
-        assert!(told.contains("line 2, column 5") && told.contains("too large"), "{told}");
+        let failure = read("a = 1\n'bé' = [1, many]").err().unwrap();
+        assert!(failure.contains("line 2, column 12"), "{failure}");
+        let failure = read("a = 1\nb = 99999999999999999999").err().unwrap();
+        assert!(failure.contains("line 2, column 5") && failure.contains("too large"), "{failure}");
         assert!(read("a = 1\na = 2").err().unwrap().contains("line 2"));
     }
 
     #[test]
     fn toml_parser_limits_text_length_nesting_depth_and_value_count() {
-        assert!(read(&format!("a = \"{}\"", "x".repeat(MAX_TEXT))).err().unwrap().contains("MiB"));
+        assert!(
+            read(&format!("a = \"{}\"", "x".repeat(MAX_TEXT_BYTES))).err().unwrap().contains("MiB")
+        );
         assert!(read(&format!("a = {}{}", "[".repeat(32), "]".repeat(32))).is_ok());
         let deep = read(&format!("a = {}{}", "[".repeat(33), "]".repeat(33))).err().unwrap();
         assert!(deep.contains("`a[0]") && deep.contains("32"), "{deep}");
         for dots in [100, 100_000] {
-            let told = read(&format!("{}a = 1", "a.".repeat(dots))).err().unwrap();
-            assert!(told.contains("recurs"), "{told}");
+            let failure = read(&format!("{}a = 1", "a.".repeat(dots))).err().unwrap();
+            assert!(failure.contains("recurs"), "{failure}");
         }
         let many = read(&format!("a = [{}]", "1,".repeat(10_000))).err().unwrap();
         assert!(many.contains("10000"), "{many}");

@@ -98,29 +98,29 @@ impl<'a> ConfigReader<'a> {
     }
 
     // These functions are not generic, so that they are compiled once.
-    fn note_struct(&self, type_name: &'static str, fields: &'static [&'static str]) {
+    fn record_struct(&self, type_name: &'static str, fields: &'static [&'static str]) {
         self.trace
             .borrow_mut()
             .structs
             .insert(self.key.steps(), TracedStruct { type_name, fields });
     }
 
-    fn note_tuple(&self, length: usize) {
+    fn record_tuple(&self, length: usize) {
         self.trace.borrow_mut().tuples.insert(self.key.steps(), length);
     }
 
-    fn note_option(&self) {
+    fn record_option(&self) {
         self.trace.borrow_mut().options.insert(self.key.steps());
     }
 
-    fn note_unused(&self) {
+    fn record_unused(&self) {
         let unused = &mut self.trace.borrow_mut().unused;
         if unused.len() < MAX_UNUSED {
             unused.push(UnusedKey::new(self.key, self.node, self.siblings.iter().copied()));
         }
     }
 
-    fn note_field(&self, name: &str, id: &dyn Debug) {
+    fn record_field(&self, name: &str, id: &dyn Debug) {
         self.trace.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
     }
 
@@ -149,7 +149,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
             ValueKind::Scalar(Value::String(text)) => visitor.visit_str(text),
             ValueKind::Scalar(Value::Integer(number)) => visitor.visit_i64(*number),
             ValueKind::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
-            ValueKind::Scalar(Value::Boolean(yes)) => visitor.visit_bool(*yes),
+            ValueKind::Scalar(Value::Boolean(boolean)) => visitor.visit_bool(*boolean),
             ValueKind::Scalar(Value::Datetime(time)) => visitor.visit_string(time.to_string()),
             // Unreachable in practice: `ValueKind` has dedicated variants for arrays and tables.
             ValueKind::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
@@ -158,8 +158,8 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
                 visitor.visit_seq(&mut elements).and_then(|value| match elements.rest.len() {
                     0 => Ok(value),
                     rest => {
-                        let fewer = format!("an array of length {}", nodes.len() - rest);
-                        Err(de::Error::invalid_length(nodes.len(), &fewer.as_str()))
+                        let expected = format!("an array of length {}", nodes.len() - rest);
+                        Err(de::Error::invalid_length(nodes.len(), &expected.as_str()))
                     }
                 })
             }
@@ -185,7 +185,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.note_option();
+        self.record_option();
         let visited = match self.node.kind {
             ValueKind::None => visitor.visit_none(),
             _ => visitor.visit_some(self),
@@ -199,7 +199,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
         length: usize,
         visitor: V,
     ) -> Result<V::Value> {
-        self.note_tuple(length);
+        self.record_tuple(length);
         self.deserialize_any(visitor)
     }
 
@@ -217,7 +217,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        self.note_struct(type_name::<V::Value>(), fields);
+        self.record_struct(type_name::<V::Value>(), fields);
         let visited = match &self.node.kind {
             // The date and time types of the crate `toml` expect a struct with one field.
             ValueKind::Scalar(Value::Datetime(time)) => {
@@ -252,7 +252,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.note_unused();
+        self.record_unused();
         visitor.visit_unit()
     }
 
@@ -302,7 +302,7 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
         let read = read.map_err(|error| error.at(&self.table.key.field(name), node))?;
         if !self.fields.is_empty() {
             // Serde's derive deserializes a key as an enum with one variant per field.
-            self.table.note_field(name, &discriminant(&read));
+            self.table.record_field(name, &discriminant(&read));
         }
         Ok(Some(read))
     }
@@ -365,7 +365,7 @@ impl<'de> VariantAccess<'de> for ConfigReader<'_> {
 pub(crate) struct UnusedKey {
     pub(crate) key: String,
     pub(crate) origin: Origin,
-    close: Option<String>,
+    suggestion: Option<String>,
 }
 
 impl UnusedKey {
@@ -374,19 +374,19 @@ impl UnusedKey {
         node: &ConfigValue,
         known: impl Iterator<Item = &'a str>,
     ) -> Self {
-        let close = match key {
+        let suggestion = match key {
             KeyPath::Field(_, name) => closest(name, known),
             _ => None,
         };
-        Self { key: key.to_string(), origin: node.origin.clone(), close }
+        Self { key: key.to_string(), origin: node.origin.clone(), suggestion }
     }
 }
 
 impl fmt::Display for UnusedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "unused key `{}` {}", self.key, self.origin)?;
-        match &self.close {
-            Some(close) => write!(f, ", did you mean `{close}`?"),
+        match &self.suggestion {
+            Some(suggestion) => write!(f, ", did you mean `{suggestion}`?"),
             None => Ok(()),
         }
     }

@@ -12,12 +12,12 @@ use serde::de::DeserializeOwned;
 use toml::Table;
 
 use super::error::{ConfigError, Invalid, SectionId};
-use super::given::{PLUGINS, RESERVED};
+use super::layer_values::{PLUGINS_KEY, RESERVED_KEYS};
 use super::location::{KeyPath, KeyStep, Layer, Origin, is_secret_path};
 use super::losses::{LossCheck, RoundTripFn, round_trip};
 use super::reader::{UnusedKey, read};
-use super::serialize::{WrittenValue, serialize};
-use super::value::{ConfigValue, shown};
+use super::serialize::{SerializedValue, serialize};
+use super::value::{ConfigValue, describe_value};
 
 type SectionFactory =
     Box<dyn FnOnce(&SectionId) -> Result<SectionDefinition, ConfigError> + Send + Sync>;
@@ -41,7 +41,7 @@ type SectionFactory =
 /// # drop(schema);
 /// ```
 pub struct Schema {
-    make: SectionFactory,
+    factory: SectionFactory,
 }
 
 impl Schema {
@@ -50,8 +50,9 @@ impl Schema {
     where
         C: DeserializeOwned + Serialize + Send + Sync + 'static,
     {
-        let make = move |part: &SectionId| SectionDefinition::new(part, defaults, None);
-        Self { make: Box::new(make) }
+        let factory =
+            move |section_id: &SectionId| SectionDefinition::new(section_id, defaults, None);
+        Self { factory: Box::new(factory) }
     }
 
     /// Creates a schema with validation. A configuration is applied only after `check` has accepted
@@ -63,9 +64,10 @@ impl Schema {
     where
         C: DeserializeOwned + Serialize + Send + Sync + 'static,
     {
-        let make =
-            move |part: &SectionId| SectionDefinition::new(part, defaults, Some(Box::new(check)));
-        Self { make: Box::new(make) }
+        let factory = move |section_id: &SectionId| {
+            SectionDefinition::new(section_id, defaults, Some(Box::new(check)))
+        };
+        Self { factory: Box::new(factory) }
     }
 
     /// Sets a custom merge. `merge` receives the current table and the table of the next layer, and
@@ -74,13 +76,14 @@ impl Schema {
         self,
         merge: impl Fn(&Table, &Table) -> Result<Option<Table>, String> + Send + Sync + 'static,
     ) -> Self {
-        let make = move |part: &SectionId| Ok(self.section(part)?.merging(Arc::new(merge)));
-        Self { make: Box::new(make) }
+        let factory =
+            move |section_id: &SectionId| Ok(self.section(section_id)?.with_merge(Arc::new(merge)));
+        Self { factory: Box::new(factory) }
     }
 
     #[doc(hidden)]
-    pub fn section(self, part: &SectionId) -> Result<SectionDefinition, ConfigError> {
-        (self.make)(part)
+    pub fn section(self, section_id: &SectionId) -> Result<SectionDefinition, ConfigError> {
+        (self.factory)(section_id)
     }
 }
 
@@ -120,7 +123,7 @@ pub(crate) struct CheckedSection {
 /// The definition of a section: its defaults, validation and merge.
 #[derive(Clone)]
 pub struct SectionDefinition {
-    code: ConfigValue,
+    code_defaults: ConfigValue,
     check: Arc<CheckFn>,
     round_trip: RoundTripFn,
     merge: Option<CustomMergeFn>,
@@ -134,52 +137,53 @@ impl SectionDefinition {
     /// Values without a representation in TOML (see [`Patch::of`](crate::Patch::of)), exceeded
     /// limits, and, in the configuration of a service, the key `plugins` or a reserved key.
     pub(crate) fn new<C>(
-        part: &SectionId,
+        section_id: &SectionId,
         value: C,
         validate: Option<ValidateFn<C>>,
     ) -> Result<Self, ConfigError>
     where
         C: DeserializeOwned + Serialize + Send + Sync + 'static,
     {
-        let written = catch_config_panic(part, "writes", || serialize(&value))?;
-        let written = written.map_err(|error| ConfigError::Unwritable {
-            what: format!("the default configuration of {part}"),
+        let serialized = catch_config_panic(section_id, "writes", || serialize(&value))?;
+        let serialized = serialized.map_err(|error| ConfigError::Unwritable {
+            what: format!("the default configuration of {section_id}"),
             reason: error.to_string(),
         })?;
-        let table = written.to_table();
-        let origin = Origin::whole(Layer::Code);
-        let mut reserved = RESERVED.into_iter().chain([PLUGINS]);
-        if *part == SectionId::Service
+        let table = serialized.to_table();
+        let origin = Origin::in_layer(Layer::Code);
+        let mut reserved = RESERVED_KEYS.into_iter().chain([PLUGINS_KEY]);
+        if *section_id == SectionId::Service
             && let Some(key) = reserved.find(|&key| table.contains_key(key))
         {
             let key = key.to_owned();
             return Err(ConfigError::Reserved { key, origin: Box::new(origin) });
         }
-        let code = ConfigValue::from_value(table.into(), &origin)?;
-        let defaults = code.clone();
+        let code_defaults = ConfigValue::from_value(table.into(), &origin)?;
+        let defaults = code_defaults.clone();
         let value = Arc::new(value);
-        let check = move |node: ConfigValue, key: &KeyPath<'_>, part: &SectionId| {
+        let check = move |node: ConfigValue, key: &KeyPath<'_>, section_id: &SectionId| {
             // Serialization may be lossy, so use the original value as long as no layer changes it.
-            let (value, unused) = if node.same(&defaults) {
+            let (value, unused) = if node.value_eq(&defaults) {
                 (Arc::clone(&value), Vec::new())
             } else {
-                let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
+                let node = LossCheck::new(&serialized, Layer::Code, &node, round_trip::<C>)
                     .check_defaults(&defaults)
                     .map_err(|path| not_written(key, &path, Layer::Code))?;
-                let (value, unused) = catch_config_panic(part, "reads", || read::<C>(&node, key))??;
+                let (value, unused) =
+                    catch_config_panic(section_id, "reads", || read::<C>(&node, key))??;
                 (Arc::new(value), unused)
             };
             if let Some(validate) = &validate {
-                catch_config_panic(part, "validates", || validate(&value))?
+                catch_config_panic(section_id, "validates", || validate(&value))?
                     .map_err(|invalid| validation_error(invalid, &node, key))?;
             }
             Ok(CheckedSection { node, value, unused })
         };
-        Ok(Self { code, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
+        Ok(Self { code_defaults, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
     }
 
     /// Sets a custom merge.
-    pub(crate) fn merging(mut self, merge: CustomMergeFn) -> Self {
+    pub(crate) fn with_merge(mut self, merge: CustomMergeFn) -> Self {
         self.merge = Some(merge);
         self
     }
@@ -191,20 +195,20 @@ impl SectionDefinition {
     }
 
     /// Returns whether both sections have the same validation.
-    pub(crate) fn is_checked_like(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_validator(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.check, &other.check)
     }
 
     /// Merges updates sequentially into `base`, or into the defaults.
     pub(crate) fn fold<'a>(
         &self,
-        part: &SectionId,
+        section_id: &SectionId,
         base: Option<&ConfigValue>,
         updates: impl Iterator<Item = &'a ConfigValue>,
     ) -> Result<ConfigValue, ConfigError> {
-        let mut current = base.unwrap_or(&self.code).clone();
+        let mut current = base.unwrap_or(&self.code_defaults).clone();
         for update in updates {
-            match self.custom_merge(part, &current, update)? {
+            match self.custom_merge(section_id, &current, update)? {
                 Some(merged) => current = merged,
                 None => current.merge(update.clone()),
             }
@@ -215,59 +219,60 @@ impl SectionDefinition {
     /// Calls the custom merge, if there is one.
     fn custom_merge(
         &self,
-        part: &SectionId,
+        section_id: &SectionId,
         current: &ConfigValue,
         update: &ConfigValue,
     ) -> Result<Option<ConfigValue>, ConfigError> {
         let Some(merge) = &self.merge else { return Ok(None) };
-        let refused = |reason| ConfigError::Merge {
-            part: part.to_string(),
+        let rejected = |reason| ConfigError::Merge {
+            part: section_id.to_string(),
             origin: Box::new(update.origin.clone()),
             reason,
         };
         let old = current.to_table();
         let new = update.to_table();
-        let merged = catch_config_panic(part, "merges", || merge(&old, &new))?.map_err(refused)?;
+        let merged =
+            catch_config_panic(section_id, "merges", || merge(&old, &new))?.map_err(rejected)?;
         let Some(merged) = merged else { return Ok(None) };
         let mut node = ConfigValue::from_value(merged.into(), &update.origin)?;
-        node.attribute(Some(current), Some(update));
+        node.restore_origins(Some(current), Some(update));
         Ok(Some(node))
     }
 
     /// Deserializes and validates a merged table.
     pub(crate) fn check(
         &self,
-        part: &SectionId,
+        section_id: &SectionId,
         node: ConfigValue,
     ) -> Result<CheckedSection, ConfigError> {
-        with_key(part, |key| (self.check)(node, key, part))
+        with_key(section_id, |key| (self.check)(node, key, section_id))
     }
 
     /// Checks that no value of a patch in `layer` is lost in the merged table.
     pub(crate) fn check_patch(
         &self,
-        part: &SectionId,
-        patch: &WrittenValue,
+        section_id: &SectionId,
+        patch: &SerializedValue,
         layer: Layer,
         node: &ConfigValue,
     ) -> Result<(), ConfigError> {
         match LossCheck::new(patch, layer, node, self.round_trip).lost_in_patch() {
-            Some(path) => Err(with_key(part, |key| not_written(key, &path, layer))),
+            Some(path) => Err(with_key(section_id, |key| not_written(key, &path, layer))),
             None => Ok(()),
         }
     }
 }
 
 /// Calls `run` with the path of a section.
-fn with_key<T>(part: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
-    match part {
+fn with_key<T>(section_id: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
+    match section_id {
         SectionId::Service => run(&KeyPath::Top),
-        SectionId::Plugin(name) => run(&KeyPath::Top.field(PLUGINS).field(name)),
+        SectionId::Plugin(name) => run(&KeyPath::Top.field(PLUGINS_KEY).field(name)),
     }
 }
 
 fn not_written(section: &KeyPath<'_>, path: &[KeyStep], layer: Layer) -> ConfigError {
-    ConfigError::NotWritten { key: section.join(path), origin: Box::new(Origin::whole(layer)) }
+    ConfigError::NotWritten { key: section.join(path), origin: Box::new(Origin::in_layer(layer)) }
 }
 
 /// Converts an error of `validate`.
@@ -281,7 +286,7 @@ fn validation_error(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> 
     match node.find(&path) {
         None => ConfigError::Missing { key, reason: Some(reason) },
         Some(node) => ConfigError::Invalid {
-            value: shown(node, is_secret_path(&key)),
+            value: describe_value(node, is_secret_path(&key)),
             key,
             origin: Box::new(node.origin.clone()),
             reason,
@@ -291,12 +296,12 @@ fn validation_error(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> 
 
 /// Runs application code, and converts a panic to an error.
 fn catch_config_panic<T>(
-    part: &SectionId,
+    section_id: &SectionId,
     task: &'static str,
     run: impl FnOnce() -> T,
 ) -> Result<T, ConfigError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| ConfigError::Panicked {
-        part: part.to_string(),
+        part: section_id.to_string(),
         task,
         message: panic_message(panic),
     })

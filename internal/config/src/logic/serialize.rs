@@ -16,7 +16,7 @@ use super::location::{KeyPath, KeyStep};
 
 /// A serialized Rust value. It has no `Debug`, because it may contain secrets.
 #[derive(Clone)]
-pub(crate) enum WrittenValue {
+pub(crate) enum SerializedValue {
     /// An `Option` without a value.
     None,
     /// A field omitted by `skip_serializing_if`.
@@ -33,7 +33,7 @@ pub(crate) enum WrittenValue {
     },
 }
 
-impl WrittenValue {
+impl SerializedValue {
     /// Returns whether TOML has a key for this value.
     pub(crate) fn is_present(&self) -> bool {
         !matches!(self, Self::None | Self::Skipped)
@@ -90,25 +90,25 @@ impl WrittenValue {
 /// itself.
 const MAX_NESTING: usize = 128;
 /// The serde name of the `toml` crate's date type, whose only field is the date string.
-const DATE: &str = "$__toml_private_Datetime";
+const DATETIME_TYPE_NAME: &str = "$__toml_private_Datetime";
 
 const TOO_LARGE_HINT: &str = ", the largest TOML integer; use a string";
 const UNSUPPORTED_128_BIT: &str = "is a 128-bit integer, which TOML does not support; use a string";
 const UNSUPPORTED_NONE: &str =
     "is `None`, which TOML cannot represent here; omit it, or use a sentinel value";
 
-type Result<T = WrittenValue> = std::result::Result<T, Error>;
+type Result<T = SerializedValue> = std::result::Result<T, Error>;
 
 /// Serializes `value` to a table. Errors include the value's path and the reason.
 pub(crate) fn serialize<T: Serialize>(value: &T) -> Result {
     match value.serialize(TomlWriter::new(value, &KeyPath::Top))? {
-        table @ WrittenValue::Table { .. } => Ok(table),
+        table @ SerializedValue::Table { .. } => Ok(table),
         _ => Err(Error::custom("expected a struct or a map")),
     }
 }
 
 /// Serializes a value inside another one.
-fn nested<T: Serialize + ?Sized>(value: &T, path: &KeyPath<'_>) -> Result {
+fn serialize_nested<T: Serialize + ?Sized>(value: &T, path: &KeyPath<'_>) -> Result {
     if path.depth() > MAX_NESTING {
         return Err(Error::custom(format!("value is nested deeper than {MAX_NESTING} levels")));
     }
@@ -169,19 +169,19 @@ impl<'a> TomlWriter<'a> {
 
     /// Returns the finished value. An enum variant's content is wrapped in a table keyed by the
     /// variant name.
-    fn finish(self, content: WrittenValue) -> WrittenValue {
+    fn finish(self, content: SerializedValue) -> SerializedValue {
         let Some(name) = self.variant else { return content };
-        WrittenValue::Table { entries: [(name.to_owned(), content)].into(), struct_type: None }
+        SerializedValue::Table { entries: [(name.to_owned(), content)].into(), struct_type: None }
     }
 
     fn array(self) -> ArrayWriter<'a> {
-        ArrayWriter { to: self, items: Vec::new() }
+        ArrayWriter { parent: self, items: Vec::new() }
     }
 
     fn table(self) -> TableWriter<'a> {
         let entries = BTreeMap::new();
         let struct_type = Some(self.type_name);
-        TableWriter { to: self, entries, key: None, struct_type, is_date: false }
+        TableWriter { parent: self, entries, key: None, struct_type, is_date: false }
     }
 }
 
@@ -189,13 +189,13 @@ impl<'a> TomlWriter<'a> {
 macro_rules! scalars {
     ($($kind:ident: $($method:ident($type:ty))*;)*) => {$($(
         fn $method(self, value: $type) -> Result {
-            Ok(WrittenValue::Scalar(Value::$kind(value.into())))
+            Ok(SerializedValue::Scalar(Value::$kind(value.into())))
         }
     )*)*};
 }
 
 impl<'a> Serializer for TomlWriter<'a> {
-    type Ok = WrittenValue;
+    type Ok = SerializedValue;
     type Error = Error;
     type SerializeSeq = ArrayWriter<'a>;
     type SerializeTuple = ArrayWriter<'a>;
@@ -228,16 +228,16 @@ impl<'a> Serializer for TomlWriter<'a> {
     }
     fn serialize_str(self, value: &str) -> Result {
         Ok(if self.may_mask() {
-            WrittenValue::CustomString(value.to_owned())
+            SerializedValue::CustomString(value.to_owned())
         } else {
-            WrittenValue::Scalar(Value::String(value.to_owned()))
+            SerializedValue::Scalar(Value::String(value.to_owned()))
         })
     }
     fn serialize_bytes(self, value: &[u8]) -> Result {
         value.serialize(self)
     }
     fn serialize_none(self) -> Result {
-        Ok(WrittenValue::None)
+        Ok(SerializedValue::None)
     }
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result {
         value.serialize(Self::new(value, self.path))
@@ -249,7 +249,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         self.serialize_unit()
     }
     fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result {
-        Ok(WrittenValue::Scalar(Value::String(variant.to_owned())))
+        Ok(SerializedValue::Scalar(Value::String(variant.to_owned())))
     }
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result {
         value.serialize(Self::new(value, self.path))
@@ -261,8 +261,8 @@ impl<'a> Serializer for TomlWriter<'a> {
         variant: &'static str,
         value: &T,
     ) -> Result {
-        match nested(value, &self.path.field(variant))? {
-            WrittenValue::None => Err(error_at(self.path, UNSUPPORTED_NONE)),
+        match serialize_nested(value, &self.path.field(variant))? {
+            SerializedValue::None => Err(error_at(self.path, UNSUPPORTED_NONE)),
             value => Ok(self.in_variant(variant).finish(value)),
         }
     }
@@ -288,7 +288,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         Ok(TableWriter { struct_type: None, ..self.table() })
     }
     fn serialize_struct(self, name: &str, _: usize) -> Result<TableWriter<'a>> {
-        Ok(TableWriter { is_date: name == DATE, ..self.table() })
+        Ok(TableWriter { is_date: name == DATETIME_TYPE_NAME, ..self.table() })
     }
     fn serialize_struct_variant(
         self,
@@ -303,16 +303,16 @@ impl<'a> Serializer for TomlWriter<'a> {
 
 /// Collects the elements of a sequence or a tuple.
 struct ArrayWriter<'a> {
-    to: TomlWriter<'a>,
-    items: Vec<WrittenValue>,
+    parent: TomlWriter<'a>,
+    items: Vec<SerializedValue>,
 }
 
 impl ArrayWriter<'_> {
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
-        let array = self.to.content_path();
+        let array = self.parent.content_path();
         let path = array.index(self.items.len());
-        match nested(value, &path)? {
-            WrittenValue::None => return Err(error_at(&path, UNSUPPORTED_NONE)),
+        match serialize_nested(value, &path)? {
+            SerializedValue::None => return Err(error_at(&path, UNSUPPORTED_NONE)),
             value => self.items.push(value),
         }
         Ok(())
@@ -321,8 +321,8 @@ impl ArrayWriter<'_> {
 
 /// Collects the entries of a map or a struct.
 struct TableWriter<'a> {
-    to: TomlWriter<'a>,
-    entries: BTreeMap<String, WrittenValue>,
+    parent: TomlWriter<'a>,
+    entries: BTreeMap<String, SerializedValue>,
     /// The pending map key, whose value comes next.
     key: Option<String>,
     struct_type: Option<&'static str>,
@@ -331,43 +331,45 @@ struct TableWriter<'a> {
 
 impl TableWriter<'_> {
     fn add<T: Serialize + ?Sized>(&mut self, key: &str, value: &T) -> Result<()> {
-        let value = nested(value, &self.to.content_path().field(key))?;
+        let value = serialize_nested(value, &self.parent.content_path().field(key))?;
         self.entries.insert(key.to_owned(), value);
         Ok(())
     }
 
     fn finish(self) -> Result {
-        let Self { to, entries, struct_type, is_date, .. } = self;
-        if is_date && let Some(text) = entries.values().find_map(WrittenValue::text) {
-            return Ok(WrittenValue::Scalar(Value::Datetime(text.parse().map_err(Error::custom)?)));
+        let Self { parent, entries, struct_type, is_date, .. } = self;
+        if is_date && let Some(text) = entries.values().find_map(SerializedValue::text) {
+            return Ok(SerializedValue::Scalar(Value::Datetime(
+                text.parse().map_err(Error::custom)?,
+            )));
         }
-        Ok(to.finish(WrittenValue::Table { entries, struct_type }))
+        Ok(parent.finish(SerializedValue::Table { entries, struct_type }))
     }
 }
 
 /// Implements the serde traits for sequences, tuples and structs.
-macro_rules! collects {
+macro_rules! impl_compound {
     ($($kind:ident, $add:ident;)*) => {$(
         impl ser::$kind for ArrayWriter<'_> {
-            type Ok = WrittenValue;
+            type Ok = SerializedValue;
             type Error = Error;
             fn $add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
                 self.add(value)
             }
             fn end(self) -> Result {
-                Ok(self.to.finish(WrittenValue::Array(self.items)))
+                Ok(self.parent.finish(SerializedValue::Array(self.items)))
             }
         }
     )*};
     (fields $($kind:ident)*) => {$(
         impl ser::$kind for TableWriter<'_> {
-            type Ok = WrittenValue;
+            type Ok = SerializedValue;
             type Error = Error;
             fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &str, it: &T) -> Result<()> {
                 self.add(key, it)
             }
             fn skip_field(&mut self, key: &str) -> Result<()> {
-                self.entries.insert(key.to_owned(), WrittenValue::Skipped);
+                self.entries.insert(key.to_owned(), SerializedValue::Skipped);
                 Ok(())
             }
             fn end(self) -> Result {
@@ -377,25 +379,25 @@ macro_rules! collects {
     )*};
 }
 
-collects! {
+impl_compound! {
     SerializeSeq, serialize_element;
     SerializeTuple, serialize_element;
     SerializeTupleStruct, serialize_field;
     SerializeTupleVariant, serialize_field;
 }
-collects! { fields SerializeStruct SerializeStructVariant }
+impl_compound! { fields SerializeStruct SerializeStructVariant }
 
 impl ser::SerializeMap for TableWriter<'_> {
-    type Ok = WrittenValue;
+    type Ok = SerializedValue;
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
         let reason = "has non-string keys, which TOML does not support; use string keys";
-        match key.serialize(self.to) {
-            Ok(WrittenValue::Scalar(Value::String(key)) | WrittenValue::CustomString(key)) => {
-                self.key = Some(key)
-            }
-            _ => return Err(error_at(self.to.path, reason)),
+        match key.serialize(self.parent) {
+            Ok(
+                SerializedValue::Scalar(Value::String(key)) | SerializedValue::CustomString(key),
+            ) => self.key = Some(key),
+            _ => return Err(error_at(self.parent.path, reason)),
         }
         Ok(())
     }
@@ -422,7 +424,7 @@ mod tests {
     use super::*;
 
     fn to_table(value: &impl Serialize) -> Result<Table> {
-        serialize(value).map(|written| written.to_table())
+        serialize(value).map(|serialized| serialized.to_table())
     }
 
     #[derive(Deserialize, PartialEq, Serialize)]
@@ -444,9 +446,9 @@ mod tests {
         outer: BTreeMap<&'static str, T>,
     }
 
-    fn refused<T: Serialize>(value: T) -> String {
-        let holds = Outer { outer: BTreeMap::from([("inner", value)]) };
-        to_table(&holds).unwrap_err().to_string()
+    fn rejection<T: Serialize>(value: T) -> String {
+        let outer = Outer { outer: BTreeMap::from([("inner", value)]) };
+        to_table(&outer).unwrap_err().to_string()
     }
 
     #[test]
@@ -484,17 +486,17 @@ mod tests {
     #[test]
     fn value_without_a_toml_form_is_rejected_with_its_path() {
         let table = [
-            (refused(u64::MAX), "`outer.inner` exceeds 9223372036854775807, the"),
-            (refused(5_i128), "`outer.inner` is a 128-bit integer"),
-            (refused(vec![Some(1), None]), "`outer.inner[1]` is `None`"),
-            (refused([()]), "`outer.inner[0]` is a unit value"),
-            (refused(Large::Named { port: u64::MAX }), "`outer.inner.Named.port` exceeds"),
-            (refused(Large::Two(1, u64::MAX)), "`outer.inner.Two[1]` exceeds"),
-            (refused(BTreeMap::from([(80, 1)])), "`outer.inner` has non-string keys"),
-            (refused(BTreeMap::from([((1, 2), 1)])), "`outer.inner` has non-string keys"),
+            (rejection(u64::MAX), "`outer.inner` exceeds 9223372036854775807, the"),
+            (rejection(5_i128), "`outer.inner` is a 128-bit integer"),
+            (rejection(vec![Some(1), None]), "`outer.inner[1]` is `None`"),
+            (rejection([()]), "`outer.inner[0]` is a unit value"),
+            (rejection(Large::Named { port: u64::MAX }), "`outer.inner.Named.port` exceeds"),
+            (rejection(Large::Two(1, u64::MAX)), "`outer.inner.Two[1]` exceeds"),
+            (rejection(BTreeMap::from([(80, 1)])), "`outer.inner` has non-string keys"),
+            (rejection(BTreeMap::from([((1, 2), 1)])), "`outer.inner` has non-string keys"),
         ];
-        for (said, expected) in table {
-            assert!(said.starts_with(expected), "{said}");
+        for (message, expected) in table {
+            assert!(message.starts_with(expected), "{message}");
         }
         assert!(to_table(&5).is_err() && to_table(&None::<u8>).is_err());
     }

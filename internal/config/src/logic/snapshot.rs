@@ -10,7 +10,7 @@ use macula_selector::closest;
 use toml::Table;
 
 use super::error::{ConfigError, SectionId};
-use super::given::{LayerValues, PLUGINS};
+use super::layer_values::{LayerValues, PLUGINS_KEY};
 use super::layers::OverrideLayers;
 use super::location::KeyPath;
 use super::reader::UnusedKey;
@@ -66,33 +66,36 @@ impl ConfigSnapshot {
     ) -> Result<ConfigPlan, ConfigError> {
         let mut layers = self.layers.clone();
         let mut sections = self.sections.clone();
-        let mut addressed = Vec::new();
+        let mut configured_plugins = Vec::new();
         let mut patches = Vec::new();
         for change in changes {
             match change {
-                ConfigChange::Layer(mut given) => {
-                    patches.push((given.layer, std::mem::take(&mut given.written)));
-                    addressed.extend(given.for_plugins());
-                    layers.set(given, &sections)?;
+                ConfigChange::Layer(mut layer_values) => {
+                    patches
+                        .push((layer_values.layer, std::mem::take(&mut layer_values.serialized)));
+                    configured_plugins.extend(layer_values.configured_plugins());
+                    layers.set(layer_values, &sections)?;
                 }
                 ConfigChange::Reset => layers.reset(),
                 ConfigChange::Sections(new) => {
-                    let gone = sections.keys().filter(|part| !new.contains_key(part));
-                    gone.for_each(|part| layers.forget(part));
-                    let is_other = |part: &_, section: &SectionDefinition| {
-                        sections.get(part).is_some_and(|old| !old.is_checked_like(section))
+                    let removed =
+                        sections.keys().filter(|section_id| !new.contains_key(section_id));
+                    removed.for_each(|section_id| layers.remove_section(section_id));
+                    let is_replaced = |section_id: &_, section: &SectionDefinition| {
+                        sections.get(section_id).is_some_and(|old| !old.has_same_validator(section))
                     };
-                    let others = new.iter().filter(|(part, section)| is_other(part, section));
-                    others.for_each(|(part, _)| layers.rebase_updates(part));
+                    let replaced =
+                        new.iter().filter(|(section_id, section)| is_replaced(section_id, section));
+                    replaced.for_each(|(section_id, _)| layers.rebase_updates(section_id));
                     sections = new;
                 }
             }
         }
-        for (name, origin) in addressed {
+        for (name, origin) in configured_plugins {
             if !sections.contains_key(&SectionId::Plugin(Arc::clone(&name))) {
                 let names = || plugins(sections.keys());
                 return Err(ConfigError::UnknownPlugin {
-                    key: KeyPath::Top.field(PLUGINS).field(&name).to_string(),
+                    key: KeyPath::Top.field(PLUGINS_KEY).field(&name).to_string(),
                     origin: Box::new(origin),
                     close: closest(&name, names()),
                     known: names().map(str::to_owned).collect(),
@@ -101,25 +104,28 @@ impl ConfigSnapshot {
         }
         let mut checked = BTreeMap::new();
         let mut changed = Vec::new();
-        for (part, section) in &sections {
-            let node = layers.fold(part, section)?;
-            for (layer, parts) in &patches {
-                let mut written = parts.iter().filter(|(of, _)| of == part);
-                written.try_for_each(|(_, it)| section.check_patch(part, it, *layer, &node))?;
+        for (section_id, section) in &sections {
+            let node = layers.fold(section_id, section)?;
+            for (layer, by_section) in &patches {
+                let mut serialized = by_section.iter().filter(|(id, _)| id == section_id);
+                serialized
+                    .try_for_each(|(_, it)| section.check_patch(section_id, it, *layer, &node))?;
             }
-            let before = self.checked.get(part);
-            let same = before.filter(|before| before.node.same(&node));
-            if before.is_some() && same.is_none() {
-                changed.push(part.clone());
+            let before = self.checked.get(section_id);
+            let unchanged = before.filter(|before| before.node.value_eq(&node));
+            if before.is_some() && unchanged.is_none() {
+                changed.push(section_id.clone());
             }
-            let is_checked_alike =
-                self.sections.get(part).is_some_and(|old| old.is_checked_like(section));
-            let now = match same {
+            let has_same_validator =
+                self.sections.get(section_id).is_some_and(|old| old.has_same_validator(section));
+            let checked_section = match unchanged {
                 // An unchanged section keeps the same `Arc`.
-                Some(same) if is_checked_alike => CheckedSection { node, ..same.clone() },
-                _ => section.check(part, node)?,
+                Some(unchanged) if has_same_validator => {
+                    CheckedSection { node, ..unchanged.clone() }
+                }
+                _ => section.check(section_id, node)?,
             };
-            checked.insert(part.clone(), now);
+            checked.insert(section_id.clone(), checked_section);
         }
         let unused = unused(&layers, &checked);
         let new = unused.iter().filter(|key| !self.unused.contains(key)).cloned().collect();
@@ -129,17 +135,17 @@ impl ConfigSnapshot {
     }
 
     /// Returns the value of a section, if it has this type.
-    pub(crate) fn get<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Arc<C>> {
-        self.value(part)?.clone().downcast().ok()
+    pub(crate) fn get<C: Send + Sync + 'static>(&self, section_id: &SectionId) -> Option<Arc<C>> {
+        self.value(section_id)?.clone().downcast().ok()
     }
 
-    pub(crate) fn value(&self, part: &SectionId) -> Option<&AnyConfig> {
-        self.checked.get(part).map(|checked| &checked.value)
+    pub(crate) fn value(&self, section_id: &SectionId) -> Option<&AnyConfig> {
+        self.checked.get(section_id).map(|checked| &checked.value)
     }
 
     /// Returns the table of a section after merging all layers.
-    pub(crate) fn table(&self, part: &SectionId) -> Option<Table> {
-        self.checked.get(part).map(|checked| checked.node.to_table())
+    pub(crate) fn table(&self, section_id: &SectionId) -> Option<Table> {
+        self.checked.get(section_id).map(|checked| checked.node.to_table())
     }
 }
 
@@ -148,36 +154,42 @@ fn unused(
     layers: &OverrideLayers,
     checked: &BTreeMap<SectionId, CheckedSection>,
 ) -> Vec<UnusedKey> {
-    let mut all: Vec<UnusedKey> = checked.values().flat_map(|it| it.unused.clone()).collect();
-    let unclaimed: BTreeSet<&SectionId> =
-        layers.parts().filter(|part| !checked.contains_key(part)).collect();
-    for part in unclaimed {
-        let is_case_variant = checked.keys().any(|known| known.lower_case().as_ref() == Some(part));
-        for node in layers.values_of(part) {
+    let mut unused_keys: Vec<UnusedKey> =
+        checked.values().flat_map(|it| it.unused.clone()).collect();
+    let unknown_sections: BTreeSet<&SectionId> =
+        layers.section_ids().filter(|section_id| !checked.contains_key(section_id)).collect();
+    for section_id in unknown_sections {
+        let is_case_variant =
+            checked.keys().any(|known| known.lowercased().as_ref() == Some(section_id));
+        for node in layers.values_of(section_id) {
             if is_case_variant && node.origin.variable().is_some() {
                 continue;
             }
-            match part {
+            match section_id {
                 SectionId::Plugin(name) => {
-                    let key = KeyPath::Top.field(PLUGINS);
-                    all.push(UnusedKey::new(&key.field(name), node, plugins(checked.keys())));
+                    let key = KeyPath::Top.field(PLUGINS_KEY);
+                    unused_keys.push(UnusedKey::new(
+                        &key.field(name),
+                        node,
+                        plugins(checked.keys()),
+                    ));
                 }
                 SectionId::Service => {
                     let ValueKind::Table(nodes) = &node.kind else { continue };
                     let keys = nodes.iter();
-                    all.extend(keys.map(|(name, node)| {
-                        UnusedKey::new(&KeyPath::Top.field(name), node, [PLUGINS].into_iter())
+                    unused_keys.extend(keys.map(|(name, node)| {
+                        UnusedKey::new(&KeyPath::Top.field(name), node, [PLUGINS_KEY].into_iter())
                     }));
                 }
             }
         }
     }
-    all
+    unused_keys
 }
 
 /// Returns the names of the plugins among these sections.
-fn plugins<'p>(parts: impl Iterator<Item = &'p SectionId>) -> impl Iterator<Item = &'p str> {
-    parts.filter_map(|part| match part {
+fn plugins<'p>(ids: impl Iterator<Item = &'p SectionId>) -> impl Iterator<Item = &'p str> {
+    ids.filter_map(|section_id| match section_id {
         SectionId::Plugin(name) => Some(&**name),
         SectionId::Service => None,
     })

@@ -125,11 +125,11 @@ impl ConfigValue {
     }
 
     /// Returns whether both values look equal to the deserializer. Origins are ignored.
-    pub(crate) fn same(&self, other: &Self) -> bool {
-        self.raw == other.raw && self.same_kind(other)
+    pub(crate) fn value_eq(&self, other: &Self) -> bool {
+        self.raw == other.raw && self.kind_eq(other)
     }
 
-    fn same_kind(&self, other: &Self) -> bool {
+    fn kind_eq(&self, other: &Self) -> bool {
         match (&self.kind, &other.kind) {
             // NaN is not equal to itself, so the bits are compared.
             (ValueKind::Scalar(Value::Float(a)), ValueKind::Scalar(Value::Float(b))) => {
@@ -137,11 +137,11 @@ impl ConfigValue {
             }
             (ValueKind::Scalar(a), ValueKind::Scalar(b)) => a == b,
             (ValueKind::Array(a), ValueKind::Array(b)) => {
-                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.same(b))
+                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.value_eq(b))
             }
             (ValueKind::Table(a), ValueKind::Table(b)) => {
                 a.len() == b.len()
-                    && a.iter().zip(b).all(|((k, a), (other, b))| k == other && a.same(b))
+                    && a.iter().zip(b).all(|((k, a), (other, b))| k == other && a.value_eq(b))
             }
             _ => false,
         }
@@ -151,8 +151,8 @@ impl ConfigValue {
     /// arrays, are replaced.
     ///
     /// The merge is associative, so that updates can be merged with each other first.
-    pub(crate) fn merge(&mut self, over: Self) {
-        match (&mut self.kind, over) {
+    pub(crate) fn merge(&mut self, overlay: Self) {
+        match (&mut self.kind, overlay) {
             (
                 ValueKind::Table(nodes),
                 Self { kind: ValueKind::Table(others), origin, replaces: false, .. },
@@ -167,32 +167,37 @@ impl ConfigValue {
                 // The raw text no longer represents the whole merged table.
                 self.raw = None;
             }
-            (_, over) => *self = Self { replaces: true, ..over },
+            (_, overlay) => *self = Self { replaces: true, ..overlay },
         }
     }
 
     /// Restores the origins in the result of a custom merge of `current` and `update`. A value that
     /// equals its counterpart in `update` inherits that origin, falling back to `current`. Other
     /// values keep their own origin.
-    pub(crate) fn attribute<'a>(&mut self, current: Option<&'a Self>, update: Option<&'a Self>) {
-        for known in [update, current].into_iter().flatten() {
+    pub(crate) fn restore_origins<'a>(
+        &mut self,
+        current: Option<&'a Self>,
+        update: Option<&'a Self>,
+    ) {
+        for source in [update, current].into_iter().flatten() {
             // For a table, origins are restored per entry.
-            if !matches!(self.kind, ValueKind::Table(_)) && self.same_kind(known) {
-                *self = known.clone();
+            if !matches!(self.kind, ValueKind::Table(_)) && self.kind_eq(source) {
+                *self = source.clone();
                 return;
             }
         }
         if let ValueKind::Table(nodes) = &mut self.kind {
             for (name, node) in nodes {
-                let of = |known: Option<&'a Self>| known.and_then(|known| known.get(name));
-                node.attribute(of(current), of(update));
+                let entry = |source: Option<&'a Self>| source.and_then(|source| source.get(name));
+                node.restore_origins(entry(current), entry(update));
             }
         }
-        if let (ValueKind::Array(nodes), Some(ValueKind::Array(known))) =
+        if let (ValueKind::Array(nodes), Some(ValueKind::Array(source))) =
             (&mut self.kind, current.map(|current| &current.kind))
         {
-            let kept = nodes.iter_mut().zip(known).filter(|(node, known)| node.same_kind(known));
-            kept.for_each(|(node, known)| node.clone_from(known));
+            let unchanged =
+                nodes.iter_mut().zip(source).filter(|(node, source)| node.kind_eq(source));
+            unchanged.for_each(|(node, source)| node.clone_from(source));
         }
     }
 }
@@ -221,11 +226,12 @@ impl ValueBudget {
         self.enter(key, &node.origin)?;
         match &node.kind {
             ValueKind::Scalar(_) | ValueKind::None => Ok(()),
-            ValueKind::Array(nodes) => {
-                nodes.iter().enumerate().try_for_each(|(i, it)| self.enter_all(it, &key.index(i)))
-            }
+            ValueKind::Array(nodes) => nodes
+                .iter()
+                .enumerate()
+                .try_for_each(|(i, child)| self.enter_all(child, &key.index(i))),
             ValueKind::Table(nodes) => {
-                nodes.iter().try_for_each(|(name, it)| self.enter_all(it, &key.field(name)))
+                nodes.iter().try_for_each(|(name, child)| self.enter_all(child, &key.field(name)))
             }
         }
     }
@@ -261,7 +267,7 @@ const MAX_SHOWN_CHARS: usize = 64;
 
 /// Formats a value. Scalars are truncated to 64 characters. Arrays, tables and possible secrets are
 /// described only by their kind.
-pub(crate) fn shown(node: &ConfigValue, secret: bool) -> String {
+pub(crate) fn describe_value(node: &ConfigValue, secret: bool) -> String {
     let scalar = match &node.kind {
         ValueKind::Array(nodes) => return format!("an array of length {}", nodes.len()),
         ValueKind::None => return "`None`".to_owned(),
@@ -273,13 +279,13 @@ pub(crate) fn shown(node: &ConfigValue, secret: bool) -> String {
     };
     match scalar {
         Value::String(text) if text.chars().nth(MAX_SHOWN_CHARS).is_some() => {
-            let cut: String = text.chars().take(MAX_SHOWN_CHARS).collect();
-            format!("\"{}…\"", Safe(&cut))
+            let truncated: String = text.chars().take(MAX_SHOWN_CHARS).collect();
+            format!("\"{}…\"", Safe(&truncated))
         }
         Value::String(text) => format!("\"{}\"", Safe(text)),
         Value::Integer(number) => number.to_string(),
         Value::Float(number) => format!("{number:?}"),
-        Value::Boolean(yes) => yes.to_string(),
+        Value::Boolean(boolean) => boolean.to_string(),
         Value::Datetime(time) => time.to_string(),
         Value::Array(_) | Value::Table(_) => scalar.type_str().to_owned(),
     }
@@ -295,29 +301,32 @@ mod tests {
     use super::super::location::{Layer, Origin};
     use super::*;
 
-    fn of(value: impl Into<Value>, secret: bool) -> String {
-        let node = ConfigValue::from_value(value.into(), &Origin::whole(Layer::Start));
-        shown(&node.unwrap_or_else(|_| panic!("the value should be within the limits")), secret)
+    fn describe(value: impl Into<Value>, secret: bool) -> String {
+        let node = ConfigValue::from_value(value.into(), &Origin::in_layer(Layer::Start));
+        describe_value(
+            &node.unwrap_or_else(|_| panic!("the value should be within the limits")),
+            secret,
+        )
     }
 
     #[test]
     fn messages_truncate_strings_to_64_characters_and_only_describe_arrays_and_tables() {
-        assert_eq!(of("many", false), r#""many""#);
-        assert_eq!(of("x".repeat(64), false), format!("\"{}\"", "x".repeat(64)));
-        assert_eq!(of("é".repeat(65), false), format!("\"{}…\"", "é".repeat(64)));
-        assert_eq!(of("a\u{1b}[2J", false), r#""a\u{1b}[2J""#);
-        assert_eq!(of(3, false), "3");
-        assert_eq!(of(1.0, false), "1.0");
-        assert_eq!(of(true, false), "true");
-        assert_eq!(of(vec![1, 2], false), "an array of length 2");
-        assert_eq!(of(toml::Table::new(), false), "a table");
+        assert_eq!(describe("many", false), r#""many""#);
+        assert_eq!(describe("x".repeat(64), false), format!("\"{}\"", "x".repeat(64)));
+        assert_eq!(describe("é".repeat(65), false), format!("\"{}…\"", "é".repeat(64)));
+        assert_eq!(describe("a\u{1b}[2J", false), r#""a\u{1b}[2J""#);
+        assert_eq!(describe(3, false), "3");
+        assert_eq!(describe(1.0, false), "1.0");
+        assert_eq!(describe(true, false), "true");
+        assert_eq!(describe(vec![1, 2], false), "an array of length 2");
+        assert_eq!(describe(toml::Table::new(), false), "a table");
     }
 
     #[test]
     fn messages_hide_secrets_and_urls_with_a_password() {
-        assert_eq!(of("hunter2", true), "a hidden string");
-        assert_eq!(of(1234, true), "a hidden integer");
-        assert_eq!(of("postgres://ada:hunter2@db/users", false), "a hidden string");
-        assert_eq!(of("postgres://db/users", false), r#""postgres://db/users""#);
+        assert_eq!(describe("hunter2", true), "a hidden string");
+        assert_eq!(describe(1234, true), "a hidden integer");
+        assert_eq!(describe("postgres://ada:hunter2@db/users", false), "a hidden string");
+        assert_eq!(describe("postgres://db/users", false), r#""postgres://db/users""#);
     }
 }

@@ -46,7 +46,7 @@ fn later_config_layers_override_earlier_ones() {
 #[test]
 fn tables_are_merged_and_arrays_replaced() {
     let merged = |base: &str, over: &str| {
-        let origin = Origin::whole(Layer::Start);
+        let origin = Origin::in_layer(Layer::Start);
         let node = |text: &str| parse_text(text, &|_| origin.clone()).unwrap();
         let mut all = node(base);
         all.merge(node(over));
@@ -95,7 +95,7 @@ fn adding() -> SectionDefinitions {
         Ok(Some(merged))
     });
     let section = section(&part, toml::Table::from_iter([("sum".to_owned(), 1.into())]));
-    BTreeMap::from([(part, section.merging(merge))])
+    BTreeMap::from([(part, section.with_merge(merge))])
 }
 
 fn sum(cell: &ConfigCell) -> i64 {
@@ -355,8 +355,8 @@ fn plugin_sections_are_added_and_removed_with_the_plugin() {
     let name = plugin("more");
     let mut more = cell.sections();
     more.insert(name.clone(), section(&name, Limit { per_second: 1 }));
-    let given = LayerValues::plugin(&"more".into(), "per_second = 2".into()).unwrap();
-    change(&cell, vec![ConfigChange::Sections(more), ConfigChange::Layer(given)]).unwrap();
+    let layer_values = LayerValues::plugin(&"more".into(), "per_second = 2".into()).unwrap();
+    change(&cell, vec![ConfigChange::Sections(more), ConfigChange::Layer(layer_values)]).unwrap();
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 2);
 }
 

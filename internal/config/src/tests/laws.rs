@@ -30,7 +30,7 @@ fn table() -> impl Strategy<Value = Table> {
 }
 
 fn node(table: &Table, layer: Layer) -> ConfigValue {
-    let node = ConfigValue::from_value(table.clone().into(), &Origin::whole(layer));
+    let node = ConfigValue::from_value(table.clone().into(), &Origin::in_layer(layer));
     node.unwrap_or_else(|bound| panic!("{bound:?}"))
 }
 
@@ -81,7 +81,7 @@ fn free(code: &Table, merge: Option<CustomMergeFn>) -> (SectionId, SectionDefini
     let part = plugin("free");
     let section = section(&part, code.clone());
     let section = match merge {
-        Some(merge) => section.merging(merge),
+        Some(merge) => section.with_merge(merge),
         None => section,
     };
     (part.clone(), BTreeMap::from([(part, section)]))
@@ -103,7 +103,7 @@ proptest! {
         let [a, b, c] = [(a, Layer::Code), (b, Layer::Start), (c, Layer::Runtime)]
             .map(|(table, layer)| node(&table, layer));
         let (left, right) = (merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c)));
-        prop_assert!(left.same(&right));
+        prop_assert!(left.value_eq(&right));
         let (mut one, mut other) = (Vec::new(), Vec::new());
         leaves(&left, &mut Vec::new(), &mut one);
         leaves(&right, &mut Vec::new(), &mut other);
@@ -115,8 +115,8 @@ proptest! {
         let (base, over) = (node(&a, Layer::Code), node(&b, Layer::Start));
         let once = merged(&base, &over);
         prop_assert_eq!(once.to_table(), plain(&a, &b));
-        prop_assert!(merged(&once, &over).same(&once));
-        prop_assert!(merged(&base, &node(&Table::new(), Layer::Start)).same(&base));
+        prop_assert!(merged(&once, &over).value_eq(&once));
+        prop_assert!(merged(&base, &node(&Table::new(), Layer::Start)).value_eq(&base));
     }
 
     /// Each value and its origin are those of the last layer that contains the key.
@@ -147,8 +147,8 @@ proptest! {
         let (part, sections) = free(&code, None);
         let cell = ConfigCell::new(vec![ConfigChange::Sections(sections)]).unwrap();
         for update in &updates {
-            let given = LayerValues::runtime(of_plugin(update)).unwrap();
-            change(&cell, vec![ConfigChange::Layer(given)]).unwrap();
+            let layer_values = LayerValues::runtime(of_plugin(update)).unwrap();
+            change(&cell, vec![ConfigChange::Layer(layer_values)]).unwrap();
         }
         change(&cell, vec![ConfigChange::Layer(LayerValues::start(of_plugin(&start)).unwrap())]).unwrap();
         let expected = updates.iter().fold(plain(&code, &start), |all, update| plain(&all, update));
@@ -173,7 +173,7 @@ proptest! {
     fn values_copied_by_a_custom_merge_keep_their_origin(code in table(), update in table(), result in table()) {
         let (current, update) = (node(&code, Layer::Code), node(&update, Layer::Start));
         let mut made = node(&result, Layer::Runtime);
-        made.attribute(Some(&current), Some(&update));
+        made.restore_origins(Some(&current), Some(&update));
         prop_assert_eq!(made.to_table(), result);
         let mut found = Vec::new();
         leaves(&made, &mut Vec::new(), &mut found);
@@ -226,7 +226,7 @@ proptest! {
     /// A file is accepted if and only if the TOML parser accepts it.
     #[test]
     fn config_file_is_accepted_exactly_when_its_toml_is_valid(text in "[\\[\\]{}=\"'0-9a-c.,#\n ]{0,40}") {
-        let given = LayerValues::file(Path::new("x"), &text);
-        prop_assert_eq!(given.is_ok(), text.parse::<Table>().is_ok());
+        let layer_values = LayerValues::file(Path::new("x"), &text);
+        prop_assert_eq!(layer_values.is_ok(), text.parse::<Table>().is_ok());
     }
 }

@@ -129,7 +129,7 @@ fn elements_that_a_custom_merge_keeps_are_checked() {
         all["it"].as_array_mut().unwrap().extend(new["it"].as_array().unwrap().clone());
         Ok(Some(all))
     };
-    let section = section(&SectionId::Service, with(vec![login()])).merging(Arc::new(append));
+    let section = section(&SectionId::Service, with(vec![login()])).with_merge(Arc::new(append));
     let sections = ConfigChange::Sections([(SectionId::Service, section)].into());
     let error = ConfigCell::new(vec![sections, file("it = [{ user = 'bob' }]")]).unwrap_err();
     assert_eq!(lost_key(error), "it[0].pin");

@@ -177,7 +177,7 @@ fn panic_in_validate_or_merge_becomes_a_config_error() {
         "the code that validates the configuration of the plugin `limit` panicked: no limit"
     );
     let merge: CustomMergeFn = Arc::new(|_, _| panic!("no merge"));
-    let section = super::section(&part, Limit { per_second: 1 }).merging(merge);
+    let section = super::section(&part, Limit { per_second: 1 }).with_merge(merge);
     let layers =
         vec![ConfigChange::Sections([(part, section)].into()), start("plugins.limit = {}")];
     let told = ConfigCell::new(layers).unwrap_err().to_string();
@@ -467,7 +467,7 @@ fn environment_variables_that_are_not_unicode_are_named_in_the_error() {
     let os = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
     let error_of = |name: &[u8], value: &[u8]| {
         let parsed = LayerValues::environment("U", [(os(name), os(value))]);
-        parsed.map(|given| given.parts.len()).map_err(|error| error.to_string())
+        parsed.map(|layer_values| layer_values.by_section.len()).map_err(|error| error.to_string())
     };
     assert_eq!(
         error_of(b"U__A", b"\xff"),

@@ -25,17 +25,17 @@ use super::{ChildResult, ChildSpec, Children, MAX_CHILDREN};
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Children {
-    /// Spawns all children of the plugin `owner`, and the task that supervises them.
+    /// Spawns all children of `plugin`, and the task that supervises them.
     ///
-    /// `gave_up` receives the reason if the restart limit is exceeded. Fails without starting any
-    /// child if there are too many children.
+    /// `on_escalate` receives the reason if the restart limit is exceeded. Fails without starting
+    /// any child if there are too many children.
     #[doc(hidden)]
     pub fn start(
         self,
-        owner: impl Into<Arc<str>>,
-        gave_up: impl FnOnce(String) + Send + 'static,
+        plugin: impl Into<Arc<str>>,
+        on_escalate: impl FnOnce(String) + Send + 'static,
     ) -> Result<ChildrenHandle, String> {
-        let Self { children, strategy, most, within, grace } = self;
+        let Self { children, strategy, max_restarts, window, grace } = self;
         let count = children.len();
         if count > MAX_CHILDREN {
             return Err(format!(
@@ -43,22 +43,24 @@ impl Children {
             ));
         }
         let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
-        let supervisor = Supervisor::new(names, strategy, RestartLimiter::new(most, within));
-        let slots = children.into_iter().map(|child| ChildSlot { child, run: 0, stop: None });
+        let supervisor =
+            Supervisor::new(names, strategy, RestartLimiter::new(max_restarts, window));
+        let slots =
+            children.into_iter().map(|child| ChildSlot { child, generation: 0, stop: None });
         let stop = CancellationToken::new();
         let stop_now = CancellationToken::new();
         let mut driver = SupervisorTask {
-            owner: owner.into(),
+            plugin: plugin.into(),
             supervisor,
             slots: slots.collect(),
             tasks: FuturesUnordered::new(),
             backlog: VecDeque::new(),
             grace,
             root_token: stop_now.clone(),
-            until: None,
-            gave_up: Some(Box::new(gave_up)),
+            shared_deadline: None,
+            on_escalate: Some(Box::new(on_escalate)),
         };
-        (0..count).for_each(|position| driver.start(position));
+        (0..count).for_each(|index| driver.start(index));
         let task = (count > 0).then(|| tokio::spawn(driver.run(stop.clone()).boxed()));
         Ok(ChildrenHandle { stop, stop_now, task: task.map(AbortOnDropHandle::new) })
     }
@@ -91,7 +93,7 @@ impl ChildrenHandle {
 /// Starts and stops the children of one plugin, as its [`Supervisor`] decides.
 struct SupervisorTask {
     /// The plugin, for the log.
-    owner: Arc<str>,
+    plugin: Arc<str>,
     supervisor: Supervisor,
     slots: Vec<ChildSlot>,
     /// The current runs. Dropping one aborts it.
@@ -102,112 +104,112 @@ struct SupervisorTask {
     /// The parent of the tokens of all runs.
     root_token: CancellationToken,
     /// The shared deadline of the remaining children, once they are all being stopped concurrently.
-    until: Option<Instant>,
-    gave_up: Option<Box<dyn FnOnce(String) + Send>>,
+    shared_deadline: Option<Instant>,
+    on_escalate: Option<Box<dyn FnOnce(String) + Send>>,
 }
 
 /// A child and its current run, if there is one.
 struct ChildSlot {
     child: ChildSpec,
     /// The generation of the current run. The exit of an earlier run is ignored.
-    run: u64,
+    generation: u64,
     /// The handles that cancel and abort the current run.
     stop: Option<(CancellationToken, AbortHandle)>,
 }
 
 /// The exit of a run.
 struct ChildExit {
-    position: usize,
-    run: u64,
-    end: ChildResult,
+    index: usize,
+    generation: u64,
+    result: ChildResult,
 }
 
 impl SupervisorTask {
     async fn run(mut self, stop: CancellationToken) {
         loop {
             if !stop.is_cancelled()
-                && let Some(ended) = self.backlog.pop_front()
+                && let Some(exit) = self.backlog.pop_front()
             {
-                self.ended(ended).await;
+                self.on_exit(exit).await;
                 continue;
             }
-            let next = self.supervisor.next();
+            let next = self.supervisor.next_restart_at();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                Some(ended) = self.tasks.next(), if !self.tasks.is_empty() => {
-                    self.backlog.push_back(ended);
+                Some(exit) = self.tasks.next(), if !self.tasks.is_empty() => {
+                    self.backlog.push_back(exit);
                 }
                 () = or_pending(next.map(sleep_until)) => {
-                    for position in self.supervisor.due(Instant::now()) {
-                        self.start(position);
+                    for index in self.supervisor.take_due(Instant::now()) {
+                        self.start(index);
                     }
                 }
             }
         }
-        for position in (0..self.slots.len()).rev() {
-            self.stop(position).await;
+        for index in (0..self.slots.len()).rev() {
+            self.stop(index).await;
         }
     }
 
-    fn start(&mut self, position: usize) {
-        let Some(slot) = self.slots.get_mut(position) else { return };
-        slot.run += 1;
+    fn start(&mut self, index: usize) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        slot.generation += 1;
         let token = self.root_token.child_token();
-        let made = catch_unwind(AssertUnwindSafe(|| (slot.child.run)(token.clone())));
-        let body = made.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
+        let created = catch_unwind(AssertUnwindSafe(|| (slot.child.factory)(token.clone())));
+        let body = created.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
         let caught = AssertUnwindSafe(body).catch_unwind();
-        let task = tokio::spawn(caught.map(|ended| ended.map_err(panicked).flatten()).boxed());
+        let task = tokio::spawn(caught.map(|exit| exit.map_err(panicked).flatten()).boxed());
         slot.stop = Some((token, task.abort_handle()));
-        let run = slot.run;
-        let ended = AbortOnDropHandle::new(task).map(move |joined| {
-            let end = joined.unwrap_or_else(|_| Err("task was aborted".into()));
-            ChildExit { position, run, end }
+        let generation = slot.generation;
+        let exit = AbortOnDropHandle::new(task).map(move |joined| {
+            let result = joined.unwrap_or_else(|_| Err("task was aborted".into()));
+            ChildExit { index, generation, result }
         });
-        self.tasks.push(ended.boxed());
+        self.tasks.push(exit.boxed());
     }
 
     /// Executes the supervisor's reaction to a child's exit, unless the child was stopped
     /// deliberately.
-    async fn ended(&mut self, ChildExit { position, run, end }: ChildExit) {
-        let Some(slot) = self.slots.get_mut(position) else { return };
-        if slot.run != run || slot.stop.take().is_none() {
+    async fn on_exit(&mut self, ChildExit { index, generation, result }: ChildExit) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        if slot.generation != generation || slot.stop.take().is_none() {
             return;
         }
-        let owner = &self.owner;
+        let plugin = &self.plugin;
         let name = Arc::clone(&slot.child.name);
-        match &end {
+        match &result {
             Ok(()) => tracing::debug!(
                 target: "nebula::service::children::driver",
-                plugin = %owner,
+                plugin = %plugin,
                 child = %name,
                 "child task exited"
             ),
-            Err(why) => {
+            Err(reason) => {
                 tracing::warn!(
                     target: "nebula::service::children::driver",
-                    plugin = %owner,
+                    plugin = %plugin,
                     child = %name,
                     "child task failed: {}",
-                    Safe(why)
+                    Safe(reason)
                 );
             }
         }
-        match self.supervisor.ended(position, &end, Instant::now()) {
+        match self.supervisor.on_exit(index, &result, Instant::now()) {
             ChildExitReaction::Nothing => {}
             ChildExitReaction::Stop(others) => {
                 for other in others {
                     self.stop(other).await;
                 }
             }
-            ChildExitReaction::Escalate(why) => {
+            ChildExitReaction::Escalate(reason) => {
                 tracing::error!(
                     target: "nebula::service::children::driver",
-                    plugin = %owner,
-                    "restart limit exceeded; no longer restarting child tasks: {why}"
+                    plugin = %plugin,
+                    "restart limit exceeded; no longer restarting child tasks: {reason}"
                 );
-                if let Some(owner) = self.gave_up.take() {
-                    owner(why);
+                if let Some(escalate) = self.on_escalate.take() {
+                    escalate(reason);
                 }
             }
         }
@@ -215,29 +217,29 @@ impl SupervisorTask {
 
     /// Stops a child. Aborts it after the grace period and then waits for at most
     /// [`ABORT_TIMEOUT`].
-    async fn stop(&mut self, position: usize) {
-        let Some(slot) = self.slots.get_mut(position) else { return };
+    async fn stop(&mut self, index: usize) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
         let Some((token, abort)) = slot.stop.take() else { return };
-        let run = slot.run;
+        let generation = slot.generation;
         let name = Arc::clone(&slot.child.name);
         token.cancel();
         let grace = self.grace();
-        if timeout(grace, self.wait_for_exit(position, run)).await.is_ok() {
+        if timeout(grace, self.wait_for_exit(index, generation)).await.is_ok() {
             return;
         }
-        let owner = &self.owner;
+        let plugin = &self.plugin;
         tracing::warn!(
             target: "nebula::service::children::driver",
-            plugin = %owner,
+            plugin = %plugin,
             child = %name,
             "child task did not exit within its grace period of {grace:?}; aborting it"
         );
         abort.abort();
-        if timeout(ABORT_TIMEOUT, self.wait_for_exit(position, run)).await.is_err() {
-            let owner = &self.owner;
+        if timeout(ABORT_TIMEOUT, self.wait_for_exit(index, generation)).await.is_err() {
+            let plugin = &self.plugin;
             tracing::error!(
                 target: "nebula::service::children::driver",
-                plugin = %owner,
+                plugin = %plugin,
                 child = %name,
                 "aborted child task is blocking its thread; abandoning it"
             );
@@ -249,20 +251,21 @@ impl SupervisorTask {
         if !self.root_token.is_cancelled() {
             return self.grace;
         }
-        let until = *self.until.get_or_insert_with(|| deadline_after(self.grace));
-        until.saturating_duration_since(Instant::now())
+        let shared_deadline =
+            *self.shared_deadline.get_or_insert_with(|| deadline_after(self.grace));
+        shared_deadline.saturating_duration_since(Instant::now())
     }
 
-    async fn wait_for_exit(&mut self, position: usize, run: u64) {
-        let is_it = |ended: &ChildExit| (ended.position, ended.run) == (position, run);
-        if self.backlog.iter().any(is_it) {
+    async fn wait_for_exit(&mut self, index: usize, generation: u64) {
+        let is_awaited = |exit: &ChildExit| (exit.index, exit.generation) == (index, generation);
+        if self.backlog.iter().any(is_awaited) {
             return;
         }
-        while let Some(ended) = self.tasks.next().await {
-            if is_it(&ended) {
+        while let Some(exit) = self.tasks.next().await {
+            if is_awaited(&exit) {
                 return;
             }
-            self.backlog.push_back(ended);
+            self.backlog.push_back(exit);
         }
     }
 }

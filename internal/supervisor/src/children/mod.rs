@@ -130,8 +130,8 @@ type ChildResult = Result<(), String>;
 pub struct Children {
     children: Vec<ChildSpec>,
     strategy: Strategy,
-    most: u32,
-    within: Duration,
+    max_restarts: u32,
+    window: Duration,
     grace: Duration,
 }
 
@@ -140,7 +140,7 @@ struct ChildSpec {
     name: Arc<str>,
     restart: Restart,
     /// Creates the future of one run.
-    run: Box<dyn FnMut(CancellationToken) -> BoxFuture<'static, ChildResult> + Send>,
+    factory: Box<dyn FnMut(CancellationToken) -> BoxFuture<'static, ChildResult> + Send>,
 }
 
 impl Children {
@@ -151,8 +151,8 @@ impl Children {
         Self {
             children,
             strategy,
-            most: DEFAULT_MAX_RESTARTS,
-            within: DEFAULT_RESTART_WINDOW,
+            max_restarts: DEFAULT_MAX_RESTARTS,
+            window: DEFAULT_RESTART_WINDOW,
             grace: DEFAULT_GRACE_PERIOD,
         }
     }
@@ -169,8 +169,8 @@ impl Children {
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        let run = Box::new(move |stop| run(stop).map(Outcome::into_end).boxed());
-        self.children.push(ChildSpec { name: name.into(), restart, run });
+        let factory = Box::new(move |stop| run(stop).map(Outcome::into_end).boxed());
+        self.children.push(ChildSpec { name: name.into(), restart, factory });
         self
     }
 
@@ -192,9 +192,9 @@ impl Children {
     /// The first restart is immediate. Further restarts within the window use exponential backoff,
     /// doubling from 0.1 s. The delay is capped, so that a crash loop still exceeds the limit.
     #[must_use]
-    pub fn intensity(mut self, most: u32, within: Duration) -> Self {
-        self.most = most;
-        self.within = within;
+    pub fn intensity(mut self, max_restarts: u32, window: Duration) -> Self {
+        self.max_restarts = max_restarts;
+        self.window = window;
         self
     }
 

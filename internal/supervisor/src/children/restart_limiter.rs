@@ -18,17 +18,17 @@ const MAX_RESTART_LIMIT: u32 = 1000;
 /// The sliding window over the restarts of one supervisor.
 #[derive(Debug)]
 pub(crate) struct RestartLimiter {
-    most: u32,
-    within: Duration,
+    max_restarts: u32,
+    window: Duration,
     restarts: VecDeque<Instant>,
 }
 
 impl RestartLimiter {
-    /// Allows `most` restarts (capped at 1000) per window of length `within`.
-    pub(crate) fn new(most: u32, within: Duration) -> Self {
+    /// Allows `max_restarts` restarts (capped at 1000) per window of length `window`.
+    pub(crate) fn new(max_restarts: u32, window: Duration) -> Self {
         Self {
-            most: most.min(MAX_RESTART_LIMIT),
-            within: within.max(MIN_WINDOW),
+            max_restarts: max_restarts.min(MAX_RESTART_LIMIT),
+            window: window.max(MIN_WINDOW),
             restarts: VecDeque::new(),
         }
     }
@@ -39,22 +39,24 @@ impl RestartLimiter {
     /// is capped, so that a child that always fails can exceed the limit within the window. For the
     /// same reason, the delay is rounded down to whole milliseconds, the timer's resolution.
     pub(crate) fn restart(&mut self, now: Instant) -> Option<Duration> {
-        while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.within) {
+        while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.window) {
             self.restarts.pop_front();
         }
-        let before = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
-        if before >= self.most {
+        let recent_restarts = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
+        if recent_restarts >= self.max_restarts {
             return None;
         }
         self.restarts.push_back(now);
-        let backoff = Backoff::new(INITIAL_BACKOFF, self.within / self.most.saturating_mul(2));
-        let wait = before.checked_sub(1).map_or(Duration::ZERO, |retries| backoff.delay(retries));
-        Some(Duration::from_millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)))
+        let backoff =
+            Backoff::new(INITIAL_BACKOFF, self.window / self.max_restarts.saturating_mul(2));
+        let delay =
+            recent_restarts.checked_sub(1).map_or(Duration::ZERO, |retries| backoff.delay(retries));
+        Some(Duration::from_millis(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)))
     }
 
     /// Describes the limit for an error message.
-    pub(crate) fn limit(&self) -> String {
-        format!("more than {} restarts within {:?}", self.most, self.within)
+    pub(crate) fn describe_limit(&self) -> String {
+        format!("more than {} restarts within {:?}", self.max_restarts, self.window)
     }
 }
 
@@ -85,7 +87,7 @@ mod tests {
         assert_eq!(at(&mut intensity, 5 * SECOND + MS), Some(200 * MS));
         assert_eq!(at(&mut intensity, 6 * SECOND), None);
         assert_eq!(at(&mut intensity, 60 * SECOND), Some(Duration::ZERO));
-        assert_eq!(intensity.limit(), "more than 3 restarts within 5s");
+        assert_eq!(intensity.describe_limit(), "more than 3 restarts within 5s");
     }
 
     #[test]
@@ -95,17 +97,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn child_that_always_fails_exceeds_any_restart_limit(most: u32, within in 0_u64..100_000) {
-            let mut intensity = RestartLimiter::new(most, Duration::from_millis(within));
+        fn child_that_always_fails_exceeds_any_restart_limit(max_restarts: u32, window in 0_u64..100_000) {
+            let mut intensity = RestartLimiter::new(max_restarts, Duration::from_millis(window));
             let (mut now, mut restarts) = (start(), 0);
-            while let Some(wait) = intensity.restart(now) {
-                prop_assert_eq!(wait.subsec_nanos() % 1_000_000, 0);
+            while let Some(delay) = intensity.restart(now) {
+                prop_assert_eq!(delay.subsec_nanos() % 1_000_000, 0);
                 // Some time passes between restarts, less than the resolution of the timer.
-                now += wait + Duration::from_nanos(500);
+                now += delay + Duration::from_nanos(500);
                 restarts += 1;
-                prop_assert!(restarts <= most.min(MAX_RESTART_LIMIT));
+                prop_assert!(restarts <= max_restarts.min(MAX_RESTART_LIMIT));
             }
-            prop_assert_eq!(restarts, most.min(MAX_RESTART_LIMIT));
+            prop_assert_eq!(restarts, max_restarts.min(MAX_RESTART_LIMIT));
         }
     }
 }

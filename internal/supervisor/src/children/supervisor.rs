@@ -17,7 +17,7 @@ use super::{ChildResult, Restart, Strategy};
 pub(crate) enum ChildExitReaction {
     /// The child is not restarted, and its siblings keep running.
     Nothing,
-    /// Stop these children now, in this order. [`Supervisor::due`] returns the children to restart.
+    /// Stop these children now, in this order. [`Supervisor::take_due`] returns those to restart.
     Stop(Vec<usize>),
     /// The limit is exceeded: no child is restarted. The message names the child that exited last.
     Escalate(String),
@@ -30,9 +30,9 @@ pub(crate) struct Supervisor {
     children: Vec<(Arc<str>, Restart)>,
     strategy: Strategy,
     intensity: RestartLimiter,
-    gave_up: bool,
+    escalated: bool,
     /// The scheduled start time of each child with a pending restart.
-    waiting: BTreeMap<usize, Instant>,
+    pending_restarts: BTreeMap<usize, Instant>,
 }
 
 impl Supervisor {
@@ -43,59 +43,61 @@ impl Supervisor {
         intensity: RestartLimiter,
     ) -> Self {
         let children = children.into_iter().collect();
-        let waiting = BTreeMap::new();
-        Self { children, strategy, intensity, gave_up: false, waiting }
+        let pending_restarts = BTreeMap::new();
+        Self { children, strategy, intensity, escalated: false, pending_restarts }
     }
 
     /// Returns the reaction to a child that exited on its own.
-    pub(crate) fn ended(
+    pub(crate) fn on_exit(
         &mut self,
-        position: usize,
-        end: &ChildResult,
+        index: usize,
+        result: &ChildResult,
         now: Instant,
     ) -> ChildExitReaction {
-        let Some((name, restart)) = self.children.get(position) else {
+        let Some((name, restart)) = self.children.get(index) else {
             return ChildExitReaction::Nothing;
         };
-        let again = match restart {
+        let should_restart = match restart {
             Restart::Never => false,
-            Restart::OnFailure => end.is_err(),
+            Restart::OnFailure => result.is_err(),
             Restart::Always => true,
         };
-        if !again || self.gave_up {
+        if !should_restart || self.escalated {
             return ChildExitReaction::Nothing;
         }
-        let Some(wait) = self.intensity.restart(now) else {
-            self.gave_up = true;
-            self.waiting.clear();
-            let why = Safe(end.as_ref().err().map_or("completed normally", String::as_str));
+        let Some(delay) = self.intensity.restart(now) else {
+            self.escalated = true;
+            self.pending_restarts.clear();
+            let reason = Safe(result.as_ref().err().map_or("completed normally", String::as_str));
             let name = Safe(name);
-            let limit = self.intensity.limit();
-            return ChildExitReaction::Escalate(format!("child `{name}` exited: {why}; {limit}"));
+            let limit = self.intensity.describe_limit();
+            return ChildExitReaction::Escalate(format!(
+                "child `{name}` exited: {reason}; {limit}"
+            ));
         };
         let affected = match self.strategy {
-            Strategy::OneForOne => position..position + 1,
+            Strategy::OneForOne => index..index + 1,
             Strategy::OneForAll => 0..self.children.len(),
-            Strategy::RestForOne => position..self.children.len(),
+            Strategy::RestForOne => index..self.children.len(),
         };
         // A child with `Restart::Never` is not restarted with the others.
-        let again = affected.clone().filter(|other| {
+        let to_restart = affected.clone().filter(|other| {
             self.children.get(*other).is_some_and(|(_, restart)| *restart != Restart::Never)
         });
-        self.waiting.extend(again.map(|other| (other, now + wait)));
-        ChildExitReaction::Stop(affected.rev().filter(|other| *other != position).collect())
+        self.pending_restarts.extend(to_restart.map(|other| (other, now + delay)));
+        ChildExitReaction::Stop(affected.rev().filter(|other| *other != index).collect())
     }
 
     /// Returns the time of the next restart.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.waiting.values().min().copied()
+    pub(crate) fn next_restart_at(&self) -> Option<Instant> {
+        self.pending_restarts.values().min().copied()
     }
 
     /// Returns the children to start now, in this order.
-    pub(crate) fn due(&mut self, now: Instant) -> Vec<usize> {
-        let due = self.waiting.iter().filter(|(_, at)| **at <= now);
-        let due: Vec<_> = due.map(|(position, _)| *position).collect();
-        self.waiting.retain(|_, at| *at > now);
+    pub(crate) fn take_due(&mut self, now: Instant) -> Vec<usize> {
+        let due = self.pending_restarts.iter().filter(|(_, at)| **at <= now);
+        let due: Vec<_> = due.map(|(index, _)| *index).collect();
+        self.pending_restarts.retain(|_, at| *at > now);
         due
     }
 }
@@ -120,7 +122,7 @@ mod tests {
     fn supervisor(restarts: &[Restart], strategy: Strategy) -> Supervisor {
         let children = restarts.iter().enumerate();
         let children =
-            children.map(|(position, restart)| (Arc::from(format!("child {position}")), *restart));
+            children.map(|(index, restart)| (Arc::from(format!("child {index}")), *restart));
         Supervisor::new(children, strategy, RestartLimiter::new(3, 5 * SECOND))
     }
 
@@ -130,7 +132,7 @@ mod tests {
 
     #[test]
     fn restart_policy_decides_whether_a_child_restarts() {
-        for (restart, end, again) in [
+        for (restart, result, to_restart) in [
             (Never, Ok(()), false),
             (Never, failed(), false),
             (OnFailure, Ok(()), false),
@@ -139,15 +141,15 @@ mod tests {
             (Always, failed(), true),
         ] {
             let (mut supervisor, now) = (supervisor(&[restart], OneForOne), start());
-            let then = if again {
+            let reaction = if to_restart {
                 ChildExitReaction::Stop(Vec::new())
             } else {
                 ChildExitReaction::Nothing
             };
-            assert_eq!(supervisor.ended(0, &end, now), then, "{restart:?} {end:?}");
-            assert_eq!(supervisor.next(), again.then_some(now));
-            assert_eq!(supervisor.due(now).len(), usize::from(again));
-            assert_eq!(supervisor.next(), None);
+            assert_eq!(supervisor.on_exit(0, &result, now), reaction, "{restart:?} {result:?}");
+            assert_eq!(supervisor.next_restart_at(), to_restart.then_some(now));
+            assert_eq!(supervisor.take_due(now).len(), usize::from(to_restart));
+            assert_eq!(supervisor.next_restart_at(), None);
         }
     }
 
@@ -161,38 +163,38 @@ mod tests {
         ] {
             let (mut supervisor, now) = (supervisor(&restarts, strategy), start());
             assert_eq!(
-                supervisor.ended(1, &failed(), now),
+                supervisor.on_exit(1, &failed(), now),
                 ChildExitReaction::Stop(stopped),
                 "{strategy:?}"
             );
-            assert_eq!(supervisor.due(now), started);
+            assert_eq!(supervisor.take_due(now), started);
         }
     }
 
     #[test]
     fn each_child_restarts_after_its_own_delay() {
         let (mut supervisor, now) = (supervisor(&[Always; 3], OneForOne), start());
-        supervisor.ended(2, &failed(), now);
-        supervisor.ended(0, &failed(), now);
-        supervisor.ended(1, &failed(), now);
-        assert_eq!(supervisor.due(now), [2]);
-        assert_eq!(supervisor.next(), Some(now + 100 * MS));
-        assert_eq!(supervisor.due(now + 99 * MS), [0_usize; 0]);
-        assert_eq!(supervisor.due(now + 200 * MS), [0, 1]);
+        supervisor.on_exit(2, &failed(), now);
+        supervisor.on_exit(0, &failed(), now);
+        supervisor.on_exit(1, &failed(), now);
+        assert_eq!(supervisor.take_due(now), [2]);
+        assert_eq!(supervisor.next_restart_at(), Some(now + 100 * MS));
+        assert_eq!(supervisor.take_due(now + 99 * MS), [0_usize; 0]);
+        assert_eq!(supervisor.take_due(now + 200 * MS), [0, 1]);
     }
 
     #[test]
     fn supervisor_gives_up_once_and_permanently_over_the_restart_limit() {
         let (mut supervisor, now) = (supervisor(&[Always; 2], OneForOne), start());
         for _ in 0..3 {
-            assert_eq!(supervisor.ended(0, &failed(), now), ChildExitReaction::Stop(Vec::new()));
+            assert_eq!(supervisor.on_exit(0, &failed(), now), ChildExitReaction::Stop(Vec::new()));
         }
-        let ChildExitReaction::Escalate(gave_up) = supervisor.ended(1, &Ok(()), now) else {
+        let ChildExitReaction::Escalate(escalated) = supervisor.on_exit(1, &Ok(()), now) else {
             panic!()
         };
-        let said = "child `child 1` exited: completed normally; more than 3 restarts within 5s";
-        assert_eq!(gave_up, said);
-        assert_eq!(supervisor.next(), None);
-        assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildExitReaction::Nothing);
+        let message = "child `child 1` exited: completed normally; more than 3 restarts within 5s";
+        assert_eq!(escalated, message);
+        assert_eq!(supervisor.next_restart_at(), None);
+        assert_eq!(supervisor.on_exit(0, &failed(), now + 60 * SECOND), ChildExitReaction::Nothing);
     }
 }

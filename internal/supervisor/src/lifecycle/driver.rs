@@ -60,7 +60,7 @@ pub(super) fn spawn(
         readiness: None,
         initial: Some(initial),
         work: None,
-        reports: None,
+        failures: None,
         waiters: Vec::new(),
         finished: false,
     };
@@ -78,7 +78,7 @@ struct LifecycleDriver {
     /// The operation in progress. Its result is the next event for the state machine.
     work: Option<BoxFuture<'static, LifecycleEvent>>,
     /// Receives the first failure of the child tasks spawned by the most recent start.
-    reports: Option<mpsc::Receiver<FailureCause>>,
+    failures: Option<mpsc::Receiver<FailureCause>>,
     waiters: Vec<LifecycleRequest>,
     finished: bool,
 }
@@ -86,16 +86,16 @@ struct LifecycleDriver {
 impl LifecycleDriver {
     async fn run(mut self, mut commands: mpsc::Receiver<LifecycleRequest>) {
         while !self.finished {
-            let Self { hooks, machine, readiness, work, reports, waiters, .. } = &mut self;
-            let has_room = waiters.len() < MAX_WAITERS;
+            let Self { hooks, machine, readiness, work, failures, waiters, .. } = &mut self;
+            let has_capacity = waiters.len() < MAX_WAITERS;
             tokio::select! {
                 biased;
                 event = or_pending(work.as_mut()) => {
                     self.work = None;
                     self.on(event).await;
                 }
-                Some(cause) = or_pending(reports.as_mut().map(mpsc::Receiver::recv)) => {
-                    self.reports = None;
+                Some(cause) = or_pending(failures.as_mut().map(mpsc::Receiver::recv)) => {
+                    self.failures = None;
                     self.on(LifecycleEvent::ChildFailed(cause)).await;
                 }
                 () = or_pending(machine.retry_at().map(sleep_until)) => {
@@ -104,10 +104,10 @@ impl LifecycleDriver {
                 is_ready = or_pending(readiness.as_mut().map(|poller| poller.next(hooks))) => {
                     self.on(LifecycleEvent::Ready(is_ready)).await;
                 }
-                Some(pending) = commands.recv(), if has_room => self.on_command(pending).await,
-                () = caller_gone(waiters), if !has_room => {}
+                Some(request) = commands.recv(), if has_capacity => self.on_command(request).await,
+                () = waiter_cancelled(waiters), if !has_capacity => {}
             }
-            self.answer();
+            self.reply_to_waiters();
         }
         commands.close();
         let mut waiters = std::mem::take(&mut self.waiters);
@@ -124,10 +124,12 @@ impl LifecycleDriver {
         }
     }
 
-    async fn on_command(&mut self, pending: LifecycleRequest) {
-        match &pending.command {
-            LifecycleCommand::Start | LifecycleCommand::SetAdmin(..) if self.machine.ending() => {
-                let _ = pending.reply.send(Err(LifecycleError::Stopped));
+    async fn on_command(&mut self, request: LifecycleRequest) {
+        match &request.command {
+            LifecycleCommand::Start | LifecycleCommand::SetAdmin(..)
+                if self.machine.is_shutting_down() =>
+            {
+                let _ = request.reply.send(Err(LifecycleError::Stopped));
                 return;
             }
             LifecycleCommand::Start => {
@@ -148,16 +150,16 @@ impl LifecycleDriver {
                 if *unchecked {
                     self.step(LifecycleEvent::Ready(false)).await;
                 }
-                self.observe().await;
+                self.sync_readiness_poller().await;
             }
         }
-        self.waiters.push(pending);
+        self.waiters.push(request);
     }
 
     /// Sends an event to the state machine, executes its actions, and updates the readiness checks.
     async fn on(&mut self, event: LifecycleEvent) {
         self.step(event).await;
-        self.observe().await;
+        self.sync_readiness_poller().await;
     }
 
     async fn step(&mut self, event: LifecycleEvent) {
@@ -184,12 +186,12 @@ impl LifecycleDriver {
         let hooks = self.hooks.clone();
         self.work = Some(match work {
             LifecycleWork::Start => {
-                let (reporter, reports) = FailureReporter::new();
-                self.reports = Some(reports);
+                let (reporter, failures) = FailureReporter::new();
+                self.failures = Some(failures);
                 Box::pin(async move { LifecycleEvent::Started(hooks.start(reporter).await) })
             }
             LifecycleWork::Stop => {
-                self.reports = None;
+                self.failures = None;
                 Box::pin(async move {
                     hooks.stop().await;
                     LifecycleEvent::Stopped
@@ -203,7 +205,7 @@ impl LifecycleDriver {
     }
 
     /// Starts or stops the readiness checks, depending on the state.
-    async fn observe(&mut self) {
+    async fn sync_readiness_poller(&mut self) {
         if !self.machine.wants_readiness() {
             self.readiness = None;
         } else if self.readiness.is_none() {
@@ -217,12 +219,12 @@ impl LifecycleDriver {
     }
 
     /// Replies to the callers whose requested state has been reached or is unreachable.
-    fn answer(&mut self) {
+    fn reply_to_waiters(&mut self) {
         let status = self.machine.status();
         // A start is complete only when the readiness hooks have returned once.
-        let checked = self.readiness.as_ref().is_none_or(ReadinessPoller::has_answer);
+        let checked = self.readiness.as_ref().is_none_or(ReadinessPoller::has_result);
         let settled = self.machine.settled() && checked;
-        let is_over = |waiter: &mut LifecycleRequest| match waiter.command {
+        let is_complete = |waiter: &mut LifecycleRequest| match waiter.command {
             _ if waiter.reply.is_closed() => true,
             LifecycleCommand::Start => settled,
             LifecycleCommand::SetAdmin(admin, _) => settled || admin != status.admin,
@@ -230,7 +232,7 @@ impl LifecycleDriver {
             LifecycleCommand::Drain => true,
             LifecycleCommand::Refresh { .. } => checked,
         };
-        for LifecycleRequest { command, reply } in self.waiters.extract_if(.., is_over) {
+        for LifecycleRequest { command, reply } in self.waiters.extract_if(.., is_complete) {
             let _ = reply.send(reply_to(&command, status));
         }
     }
@@ -251,9 +253,9 @@ fn reply_to(command: &LifecycleCommand, status: &ServiceStatus) -> Result<(), Li
 }
 
 /// Waits until one of the callers has dropped its future.
-async fn caller_gone(waiters: &mut [LifecycleRequest]) {
-    poll_fn(|task| {
-        if waiters.iter_mut().any(|one| one.reply.poll_closed(task).is_ready()) {
+async fn waiter_cancelled(waiters: &mut [LifecycleRequest]) {
+    poll_fn(|cx| {
+        if waiters.iter_mut().any(|waiter| waiter.reply.poll_closed(cx).is_ready()) {
             Poll::Ready(())
         } else {
             Poll::Pending

@@ -77,14 +77,14 @@ pub trait ManagedService: Send + Sync + 'static {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FailureCause {
     /// The name of a plugin, or [`SERVICE`].
-    pub(crate) who: Arc<str>,
+    pub(crate) component: Arc<str>,
     pub(crate) message: Arc<str>,
 }
 
 impl FailureCause {
     /// Creates the failure of a plugin, or of [`SERVICE`].
-    pub fn new(who: impl Into<Arc<str>>, message: impl Into<Arc<str>>) -> Self {
-        Self { who: who.into(), message: message.into() }
+    pub fn new(component: impl Into<Arc<str>>, message: impl Into<Arc<str>>) -> Self {
+        Self { component: component.into(), message: message.into() }
     }
 }
 
@@ -104,9 +104,9 @@ impl NotReady {
         Self { who: who.into(), reason: reason.into() }
     }
 
-    /// Formats `all` on one line.
-    pub(crate) fn list(all: &[Self]) -> String {
-        all.iter().map(Self::to_string).collect::<Vec<_>>().join("; ")
+    /// Formats `components` on one line.
+    pub(crate) fn list(components: &[Self]) -> String {
+        components.iter().map(Self::to_string).collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -131,8 +131,8 @@ impl FailureReporter {
 
     /// Reports a failure. Only the first report after each start is kept, since later failures
     /// usually cascade from the first.
-    pub fn failed(&self, who: impl Into<Arc<str>>, message: impl Into<Arc<str>>) {
-        let _ = self.0.try_send(FailureCause::new(who, message));
+    pub fn failed(&self, component: impl Into<Arc<str>>, message: impl Into<Arc<str>>) {
+        let _ = self.0.try_send(FailureCause::new(component, message));
     }
 }
 
@@ -154,7 +154,7 @@ impl HookScope {
     }
 
     /// Awaits hooks that have their own timeouts. The error contains the panic message.
-    pub(crate) async fn contain<T>(self, hooks: impl Future<Output = T>) -> Result<T, String> {
+    pub(crate) async fn catch_panics<T>(self, hooks: impl Future<Output = T>) -> Result<T, String> {
         let hooks = CatchPanicOnDrop(Some(Box::pin(CURRENT.scope(self, hooks))));
         AssertUnwindSafe(hooks).catch_unwind().await.map_err(panicked)
     }
@@ -165,8 +165,8 @@ impl HookScope {
         limit: Duration,
         hook: impl Future<Output = T>,
     ) -> Result<T, String> {
-        match timeout(limit, self.contain(hook)).await {
-            Ok(contained) => contained,
+        match timeout(limit, self.catch_panics(hook)).await {
+            Ok(result) => result,
             Err(_) => Err(format!("timed out after {limit:?}")),
         }
     }
@@ -178,9 +178,9 @@ struct CatchPanicOnDrop<F>(Option<Pin<Box<F>>>);
 impl<F: Future> Future for CatchPanicOnDrop<F> {
     type Output = F::Output;
 
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         // The option is `None` only during `drop`.
-        self.0.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(task))
+        self.0.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(cx))
     }
 }
 
@@ -191,11 +191,11 @@ impl<F> Drop for CatchPanicOnDrop<F> {
 }
 
 /// Calls `work`, and catches and logs any panic.
-pub fn log_panic(what: &str, work: impl FnOnce()) {
+pub fn log_panic(action: &str, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
         tracing::error!(
             target: "nebula::service::lifecycle::managed",
-            "panicked while trying to {what}: {}",
+            "panicked while trying to {action}: {}",
             panic_message(panic)
         );
     }
@@ -290,8 +290,8 @@ mod tests {
 
     #[test]
     fn not_ready_list_is_one_line() {
-        let all = [NotReady::new("db", "cold"), NotReady::new("calls", "3\trun")];
-        assert_eq!(NotReady::list(&all), "db: cold; calls: 3\\trun");
+        let components = [NotReady::new("db", "cold"), NotReady::new("calls", "3\trun")];
+        assert_eq!(NotReady::list(&components), "db: cold; calls: 3\\trun");
     }
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -324,7 +324,7 @@ mod tests {
         assert_eq!(hung, "timed out after 1s");
         // The same applies if the caller drops the future before the timeout.
         assert!(timeout(SECOND, service.call(2 * SECOND, bad())).await.is_err());
-        assert!(timeout(SECOND, service.contain(bad())).await.is_err());
+        assert!(timeout(SECOND, service.catch_panics(bad())).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]

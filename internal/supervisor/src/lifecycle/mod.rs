@@ -50,10 +50,10 @@ impl LifecycleHandle {
     /// Spawns the driver of a service, without starting the service. [`start`](Self::start) then
     /// requests the state `initial`. Must be called in a tokio runtime.
     pub fn new(hooks: HookRunner, initial: DesiredState) -> Self {
-        let (commands, taken) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (commands, receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let cell = Arc::clone(&hooks.cell);
         let managed = Arc::downgrade(&hooks.managed);
-        Self { commands, cell, managed, driver: driver::spawn(hooks, initial, taken) }
+        Self { commands, cell, managed, driver: driver::spawn(hooks, initial, receiver) }
     }
 
     /// Like [`start`](Self::start), but does not wait. Call this before the handle is cloned, so
@@ -69,13 +69,13 @@ impl LifecycleHandle {
     /// has started.
     pub fn abandon(&self, reason: impl Into<Arc<str>>) {
         self.driver.abort();
-        let last = ServiceStatus {
+        let final_status = ServiceStatus {
             admin: DesiredState::Inactive,
             running: ServiceState::Stopped,
             reason: reason.into(),
             ..ServiceStatus::fresh(SystemTime::now())
         };
-        self.cell.set(Arc::new(last));
+        self.cell.set(Arc::new(final_status));
     }
 
     /// Starts the service, or pauses it if that is its initial state. If a state was already
@@ -85,7 +85,7 @@ impl LifecycleHandle {
     /// retried until the service is stopped. If the service is running, its readiness hooks have
     /// returned, and it accepts calls unless a hook reported not ready.
     pub async fn start(&self) -> Result<(), LifecycleError> {
-        self.ask(LifecycleCommand::Start).await
+        self.request(LifecycleCommand::Start).await
     }
 
     /// Sets the desired state and waits until the service is running (or failed), paused or
@@ -100,24 +100,24 @@ impl LifecycleHandle {
         admin: DesiredState,
         reason: impl Into<Arc<str>>,
     ) -> Result<(), LifecycleError> {
-        self.ask(LifecycleCommand::SetAdmin(admin, reason.into())).await
+        self.request(LifecycleCommand::SetAdmin(admin, reason.into())).await
     }
 
     /// Withdraws the service and rejects new calls, then waits until in-flight calls have finished
     /// and no drain hook reports remaining work.
     ///
-    /// After `within`, returns the parts that still have work. The service keeps draining, so this
+    /// After `timeout`, returns the parts that still have work. The service keeps draining, so this
     /// can be called again; [`set_admin`](Self::set_admin) to active cancels the drain. A zero
     /// timeout only checks whether the service is drained. Time spent waiting for status hooks that
     /// are already running does not count towards the timeout.
-    pub async fn drain(&self, within: Duration) -> Result<(), LifecycleError> {
+    pub async fn drain(&self, timeout: Duration) -> Result<(), LifecycleError> {
         let mut changes = self.cell.watch();
-        self.ask(LifecycleCommand::Drain).await?;
+        self.request(LifecycleCommand::Drain).await?;
         // If the driver has exited in the meantime, it has already drained the service.
         let Some(managed) = self.managed.upgrade() else { return Ok(()) };
         tokio::select! {
             biased;
-            outcome = drained(&*managed, self.cell.hook_scope(), within) => {
+            outcome = drained(&*managed, self.cell.hook_scope(), timeout) => {
                 outcome.map_err(LifecycleError::NotDrained)
             }
             _ = changes.wait_for(|status| status.accepts_calls()) => {
@@ -129,46 +129,48 @@ impl LifecycleHandle {
     /// Drains the service for up to its grace period, stops it, and shuts down its driver. This is
     /// irreversible.
     pub async fn stop(&self, reason: impl Into<Arc<str>>) -> Result<(), LifecycleError> {
-        self.ask(LifecycleCommand::Shutdown(reason.into())).await
+        self.request(LifecycleCommand::Shutdown(reason.into())).await
     }
 
     /// Re-runs the readiness hooks after they have changed, and waits for them if the service is
     /// running. With `unchecked`, the service counts as not ready until they return.
     pub async fn refresh(&self, unchecked: bool) -> Result<(), LifecycleError> {
-        self.ask(LifecycleCommand::Refresh { unchecked }).await
+        self.request(LifecycleCommand::Refresh { unchecked }).await
     }
 
     /// Returns the parts that are not ready for calls, with reasons. An empty list means ready. The
     /// hooks are called only while the service runs.
     pub async fn readiness(&self) -> Vec<NotReady> {
-        let not = |reason: String| vec![NotReady::new(SERVICE, reason)];
+        let not_ready = |reason: String| vec![NotReady::new(SERVICE, reason)];
         let status = self.cell.status();
         if status.running != ServiceState::Running || status.draining {
-            return not(status.to_string());
+            return not_ready(status.to_string());
         }
         let Some(managed) = self.managed.upgrade() else {
-            return not(ServiceState::Stopped.to_string());
+            return not_ready(ServiceState::Stopped.to_string());
         };
         if !managed.watches_readiness() {
             return Vec::new();
         }
         if self.cell.hook_scope().within_hook() {
-            return not("cannot check readiness from one of the service's own hooks, which \
+            return not_ready(
+                "cannot check readiness from one of the service's own hooks, which \
              cannot wait for other hooks"
-                .into());
+                    .into(),
+            );
         }
         managed.ready(READY_HOOK_TIMEOUT).await
     }
 
-    fn ask(&self, command: LifecycleCommand) -> BoxFuture<'_, Result<(), LifecycleError>> {
+    fn request(&self, command: LifecycleCommand) -> BoxFuture<'_, Result<(), LifecycleError>> {
         Box::pin(async move {
             if self.cell.hook_scope().within_hook() {
                 return Err(LifecycleError::WithinHook);
             }
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             let sent = self.commands.send(LifecycleRequest { command, reply }).await;
             sent.map_err(|_| LifecycleError::Stopped)?;
-            answer.await.unwrap_or(Err(LifecycleError::Stopped))
+            response.await.unwrap_or(Err(LifecycleError::Stopped))
         })
     }
 }

@@ -58,8 +58,8 @@ pub(crate) struct LifecycleMachine {
     /// The last published status.
     published: Arc<ServiceStatus>,
     /// The time of the last successful start. `None` if there is nothing to stop.
-    up: Option<Instant>,
-    busy: Option<LifecycleWork>,
+    started_at: Option<Instant>,
+    current_work: Option<LifecycleWork>,
     /// A failure that was reported during the start.
     early_failure: Option<FailureCause>,
     /// The number of consecutive failures.
@@ -71,7 +71,7 @@ pub(crate) struct LifecycleMachine {
     drained: bool,
     ready: bool,
     advertised: bool,
-    ending: bool,
+    is_shutting_down: bool,
     finished: bool,
     /// The actions that follow from the current event.
     actions: Vec<LifecycleAction>,
@@ -88,8 +88,8 @@ impl LifecycleMachine {
             since: now,
             failure: None,
             published,
-            up: None,
-            busy: None,
+            started_at: None,
+            current_work: None,
             early_failure: None,
             attempts: 0,
             retry_at: None,
@@ -97,7 +97,7 @@ impl LifecycleMachine {
             drained: false,
             ready: false,
             advertised: false,
-            ending: false,
+            is_shutting_down: false,
             finished: false,
             actions: Vec::new(),
         }
@@ -111,23 +111,23 @@ impl LifecycleMachine {
     /// Returns whether no work is in progress. The state then changes only by a request, a retry or
     /// a failure.
     pub(crate) fn settled(&self) -> bool {
-        self.busy.is_none()
+        self.current_work.is_none()
     }
 
     /// Returns whether the service is stopping permanently and ignores further requests.
-    pub(crate) fn ending(&self) -> bool {
-        self.ending
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down
     }
 
     /// Returns whether readiness must be checked: the service is running, and is not draining
     /// before a stop.
     pub(crate) fn wants_readiness(&self) -> bool {
-        self.running == ServiceState::Running && self.busy.is_none()
+        self.running == ServiceState::Running && self.current_work.is_none()
     }
 
     /// Returns the time at which [`LifecycleEvent::RetryDue`] is due.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        self.retry_at.filter(|_| self.busy.is_none())
+        self.retry_at.filter(|_| self.current_work.is_none())
     }
 
     /// Applies an event and returns the actions in the order of their execution. `jitter` comes
@@ -152,32 +152,34 @@ impl LifecycleMachine {
         use DesiredState::{Active, Inactive};
         use ServiceState::{Failed, Paused, Pausing, Running, Starting, Stopped, Stopping};
 
-        if self.busy == Some(LifecycleWork::Drain) && self.admin != Inactive {
+        if self.current_work == Some(LifecycleWork::Drain) && self.admin != Inactive {
             self.cancel_drain();
         }
-        if self.busy.is_some() {
+        if self.current_work.is_some() {
             return false;
         }
-        let up = self.up.is_some();
+        let is_started = self.started_at.is_some();
         match (self.admin, self.running) {
             (Active, Stopped | Paused) => self.enter(Starting, now),
-            (Active, Starting) if up => self.enter(Running, now),
+            (Active, Starting) if is_started => self.enter(Running, now),
             (Active, Starting) => self.begin(LifecycleWork::Start),
             (Active, Running) => return false,
 
             (DesiredState::Paused, Stopped | Starting | Running) => self.enter(Pausing, now),
             (DesiredState::Paused, Paused) => return false,
 
-            (Inactive, Running | Paused) if up && !self.drained => self.begin(LifecycleWork::Drain),
+            (Inactive, Running | Paused) if is_started && !self.drained => {
+                self.begin(LifecycleWork::Drain)
+            }
             (Inactive, Starting | Running | Paused | Failed) => self.enter(Stopping, now),
-            (Inactive, Stopped) if self.ending && !self.finished => {
+            (Inactive, Stopped) if self.is_shutting_down && !self.finished => {
                 self.finished = true;
                 self.publish_changes();
                 self.actions.push(LifecycleAction::Finish);
             }
             (Inactive, Stopped) => return false,
 
-            (_, Failed | Stopping) if up => self.begin(LifecycleWork::Stop),
+            (_, Failed | Stopping) if is_started => self.begin(LifecycleWork::Stop),
             (Active, Failed) if self.retry_at.is_none_or(|at| at <= now.at) => {
                 self.enter(Starting, now);
             }
@@ -190,41 +192,44 @@ impl LifecycleMachine {
 
     /// Cancels the current work, if there is any. Only a drain may be cancelled.
     fn cancel_drain(&mut self) {
-        if self.busy.take().is_some() {
+        if self.current_work.take().is_some() {
             self.actions.push(LifecycleAction::Cancel);
         }
     }
 
     fn apply(&mut self, event: LifecycleEvent, now: DualClockTime, jitter: u32) {
         match event {
-            LifecycleEvent::SetAdmin(..) | LifecycleEvent::Shutdown(_) if self.ending => {}
+            LifecycleEvent::SetAdmin(..) | LifecycleEvent::Shutdown(_) if self.is_shutting_down => {
+            }
             LifecycleEvent::SetAdmin(admin, reason) => self.set_target(admin, reason),
             LifecycleEvent::Shutdown(reason) => {
-                self.ending = true;
+                self.is_shutting_down = true;
                 self.set_target(DesiredState::Inactive, Arc::clone(&reason));
                 self.reason = reason;
             }
             LifecycleEvent::Drain => self.draining = true,
-            LifecycleEvent::Started(outcome) if self.busy == Some(LifecycleWork::Start) => {
-                self.busy = None;
-                self.up = outcome.is_ok().then_some(now.at);
+            LifecycleEvent::Started(outcome) if self.current_work == Some(LifecycleWork::Start) => {
+                self.current_work = None;
+                self.started_at = outcome.is_ok().then_some(now.at);
                 if let Some(cause) = outcome.err().or(self.early_failure.take()) {
                     self.fail(cause, now, jitter);
                 }
             }
-            LifecycleEvent::Stopped if self.busy == Some(LifecycleWork::Stop) => {
-                self.busy = None;
-                self.up = None;
+            LifecycleEvent::Stopped if self.current_work == Some(LifecycleWork::Stop) => {
+                self.current_work = None;
+                self.started_at = None;
             }
-            LifecycleEvent::Drained if self.busy == Some(LifecycleWork::Drain) => {
-                self.busy = None;
+            LifecycleEvent::Drained if self.current_work == Some(LifecycleWork::Drain) => {
+                self.current_work = None;
                 self.drained = true;
             }
-            LifecycleEvent::ChildFailed(cause) if self.busy == Some(LifecycleWork::Start) => {
+            LifecycleEvent::ChildFailed(cause)
+                if self.current_work == Some(LifecycleWork::Start) =>
+            {
                 self.early_failure.get_or_insert(cause);
             }
             LifecycleEvent::ChildFailed(cause)
-                if self.up.is_some()
+                if self.started_at.is_some()
                     && matches!(self.running, ServiceState::Running | ServiceState::Paused) =>
             {
                 self.cancel_drain();
@@ -249,8 +254,8 @@ impl LifecycleMachine {
         if admin == DesiredState::Active {
             self.draining = false;
         }
-        let again = admin == DesiredState::Active && self.running == ServiceState::Failed;
-        if admin == self.admin && !again {
+        let is_retry = admin == DesiredState::Active && self.running == ServiceState::Failed;
+        if admin == self.admin && !is_retry {
             return;
         }
         self.admin = admin;
@@ -264,18 +269,18 @@ impl LifecycleMachine {
     }
 
     fn fail(&mut self, cause: FailureCause, now: DualClockTime, jitter: u32) {
-        if self.up.is_some_and(|since| now.at.duration_since(since) >= MAX_BACKOFF) {
+        if self.started_at.is_some_and(|since| now.at.duration_since(since) >= MAX_BACKOFF) {
             self.attempts = 0;
         }
         self.attempts = self.attempts.saturating_add(1);
-        let wait = (self.admin == DesiredState::Active).then(|| backoff(self.attempts, jitter));
-        self.retry_at = wait.map(|wait| now.at + wait);
+        let delay = (self.admin == DesiredState::Active).then(|| backoff(self.attempts, jitter));
+        self.retry_at = delay.map(|delay| now.at + delay);
         self.failure = Some(Failure {
-            who: cause.who,
+            who: cause.component,
             message: cause.message,
             since: now.time,
             attempt: self.attempts,
-            retry_at: wait.map(|wait| now.time + wait),
+            retry_at: delay.map(|delay| now.time + delay),
         });
         self.enter(ServiceState::Failed, now);
     }
@@ -301,7 +306,7 @@ impl LifecycleMachine {
     }
 
     fn begin(&mut self, work: LifecycleWork) {
-        self.busy = Some(work);
+        self.current_work = Some(work);
         self.publish_changes();
         self.actions.push(LifecycleAction::Begin(work));
     }
@@ -309,15 +314,16 @@ impl LifecycleMachine {
     /// Publishes the status if it has changed, and advertises or withdraws the service.
     fn publish_changes(&mut self) {
         let snapshot = self.snapshot();
-        let offered = self.ready && self.busy.is_none() && snapshot.accepts_calls();
-        if !offered {
+        let should_advertise =
+            self.ready && self.current_work.is_none() && snapshot.accepts_calls();
+        if !should_advertise {
             self.withdraw();
         }
         if *self.published != snapshot {
             self.published = Arc::new(snapshot);
             self.actions.push(LifecycleAction::Publish(Arc::clone(&self.published)));
         }
-        if offered && !self.advertised {
+        if should_advertise && !self.advertised {
             self.advertised = true;
             self.actions.push(LifecycleAction::Advertise);
         }
@@ -336,7 +342,7 @@ impl LifecycleMachine {
             reason: Arc::clone(&self.reason),
             since: self.since,
             error: self.failure.clone(),
-            draining: self.draining || self.busy == Some(LifecycleWork::Drain),
+            draining: self.draining || self.current_work == Some(LifecycleWork::Drain),
         }
     }
 }
@@ -401,18 +407,19 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The maximum jitter, in thousandths of the backoff. Jitter keeps services that failed together
 /// from restarting together.
-pub(crate) const JITTER: u32 = 100;
+pub(crate) const MAX_JITTER_PERMILLE: u32 = 100;
 
 /// Returns the exponential backoff after `attempt` consecutive failures, counted from 1: doubles
 /// from one second, is capped at one minute, and varies by ± 10 %. `jitter` comes from [`jitter`].
 pub(crate) fn backoff(attempt: u32, jitter: u32) -> Duration {
-    let wait = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(attempt.saturating_sub(1));
-    wait * (1000 - JITTER + jitter.min(2 * JITTER)) / 1000
+    let delay = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(attempt.saturating_sub(1));
+    delay * (1000 - MAX_JITTER_PERMILLE + jitter.min(2 * MAX_JITTER_PERMILLE)) / 1000
 }
 
-/// Returns a random jitter for [`backoff`], in thousandths, from zero to twice [`JITTER`].
+/// Returns a random jitter for [`backoff`], in thousandths, from zero to twice
+/// [`MAX_JITTER_PERMILLE`].
 pub(crate) fn jitter(rng: &mut impl Rng) -> u32 {
-    rng.random_range(0..=2 * JITTER)
+    rng.random_range(0..=2 * MAX_JITTER_PERMILLE)
 }
 
 #[cfg(test)]
@@ -426,7 +433,7 @@ mod backoff_tests {
 
     #[test]
     fn backoff_doubles_up_to_a_minute() {
-        let seconds = |attempt| backoff(attempt, JITTER).as_secs();
+        let seconds = |attempt| backoff(attempt, MAX_JITTER_PERMILLE).as_secs();
         let waits: Vec<_> = (1..=8).map(seconds).collect();
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
         assert_eq!(seconds(0), 1);
@@ -436,8 +443,8 @@ mod backoff_tests {
     proptest! {
         #[test]
         fn jitter_is_at_most_a_tenth(attempt: u32, jitter: u32) {
-            let (exact, wait) = (backoff(attempt, JITTER), backoff(attempt, jitter));
-            prop_assert!(wait >= exact * 9 / 10 && wait <= exact * 11 / 10);
+            let (exact, delay) = (backoff(attempt, MAX_JITTER_PERMILLE), backoff(attempt, jitter));
+            prop_assert!(delay >= exact * 9 / 10 && delay <= exact * 11 / 10);
         }
     }
 }

@@ -51,19 +51,19 @@ impl HookRunner {
             );
         }
         let hooks = async { self.managed.changed(old, &new, STATUS_HOOK_TIMEOUT).await };
-        if let Err(why) = self.cell.hook_scope().contain(hooks).await {
+        if let Err(reason) = self.cell.hook_scope().catch_panics(hooks).await {
             tracing::error!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
-                "status hook did not complete: {why}"
+                "status hook did not complete: {reason}"
             );
         }
     }
 
     pub(super) async fn start(&self, reporter: FailureReporter) -> Result<(), FailureCause> {
         let hooks = async { self.managed.start(reporter).await };
-        let started = self.cell.hook_scope().contain(hooks).await.unwrap_or_else(|why| {
-            Err(FailureCause::new(SERVICE, format!("start hook did not complete: {why}")))
+        let started = self.cell.hook_scope().catch_panics(hooks).await.unwrap_or_else(|reason| {
+            Err(FailureCause::new(SERVICE, format!("start hook did not complete: {reason}")))
         });
         if started.is_err() {
             // Stops the components that were started before the failure.
@@ -76,22 +76,22 @@ impl HookRunner {
         // Each hook has its own timeout. With an overall timeout, the remaining plugins would never
         // be stopped.
         let hooks = async { self.managed.stop(STOP_HOOK_TIMEOUT).await };
-        if let Err(why) = self.cell.hook_scope().contain(hooks).await {
+        if let Err(reason) = self.cell.hook_scope().catch_panics(hooks).await {
             tracing::error!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
-                "stop hook did not complete: {why}"
+                "stop hook did not complete: {reason}"
             );
         }
     }
 
     pub(super) async fn drain(&self) {
-        if let Err(left) = drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
+        if let Err(remaining) = drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
             tracing::warn!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
                 "drain timed out; stopping with unfinished work: {}",
-                NotReady::list(&left)
+                NotReady::list(&remaining)
             );
         }
     }
@@ -107,7 +107,7 @@ const NOT_READY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), READ
 /// The readiness checks of a running service.
 pub(super) struct ReadinessPoller {
     /// The current or next call of the hooks.
-    asking: BoxFuture<'static, Vec<NotReady>>,
+    next_check: BoxFuture<'static, Vec<NotReady>>,
     /// The components that were not ready at the last check.
     last: Option<Vec<NotReady>>,
     backoff: Backoff,
@@ -117,7 +117,7 @@ impl ReadinessPoller {
     /// Calls the hooks now and then periodically.
     pub(super) fn new(hooks: &HookRunner) -> Self {
         Self {
-            asking: check_readiness_at(hooks, Instant::now()),
+            next_check: check_readiness_at(hooks, Instant::now()),
             last: None,
             backoff: NOT_READY_BACKOFF,
         }
@@ -125,17 +125,17 @@ impl ReadinessPoller {
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self { asking: Box::pin(pending()), last: Some(Vec::new()), backoff: NOT_READY_BACKOFF }
+        Self { next_check: Box::pin(pending()), last: Some(Vec::new()), backoff: NOT_READY_BACKOFF }
     }
 
     /// Returns whether the hooks have returned at least once.
-    pub(super) fn has_answer(&self) -> bool {
+    pub(super) fn has_result(&self) -> bool {
         self.last.is_some()
     }
 
     /// Waits for the next check, and returns whether the service is ready. Cancel safe.
     pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
-        let waiting = (&mut self.asking).await;
+        let waiting = (&mut self.next_check).await;
         let is_ready = waiting.is_empty();
         let delay = if is_ready {
             self.backoff.reset();
@@ -143,7 +143,7 @@ impl ReadinessPoller {
         } else {
             self.backoff.next_delay()
         };
-        self.asking = check_readiness_at(hooks, Instant::now() + delay);
+        self.next_check = check_readiness_at(hooks, Instant::now() + delay);
         if self.last.as_ref() != Some(&waiting) {
             match waiting.as_slice() {
                 [] => tracing::info!(
@@ -151,11 +151,11 @@ impl ReadinessPoller {
                     service = %hooks.name,
                     "ready"
                 ),
-                who => tracing::warn!(
+                components => tracing::warn!(
                     target: "nebula::service::lifecycle::runner",
                     service = %hooks.name,
                     "service is not ready: {}",
-                    NotReady::list(who)
+                    NotReady::list(components)
                 ),
             }
         }
@@ -176,41 +176,41 @@ fn check_readiness_at(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec
 const DRAIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Waits for in-flight calls and then polls the drain hooks, because a call may leave background
-/// work running. After `within`, returns the components that are still busy.
+/// work running. After `timeout`, returns the components that are still busy.
 pub(crate) async fn drained(
     managed: &dyn ManagedService,
     scope: HookScope,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(), Vec<NotReady>> {
-    let until = deadline_after(within);
-    let left = || until.saturating_duration_since(Instant::now());
-    if scope.call(left(), async { managed.idle().await }).await.is_err()
-        && let Some(left) = calls(managed.load())
+    let deadline = deadline_after(timeout);
+    let remaining = || deadline.saturating_duration_since(Instant::now());
+    if scope.call(remaining(), async { managed.idle().await }).await.is_err()
+        && let Some(remaining) = describe_calls(managed.load())
     {
-        return Err(vec![NotReady::new("calls", left)]);
+        return Err(vec![NotReady::new("calls", remaining)]);
     }
     let mut waiting: Vec<NotReady> = Vec::new();
     let mut backoff = DRAIN_BACKOFF;
     loop {
-        let mut still = managed.drained(left()).await;
-        if still.is_empty() {
+        let mut undrained = managed.drained(remaining()).await;
+        if undrained.is_empty() {
             return Ok(());
         }
-        if left().is_zero() {
+        if remaining().is_zero() {
             // Prefer the reason from the previous poll: the last poll may only report a timeout.
-            for now in &mut still {
-                let before = waiting.iter().find(|before| before.who == now.who);
-                before.inspect(|before| now.reason.clone_from(&before.reason));
+            for component in &mut undrained {
+                let before = waiting.iter().find(|before| before.who == component.who);
+                before.inspect(|before| component.reason.clone_from(&before.reason));
             }
-            return Err(still);
+            return Err(undrained);
         }
-        waiting = still;
-        sleep_until(until.min(Instant::now() + backoff.next_delay())).await;
+        waiting = undrained;
+        sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
     }
 }
 
 /// Formats the number of calls, like `2 running and 1 queued`. Returns `None` if there are none.
-fn calls((running, waiting): (usize, usize)) -> Option<String> {
+fn describe_calls((running, waiting): (usize, usize)) -> Option<String> {
     let running = (running > 0).then(|| format!("{running} running"));
     let waiting = (waiting > 0).then(|| format!("{waiting} queued"));
     match (running, waiting) {
@@ -233,8 +233,8 @@ mod tests {
             ((2, 1), Some("2 running and 1 queued")),
             ((1, 7), Some("1 running and 7 queued")),
         ];
-        for (load, said) in table {
-            assert_eq!(calls(load).as_deref(), said);
+        for (load, message) in table {
+            assert_eq!(describe_calls(load).as_deref(), message);
         }
     }
 }

@@ -199,7 +199,7 @@ impl fmt::Display for ServiceStatus {
 
 /// The failure of a service that is [`Failed`](ServiceState::Failed).
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{} failed on attempt {attempt}: {}{}", Safe(.who), Safe(.message), again(*.since, *.retry_at))]
+#[error("{} failed on attempt {attempt}: {}{}", Safe(.who), Safe(.message), restart_suffix(*.since, *.retry_at))]
 #[non_exhaustive]
 pub struct Failure {
     /// The part that failed: the name of a plugin, or `service`.
@@ -216,9 +216,9 @@ pub struct Failure {
 }
 
 /// Formats the delay until the next start, if there is one.
-fn again(since: SystemTime, retry_at: Option<SystemTime>) -> String {
-    let wait = retry_at.and_then(|at| at.duration_since(since).ok());
-    wait.map(|wait| format!(" (restarting after {wait:.1?})")).unwrap_or_default()
+fn restart_suffix(since: SystemTime, retry_at: Option<SystemTime>) -> String {
+    let delay = retry_at.and_then(|at| at.duration_since(since).ok());
+    delay.map(|delay| format!(" (restarting after {delay:.1?})")).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -239,8 +239,8 @@ mod tests {
     fn unknown_status_error_lists_the_known_ones() {
         // Gotcha 6: an invalid status does not stop the service.
         let error = "pause\u{1b}".parse::<DesiredState>().unwrap_err();
-        let said = "invalid status `pause\\u{1b}`: expected one of active, paused, inactive";
-        assert_eq!(error.to_string(), said);
+        let message = "invalid status `pause\\u{1b}`: expected one of active, paused, inactive";
+        assert_eq!(error.to_string(), message);
         let long = "ä".repeat(1000).parse::<ServiceState>().unwrap_err();
         assert!(long.to_string().len() < 2 * MAX_QUOTED_BYTES + 64);
         assert!("Running".parse::<ServiceState>().is_err());
@@ -273,10 +273,10 @@ mod tests {
             attempt: 2,
             retry_at: None,
         });
-        let said = "failed: plugin `db` failed on attempt 2: no\\nroute";
-        assert_eq!(status.to_string(), said);
+        let message = "failed: plugin `db` failed on attempt 2: no\\nroute";
+        assert_eq!(status.to_string(), message);
         let error = status.error.as_mut().unwrap();
         error.retry_at = Some(SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(2040));
-        assert_eq!(status.to_string(), format!("{said} (restarting after 2.0s)"));
+        assert_eq!(status.to_string(), format!("{message} (restarting after 2.0s)"));
     }
 }

@@ -161,7 +161,7 @@ impl World {
             if self.is_up_to_date(at) {
                 let (now, _) = self.voter_times(at);
                 let Voter { run_times, applied, .. } = &mut self.voters[at];
-                run_times.note_agreed(*applied as u64, *applied as u64, now);
+                run_times.record_commit_index(*applied as u64, *applied as u64, now);
             }
             self.begin_round(at, true);
             self.expire_sessions(at);
@@ -326,7 +326,7 @@ impl World {
         (voter.leads, voter.led) = (true, voter.term);
         (voter.lengths, voter.answered) = ([0; VOTERS], [0; VOTERS]);
         if !has_old_times {
-            voter.times.begin(leader(voter.term));
+            voter.times.set_leader(leader(voter.term));
         }
         self.propose(at, Command::Begin { token: 0 });
         if self.rolling.is_some() {
@@ -357,7 +357,7 @@ impl World {
             let voter = &mut self.voters[at];
             let is_own = agreed.checked_sub(1).is_some_and(|last| log[last].0 == term);
             if is_own {
-                voter.run_times.note_agreed(agreed as u64, voter.applied as u64, now);
+                voter.run_times.record_commit_index(agreed as u64, voter.applied as u64, now);
             }
             length = log.len();
             let has_last = |(term, _): &(u64, Command)| {
@@ -402,7 +402,7 @@ impl World {
             return self.send(SimulatedEvent::ToNode(node, VoterReply::NotLeading));
         }
         let now = self.voter_clock(at);
-        self.voters[at].times.heard(session, now);
+        self.voters[at].times.record_renewal(session, now);
         let round = match self.fault {
             Fault::NoRound => 0,
             Fault::EarlierRound => {
@@ -449,7 +449,8 @@ impl World {
             let (now, time_of_day) = self.voter_times(at);
             let Voter { table, run_times, .. } = &self.voters[at];
             let (is_open, claims) = (table.has_session(session), table.claims(session));
-            let present = |kept| run_times.present(LOCK, kept, now, time_of_day, at as u64);
+            let present =
+                |kept| run_times.with_current_age(LOCK, kept, now, time_of_day, at as u64);
             let last_run = table.last_run(LOCK).map(present);
             let reply = VoterReply::Renewed { session, sent, is_open, claims, last_run };
             self.send(SimulatedEvent::ToNode(node, reply));

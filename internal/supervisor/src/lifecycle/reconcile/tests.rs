@@ -4,7 +4,7 @@ mod table;
 use std::time::Duration;
 
 use super::*;
-use crate::lifecycle::reconcile::JITTER;
+use crate::lifecycle::reconcile::MAX_JITTER_PERMILLE;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -28,7 +28,7 @@ impl Harness {
 
     /// Applies an event without jitter.
     fn on(&mut self, event: LifecycleEvent) -> Vec<LifecycleAction> {
-        self.machine.on(event, self.now, JITTER)
+        self.machine.on(event, self.now, MAX_JITTER_PERMILLE)
     }
 
     /// Returns the actions as a string.

@@ -21,15 +21,15 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait for the node to join a cluster, because it may be the cluster's first node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before logging what blocks the bootstrap.
-const LOG_AFTER: Duration = Duration::from_secs(5);
+const LOG_DELAY: Duration = Duration::from_secs(5);
 
 /// Initializes the log, or waits until another voter has done so. Then watches for voters of
 /// another Raft group.
-pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
+pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
     let client = VoterExchangeClient::new(&node);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut logged = None;
-    let mut has_compared = false;
+    let mut has_checked_names = false;
     let mut is_expelled = false;
     let mut listed = node.cluster().watch(|cluster| {
         cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
@@ -37,21 +37,22 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
     // Other voters, if any, are unknown until the node has joined.
     let _ = timeout(JOIN_TIMEOUT, joined(&node)).await;
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
-        let Ok(has_begun) = engine.raft.is_initialized().await else { return };
+        let Ok(is_initialized) = engine.raft.is_initialized().await else { return };
         let others = describe_others(&node, &client, &among).await;
         let infos = others.values().flatten().flatten();
-        infos.clone().for_each(|info| engine.learn_voters(info));
+        infos.clone().for_each(|info| engine.adopt_membership(info));
         is_expelled |= infos.clone().any(|info| info.expelled.contains(&engine.id));
         let failures = infos.filter_map(|info| {
             let health = info.health.as_ref().filter(|health| health.has_stopped)?;
             Some((info.id, health.problem.clone()?))
         });
         engine.failures.send_replace(failures.collect());
-        let own = VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
+        let local =
+            VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
         // A voter that is being added has a term before it has received the membership.
-        if has_begun && !has_compared && !own.voters.is_empty() {
-            has_compared = true;
-            let names = names(&own);
+        if is_initialized && !has_checked_names && !local.voters.is_empty() {
+            has_checked_names = true;
+            let names = names(&local);
             if names != among.join(", ") {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
@@ -61,16 +62,16 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
                 );
             }
         }
-        let obstacle = if has_begun && is_expelled {
+        let unavailable_reason = if is_initialized && is_expelled {
             Some(format!(
                 "{0} was expelled in a recovery; stop it, delete its data directory, restart \
                  it, and run `nebula voters add {0}`",
                 node.name()
             ))
-        } else if has_begun {
-            older_group(&own, &others)
+        } else if is_initialized {
+            older_group(&local, &others)
         } else {
-            match next_step(node.name(), &own, &others) {
+            match initial_voters(node.name(), &local, &others) {
                 Ok(voters) => {
                     if let Err(error) = engine.raft.initialize(voters).await {
                         tracing::debug!(
@@ -84,24 +85,26 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
                 Err(reason) => Some(reason),
             }
         };
-        if logged != obstacle && (has_begun || began.elapsed() > LOG_AFTER) {
-            if let Some(reason) = &obstacle {
+        if logged != unavailable_reason && (is_initialized || started_at.elapsed() > LOG_DELAY) {
+            if let Some(reason) = &unavailable_reason {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
                     "voter cannot grant locks: {reason}"
                 );
             }
-            logged.clone_from(&obstacle);
+            logged.clone_from(&unavailable_reason);
         }
         if engine.failure.get().is_none() {
-            let replace = |old: &mut _| std::mem::replace(old, obstacle.clone()) != obstacle;
-            engine.obstacle.send_if_modified(replace);
-            engine.had_begun.store(has_begun, Ordering::Release);
+            let replace = |old: &mut _| {
+                std::mem::replace(old, unavailable_reason.clone()) != unavailable_reason
+            };
+            engine.unavailable_reason.send_if_modified(replace);
+            engine.was_initialized.store(is_initialized, Ordering::Release);
         }
         tokio::select! {
-            () = sleep(if has_begun { WATCH_INTERVAL } else { BOOTSTRAP_POLL_INTERVAL }) => {}
+            () = sleep(if is_initialized { WATCH_INTERVAL } else { BOOTSTRAP_POLL_INTERVAL }) => {}
             // A newly listed voter may belong to another group.
-            Some(_) = listed.changed(), if has_begun => {}
+            Some(_) = listed.changed(), if is_initialized => {}
         }
     }
 }
@@ -132,13 +135,13 @@ async fn describe_others(
 
 /// Detects an older Raft group that excludes this voter. Both groups would grant the same locks, so
 /// the younger group stops.
-fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
+fn older_group(local: &VoterInfo, others: &FoundVoters) -> Option<String> {
     let infos = others.values().flatten().flatten();
     let older = infos
         // Ignore a group that includes this voter: after a recovery, a survivor learns the earlier
         // creation timestamp (`began`) only when it receives the log.
         .filter(|info| {
-            own.began > info.began && info.began > 0 && !info.voters.contains_key(&own.id)
+            local.began > info.began && info.began > 0 && !info.voters.contains_key(&local.id)
         })
         .min_by_key(|info| info.began)?;
     Some(format!(
@@ -156,16 +159,16 @@ fn names(info: &VoterInfo) -> String {
 
 /// Returns the voters by id if this voter must initialize the log. Otherwise, the error says what
 /// this voter is waiting for.
-fn next_step(
+fn initial_voters(
     name: &str,
-    own: &VoterInfo,
+    local: &VoterInfo,
     others: &FoundVoters,
 ) -> Result<BTreeMap<u64, String>, String> {
     let known = others
         .iter()
         .flat_map(|(name, found)| found.iter().flatten().map(move |info| (name, info)));
     if let Some((_, info)) = known.clone().find(|(_, info)| !info.voters.is_empty()) {
-        return Err(match info.voters.get(&own.id) {
+        return Err(match info.voters.get(&local.id) {
             Some(_) => format!("{name} is waiting for the log from the other voters"),
             None => format!(
                 "{name} is not a voter yet: its data directory is new and the voters {} \
@@ -180,14 +183,14 @@ fn next_step(
         });
     }
     let missing = |other: &&String| *other != name && others.get(*other).is_none_or(Vec::is_empty);
-    let missing: Vec<_> = own.among.iter().filter(missing).map(String::as_str).collect();
+    let missing: Vec<_> = local.among.iter().filter(missing).map(String::as_str).collect();
     if !missing.is_empty() {
-        let strangers = others.keys().filter(|other| !own.among.contains(other));
-        let strangers: Vec<_> = strangers.map(String::as_str).collect();
-        let hint = if strangers.is_empty() {
+        let unlisted = others.keys().filter(|other| !local.among.contains(other));
+        let unlisted: Vec<_> = unlisted.map(String::as_str).collect();
+        let hint = if unlisted.is_empty() {
             String::new()
         } else {
-            format!(" (found a voter named {})", strangers.join(", "))
+            format!(" (found a voter named {})", unlisted.join(", "))
         };
         return Err(format!(
             "{name} is waiting for the first start of {}; start it, or correct the name in \
@@ -195,15 +198,17 @@ fn next_step(
             missing.join(", ")
         ));
     }
-    let mut voters = BTreeMap::from([(own.id, name.to_owned())]);
-    for other in own.among.iter().filter(|other| *other != name) {
+    let mut voters = BTreeMap::from([(local.id, name.to_owned())]);
+    for other in local.among.iter().filter(|other| *other != name) {
         match others.get(other).map_or(&[][..], |found| found) {
-            [Some(info)] if info.among == own.among => drop(voters.insert(info.id, other.clone())),
+            [Some(info)] if info.among == local.among => {
+                drop(voters.insert(info.id, other.clone()))
+            }
             [Some(info)] => {
                 return Err(format!(
                     "{name} lists the voters {}, but {other} lists {}; use the same names on \
                      all voters",
-                    own.among.join(", "),
+                    local.among.join(", "),
                     info.among.join(", ")
                 ));
             }
@@ -211,7 +216,7 @@ fn next_step(
             _ => return Err(format!("several nodes are named {other}; give each a unique name")),
         }
     }
-    match own.among.first() {
+    match local.among.first() {
         Some(first) if first != name => {
             Err(format!("{name} is waiting for {first} to bootstrap the Raft log"))
         }
@@ -234,10 +239,14 @@ mod tests {
         let group = |began| VoterInfo { began, ..info(1, &["a"], &[(1, "a")]) };
         let other = |began| VoterInfo { began, ..info(2, &["b"], &[(2, "b")]) };
         let others = |began| FoundVoters::from([("b".to_owned(), vec![None, Some(other(began))])]);
-        for (own, other, stops) in
+        for (local, other, stops) in
             [(7, 5, true), (5, 7, false), (5, 5, false), (0, 5, false), (5, 0, false)]
         {
-            assert_eq!(older_group(&group(own), &others(other)).is_some(), stops, "{own} {other}");
+            assert_eq!(
+                older_group(&group(local), &others(other)).is_some(),
+                stops,
+                "{local} {other}"
+            );
         }
     }
 
@@ -247,7 +256,7 @@ mod tests {
         let new = |id| Some(info(id, &names, &[]));
         let step = |name: &str, others: &[(&str, Vec<Option<VoterInfo>>)]| {
             let others = others.iter().map(|(name, found)| (name.to_string(), found.clone()));
-            next_step(name, &info(1, &names, &[]), &others.collect())
+            initial_voters(name, &info(1, &names, &[]), &others.collect())
         };
         let others = [("b", vec![new(2)]), ("c", vec![new(3)])];
         let voters = [(1, "a".to_owned()), (2, "b".to_owned()), (3, "c".to_owned())];

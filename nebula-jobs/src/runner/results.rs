@@ -23,10 +23,10 @@ const REJECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const STORE_RESULTS: &str = "store job results";
 
 /// An attempt whose result is not stored yet.
-pub(super) struct Ended {
+pub(super) struct FinishedAttempt {
     pub(super) result: AttemptResult,
     pub(super) slot: Slot,
-    pub(super) at: Instant,
+    pub(super) finished_at: Instant,
 }
 
 impl Runner {
@@ -34,25 +34,25 @@ impl Runner {
     /// results.
     pub(super) async fn store_results(
         &self,
-        lane: usize,
-        ends: &Mutex<mpsc::UnboundedReceiver<Ended>>,
+        connection_index: usize,
+        attempts: &Mutex<mpsc::UnboundedReceiver<FinishedAttempt>>,
     ) {
         // A rejected result is retried alone, so that it delays no other job.
         let mut rejected = Vec::new();
         let mut retry_at = Instant::now();
         loop {
             let mut batch = Vec::new();
-            let receive = async { ends.lock().await.recv_many(&mut batch, MAX_BATCH).await };
+            let receive = async { attempts.lock().await.recv_many(&mut batch, MAX_BATCH).await };
             let is_closed = if rejected.is_empty() {
                 receive.await == 0
             } else {
                 timeout_at(retry_at, receive).await == Ok(0)
             };
-            if !batch.is_empty() && self.store(lane, &batch).await.is_err() {
+            if !batch.is_empty() && self.store(connection_index, &batch).await.is_err() {
                 rejected.append(&mut batch);
             }
             if !rejected.is_empty() && (is_closed || Instant::now() >= retry_at) {
-                rejected = self.store_each(lane, rejected, is_closed).await;
+                rejected = self.store_each(connection_index, rejected, is_closed).await;
                 retry_at = Instant::now() + RETRY_DELAY;
             }
             if is_closed {
@@ -62,16 +62,21 @@ impl Runner {
     }
 
     /// Returns the results that were rejected again and are to be retried.
-    async fn store_each(&self, lane: usize, ends: Vec<Ended>, is_last: bool) -> Vec<Ended> {
+    async fn store_each(
+        &self,
+        connection_index: usize,
+        attempts: Vec<FinishedAttempt>,
+        is_last_try: bool,
+    ) -> Vec<FinishedAttempt> {
         let mut rejected = Vec::new();
         let mut outcome = Ok(());
-        for end in ends {
-            let alone = std::slice::from_ref(&end);
-            let Err(error) = self.store(lane, alone).await else { continue };
-            if is_last || end.at.elapsed() > REJECTION_TIMEOUT {
-                self.drop_results(alone, &error);
+        for attempt in attempts {
+            let single = std::slice::from_ref(&attempt);
+            let Err(error) = self.store(connection_index, single).await else { continue };
+            if is_last_try || attempt.finished_at.elapsed() > REJECTION_TIMEOUT {
+                self.drop_results(single, &error);
             } else {
-                rejected.push(end);
+                rejected.push(attempt);
                 outcome = Err(error);
             }
         }
@@ -81,69 +86,73 @@ impl Runner {
 
     /// Stores the results and frees their slots, waiting for the database if it is unreachable.
     /// Fails only if the database rejects the statement.
-    async fn store(&self, lane: usize, ends: &[Ended]) -> Result<(), JobsError> {
+    async fn store(
+        &self,
+        connection_index: usize,
+        attempts: &[FinishedAttempt],
+    ) -> Result<(), JobsError> {
         let queue = &*self.queue;
-        let results = Vec::from_iter(ends.iter().map(|end| &end.result));
+        let results = Vec::from_iter(attempts.iter().map(|attempt| &attempt.result));
         let is_outage = |stored: &Result<usize, JobsError>| {
             stored.as_ref().is_err_and(|error| !matches!(error, JobsError::Refused { .. }))
         };
-        let mut stored = queue.store.finish(lane, &results).await;
+        let mut stored = queue.store.finish(connection_index, &results).await;
         if is_outage(&stored) {
-            self.scheduler.lock().set_stuck(true);
-            let mut is_last = false;
-            while is_outage(&stored) && !is_last {
+            self.scheduler.lock().set_stalled(true);
+            let mut is_last_try = false;
+            while is_outage(&stored) && !is_last_try {
                 queue.health.record(&queue.name, STORE_RESULTS, &stored);
-                is_last = self.stop.is_cancelled();
+                is_last_try = self.stop.is_cancelled();
                 sleep(RETRY_DELAY).await;
-                stored = queue.store.finish(lane, &results).await;
+                stored = queue.store.finish(connection_index, &results).await;
             }
             if !is_outage(&stored) {
                 queue.health.record(&queue.name, STORE_RESULTS, &Ok::<_, JobsError>(()));
             }
-            self.scheduler.lock().set_stuck(false);
-            self.has_room.notify_one();
+            self.scheduler.lock().set_stalled(false);
+            self.has_capacity.notify_one();
         }
         match stored {
             Err(error @ JobsError::Refused { .. }) => return Err(error),
-            Err(error) => self.drop_results(ends, &error),
+            Err(error) => self.drop_results(attempts, &error),
             Ok(valid) => {
-                self.free(ends);
-                if valid < ends.len() {
-                    let ends = ends.len() - valid;
+                self.free_slots(attempts);
+                if valid < attempts.len() {
+                    let stale = attempts.len() - valid;
                     tracing::warn!(
                         target: "nebula_jobs::runner::ends",
                         queue = queue.name,
-                        ends,
+                        ends = stale,
                         "discarding stale results: jobs were reclaimed before their attempts finished"
                     );
-                    metrics::stale_results(queue, ends);
+                    metrics::stale_results(queue, stale);
                 }
             }
         }
         Ok(())
     }
 
-    fn drop_results(&self, ends: &[Ended], error: &JobsError) {
+    fn drop_results(&self, attempts: &[FinishedAttempt], error: &JobsError) {
         tracing::warn!(
             target: "nebula_jobs::runner::ends",
             queue = self.queue.name,
-            jobs = ends.len(),
+            jobs = attempts.len(),
             %error,
             "cannot store job results; the jobs may run again"
         );
-        self.free(ends);
+        self.free_slots(attempts);
     }
 
-    fn free(&self, ends: &[Ended]) {
-        self.leases.remove(ends.iter().map(|end| end.result.token));
+    fn free_slots(&self, attempts: &[FinishedAttempt]) {
+        self.leases.remove(attempts.iter().map(|attempt| attempt.result.token));
         let mut scheduler = self.scheduler.lock();
-        for Ended { result, slot, .. } in ends {
-            let has_run = !matches!(result.verdict.outcome, Outcome::Refused | Outcome::Busy(_));
+        for FinishedAttempt { result, slot, .. } in attempts {
+            let has_run = !matches!(result.verdict.outcome, Outcome::Rejected | Outcome::Busy(_));
             scheduler.release(slot, has_run);
         }
         drop(scheduler);
-        self.has_room.notify_one();
-        if ends.iter().any(|end| end.result.has_key || !end.result.is_finished) {
+        self.has_capacity.notify_one();
+        if attempts.iter().any(|attempt| attempt.result.has_key || !attempt.result.is_finished) {
             self.has_work.notify_one();
         }
     }

@@ -13,8 +13,8 @@ use toml::Table;
 use super::error::{ConfigError, SectionId};
 use super::location::{KeyPath, Layer, Origin};
 use super::parse::{parse_environment, parse_text};
-use super::serialize::{WrittenValue, serialize};
-use super::value::{ConfigValue, ValueKind, shown};
+use super::serialize::{SerializedValue, serialize};
+use super::value::{ConfigValue, ValueKind, describe_value};
 
 /// A partial override of a configuration: a TOML string, a [`Table`], or any value that serde can
 /// serialize as a table.
@@ -47,7 +47,7 @@ pub struct Patch(PatchContent);
 enum PatchContent {
     Text(String),
     Table(Table),
-    Written(WrittenValue),
+    Serialized(SerializedValue),
 }
 
 impl Patch {
@@ -61,17 +61,17 @@ impl Patch {
     /// Values without a representation in TOML: anything except a table with string keys, integers
     /// over `i64::MAX`, and `None` in an array.
     pub fn of(value: &impl Serialize) -> Result<Self, ConfigError> {
-        let written = serialize(value).map_err(|error| ConfigError::Unwritable {
+        let serialized = serialize(value).map_err(|error| ConfigError::Unwritable {
             what: "the configuration patch".to_owned(),
             reason: error.to_string(),
         })?;
-        Ok(Self(PatchContent::Written(written)))
+        Ok(Self(PatchContent::Serialized(serialized)))
     }
 
     /// Returns the serialized value, if the patch was created through `Serialize`.
-    pub(crate) fn written(&self) -> Option<&WrittenValue> {
+    pub(crate) fn serialized(&self) -> Option<&SerializedValue> {
         match &self.0 {
-            PatchContent::Written(written) => Some(written),
+            PatchContent::Serialized(serialized) => Some(serialized),
             _ => None,
         }
     }
@@ -79,9 +79,11 @@ impl Patch {
     pub(crate) fn into_node(self, layer: Layer) -> Result<ConfigValue, ConfigError> {
         match self.0 {
             PatchContent::Text(text) => parse_text(&text, &|line| Origin::in_text(layer, line)),
-            PatchContent::Written(written) => Self::from(written.to_table()).into_node(layer),
+            PatchContent::Serialized(serialized) => {
+                Self::from(serialized.to_table()).into_node(layer)
+            }
             PatchContent::Table(table) => {
-                ConfigValue::from_value(table.into(), &Origin::whole(layer))
+                ConfigValue::from_value(table.into(), &Origin::in_layer(layer))
             }
         }
     }
@@ -112,20 +114,20 @@ impl fmt::Debug for Patch {
 }
 
 /// The top-level keys that are reserved for the identity of a service.
-pub(crate) const RESERVED: [&str; 5] = ["class", "name", "paused", "silent", "version"];
+pub(crate) const RESERVED_KEYS: [&str; 5] = ["class", "name", "paused", "silent", "version"];
 
 /// The key of the table that contains the sections of plugins.
-pub(crate) const PLUGINS: &str = "plugins";
+pub(crate) const PLUGINS_KEY: &str = "plugins";
 
 /// The values of a layer, split into sections.
 #[derive(Clone)]
 pub struct LayerValues {
     pub(crate) layer: Layer,
     /// Whether the values were supplied with an added plugin, and are removed with that plugin.
-    pub(crate) added: bool,
-    pub(crate) parts: BTreeMap<SectionId, ConfigValue>,
+    pub(crate) from_added_plugin: bool,
+    pub(crate) by_section: BTreeMap<SectionId, ConfigValue>,
     /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
-    pub(crate) written: Vec<(SectionId, WrittenValue)>,
+    pub(crate) serialized: Vec<(SectionId, SerializedValue)>,
 }
 
 impl LayerValues {
@@ -178,31 +180,34 @@ impl LayerValues {
     /// As for `file`.
     pub fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
         let layer = Layer::Start;
-        let part = SectionId::Plugin(name.clone());
-        let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));
-        let parts = BTreeMap::from([(part, patch.into_node(layer)?)]);
-        Ok(Self { layer, added: true, parts, written })
+        let section_id = SectionId::Plugin(name.clone());
+        let serialized =
+            Vec::from_iter(patch.serialized().map(|root| (section_id.clone(), root.clone())));
+        let by_section = BTreeMap::from([(section_id, patch.into_node(layer)?)]);
+        Ok(Self { layer, from_added_plugin: true, by_section, serialized })
     }
 
     fn from_patch(layer: Layer, patch: Patch) -> Result<Self, ConfigError> {
-        let mut written = Vec::new();
-        if let Some(all) = patch.written() {
-            written.push((SectionId::Service, all.clone()));
-            if let Some(WrittenValue::Table { entries, .. }) = all.get(PLUGINS) {
-                let part = |name: &str| SectionId::Plugin(name.into());
-                written.extend(entries.iter().map(|(name, it)| (part(name), it.clone())));
+        let mut serialized = Vec::new();
+        if let Some(root) = patch.serialized() {
+            serialized.push((SectionId::Service, root.clone()));
+            if let Some(SerializedValue::Table { entries, .. }) = root.get(PLUGINS_KEY) {
+                let section_id = |name: &str| SectionId::Plugin(name.into());
+                serialized.extend(
+                    entries.iter().map(|(name, section)| (section_id(name), section.clone())),
+                );
             }
         }
-        Ok(Self { written, ..Self::split(layer, patch.into_node(layer)?)? })
+        Ok(Self { serialized, ..Self::split(layer, patch.into_node(layer)?)? })
     }
 
     /// Returns the plugins that have programmatically set values, with their origins. Files and the
     /// environment are excluded, because other services may share them.
-    pub(crate) fn for_plugins(&self) -> Vec<(Arc<str>, Origin)> {
+    pub(crate) fn configured_plugins(&self) -> Vec<(Arc<str>, Origin)> {
         if !matches!(self.layer, Layer::Start | Layer::Runtime) {
             return Vec::new();
         }
-        let plugins = self.parts.iter().filter_map(|(part, node)| match part {
+        let plugins = self.by_section.iter().filter_map(|(section_id, node)| match section_id {
             SectionId::Plugin(name) => Some((Arc::clone(name), node.origin.clone())),
             SectionId::Service => None,
         });
@@ -210,30 +215,30 @@ impl LayerValues {
     }
 
     fn split(layer: Layer, mut node: ConfigValue) -> Result<Self, ConfigError> {
-        let mut parts = BTreeMap::new();
+        let mut by_section = BTreeMap::new();
         if let ValueKind::Table(nodes) = &mut node.kind {
-            if let Some(key) = RESERVED.into_iter().find(|&key| nodes.contains_key(key)) {
+            if let Some(key) = RESERVED_KEYS.into_iter().find(|&key| nodes.contains_key(key)) {
                 let origin = nodes.get(key).map_or(&node.origin, |node| &node.origin).clone();
                 return Err(ConfigError::Reserved {
                     key: key.to_owned(),
                     origin: Box::new(origin),
                 });
             }
-            if let Some(plugins) = nodes.remove(PLUGINS) {
-                let key = KeyPath::Top.field(PLUGINS);
+            if let Some(plugins) = nodes.remove(PLUGINS_KEY) {
+                let key = KeyPath::Top.field(PLUGINS_KEY);
                 let expected = "a table with one section per plugin, such as \
                  `[plugins.rate_limit]` (plugins themselves are added in code)";
                 for (name, section) in table(plugins, &key, expected)? {
                     let section_key = key.field(&name);
                     table(section.clone(), &section_key, "a table with the plugin's settings")?;
-                    parts.insert(SectionId::Plugin(name.into()), section);
+                    by_section.insert(SectionId::Plugin(name.into()), section);
                 }
             }
             if !nodes.is_empty() {
-                parts.insert(SectionId::Service, node);
+                by_section.insert(SectionId::Service, node);
             }
         }
-        Ok(Self { layer, added: false, parts, written: Vec::new() })
+        Ok(Self { layer, from_added_plugin: false, by_section, serialized: Vec::new() })
     }
 }
 
@@ -242,7 +247,7 @@ fn table(
     key: &KeyPath<'_>,
     expected: &str,
 ) -> Result<BTreeMap<String, ConfigValue>, ConfigError> {
-    let value = shown(&node, false);
+    let value = describe_value(&node, false);
     match node.kind {
         ValueKind::Table(nodes) => Ok(nodes),
         _ => Err(ConfigError::Value {
