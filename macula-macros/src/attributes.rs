@@ -7,12 +7,12 @@ use syn::punctuated::Punctuated;
 use syn::{AttrStyle, Attribute, Meta, Path, Token, parse_quote};
 
 /// An attribute with the predicates of the `cfg_attr`s around it.
-pub(crate) struct Conditional {
+pub(crate) struct ConditionalAttribute {
     pub(crate) predicates: Vec<TokenStream>,
     pub(crate) meta: Meta,
 }
 
-impl Conditional {
+impl ConditionalAttribute {
     pub(crate) fn to_attribute(&self) -> Attribute {
         let Self { predicates, meta } = self;
         if predicates.is_empty() {
@@ -24,11 +24,11 @@ impl Conditional {
 }
 
 /// The attributes in a `cfg_attr`, or else the attribute itself.
-pub(crate) fn flatten(meta: &Meta) -> Vec<Conditional> {
+pub(crate) fn flatten(meta: &Meta) -> Vec<ConditionalAttribute> {
     let parts = meta.require_list().ok().filter(|list| list.path.is_ident("cfg_attr"));
     let Some((predicate, inner)) = parts.and_then(|list| list.parse_args_with(cfg_attr).ok())
     else {
-        return vec![Conditional { predicates: Vec::new(), meta: meta.clone() }];
+        return vec![ConditionalAttribute { predicates: Vec::new(), meta: meta.clone() }];
     };
     let mut flat = inner.iter().flat_map(flatten).collect::<Vec<_>>();
     flat.iter_mut().for_each(|attribute| attribute.predicates.insert(0, predicate.clone()));
@@ -43,7 +43,10 @@ fn cfg_attr(input: ParseStream<'_>) -> syn::Result<(TokenStream, Punctuated<Meta
     Ok((predicate, Punctuated::parse_terminated(input)?))
 }
 
-fn named<'a>(attrs: &'a [Attribute], name: &'a str) -> impl Iterator<Item = Conditional> + 'a {
+fn named<'a>(
+    attrs: &'a [Attribute],
+    name: &'a str,
+) -> impl Iterator<Item = ConditionalAttribute> + 'a {
     let all = attrs.iter().flat_map(|attr| flatten(&attr.meta));
     all.filter(move |it| it.meta.path().segments.last().is_some_and(|last| last.ident == name))
 }
@@ -64,8 +67,8 @@ pub(crate) fn allowed_lints<'a>(attrs: impl Iterator<Item = &'a [Attribute]>) ->
         let lints = lints
             .filter_map(|it| Some((it.predicates, it.meta.require_list().ok()?.tokens.clone())));
         for (predicates, lints) in lints.chain(deprecated) {
-            let allow =
-                Conditional { predicates, meta: parse_quote!(allow(#lints)) }.to_attribute();
+            let allow = ConditionalAttribute { predicates, meta: parse_quote!(allow(#lints)) }
+                .to_attribute();
             let text = allow.to_token_stream().to_string();
             if allowed.iter().all(|(known, _)| *known != text) {
                 allowed.push((text, allow));
@@ -90,7 +93,10 @@ pub(crate) fn is_doc_hidden(attribute: &Attribute) -> bool {
 }
 
 /// Removes each `api` attribute, and keeps other attributes in the same `cfg_attr`.
-pub(crate) fn remove_api(attrs: &mut Vec<Attribute>, krate: Option<&Path>) -> Vec<Conditional> {
+pub(crate) fn remove_api(
+    attrs: &mut Vec<Attribute>,
+    krate: Option<&Path>,
+) -> Vec<ConditionalAttribute> {
     let mut removed = Vec::new();
     for attr in std::mem::take(attrs) {
         let flat = flatten(&attr.meta).into_iter();
@@ -98,7 +104,7 @@ pub(crate) fn remove_api(attrs: &mut Vec<Attribute>, krate: Option<&Path>) -> Ve
         if apis.is_empty() {
             attrs.push(attr);
         } else {
-            attrs.extend(others.iter().map(Conditional::to_attribute));
+            attrs.extend(others.iter().map(ConditionalAttribute::to_attribute));
         }
         removed.extend(apis);
     }

@@ -17,10 +17,12 @@ pub(crate) struct CargoFeatures(Option<BTreeSet<String>>);
 
 impl CargoFeatures {
     /// The features of the crate that is being compiled.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn from_current_crate() -> Self {
         let read = || {
             let folder = std::env::var_os("CARGO_MANIFEST_DIR")?;
-            Self::declared(&std::fs::read_to_string(Path::new(&folder).join("Cargo.toml")).ok()?)
+            Self::parse_manifest(
+                &std::fs::read_to_string(Path::new(&folder).join("Cargo.toml")).ok()?,
+            )
         };
         Self(read())
     }
@@ -32,7 +34,7 @@ impl CargoFeatures {
     }
 
     /// Returns why `name` is not a valid role, or `None` if it is valid.
-    pub(crate) fn fault(&self, name: &str) -> Option<String> {
+    pub(crate) fn role_error(&self, name: &str) -> Option<String> {
         if !is_feature(name) {
             return Some(format!(
                 "invalid role `{name}`: a role is a Cargo feature, so its name may contain only \
@@ -56,17 +58,17 @@ impl CargoFeatures {
     }
 
     /// The features in a `Cargo.toml`, including optional dependencies that are features.
-    fn declared(manifest: &str) -> Option<BTreeSet<String>> {
+    fn parse_manifest(manifest: &str) -> Option<BTreeSet<String>> {
         let document = DeTable::parse(manifest).ok()?;
         let document = document.get_ref();
         let mut names = BTreeSet::new();
-        let mut hidden = BTreeSet::new();
+        let mut explicit_deps = BTreeSet::new();
         for (feature, enables) in entries(document, "features") {
             names.insert(feature.to_owned());
             let enables = enables.as_array().into_iter().flatten();
             let enables = enables.filter_map(|entry| entry.get_ref().as_str());
             // A dependency referenced with `dep:` has no implicit feature.
-            hidden
+            explicit_deps
                 .extend(enables.filter_map(|entry| entry.strip_prefix("dep:")).map(str::to_owned));
         }
         let targets = entries(document, "target").filter_map(|(_, target)| target.as_table());
@@ -77,7 +79,9 @@ impl CargoFeatures {
                     optional.and_then(|optional| optional.get_ref().as_bool()) == Some(true)
                 });
                 names.extend(
-                    optional.map(|(name, _)| name.to_owned()).filter(|name| !hidden.contains(name)),
+                    optional
+                        .map(|(name, _)| name.to_owned())
+                        .filter(|name| !explicit_deps.contains(name)),
                 );
             }
         }
@@ -89,8 +93,8 @@ fn entries<'a>(
     table: &'a DeTable<'a>,
     key: &'a str,
 ) -> impl Iterator<Item = (&'a str, &'a DeValue<'a>)> {
-    let of_key = table.iter().filter(move |(name, _)| name.get_ref() == key);
-    let table = of_key.filter_map(|(_, value)| value.get_ref().as_table());
+    let matching = table.iter().filter(move |(name, _)| name.get_ref() == key);
+    let table = matching.filter_map(|(_, value)| value.get_ref().as_table());
     table.flatten().map(|(name, value)| (name.get_ref().as_ref(), Spanned::get_ref(value)))
 }
 
@@ -120,34 +124,34 @@ mod tests {
     "#;
 
     fn features() -> CargoFeatures {
-        CargoFeatures(CargoFeatures::declared(MANIFEST))
+        CargoFeatures(CargoFeatures::parse_manifest(MANIFEST))
     }
 
     #[test]
     fn features_and_optional_dependencies_are_known() {
         let known: Vec<_> = features().0.unwrap().into_iter().collect();
         assert_eq!(known, ["db", "default", "http", "nix", "web-1"]);
-        assert!(CargoFeatures::declared("[package").is_none());
-        assert_eq!(features().fault("db"), None);
-        assert_eq!(CargoFeatures(None).fault("anything"), None);
+        assert!(CargoFeatures::parse_manifest("[package").is_none());
+        assert_eq!(features().role_error("db"), None);
+        assert_eq!(CargoFeatures(None).role_error("anything"), None);
         for features in [features(), CargoFeatures(None)] {
-            assert!(features.fault("default").unwrap().starts_with("invalid role `default`"));
+            assert!(features.role_error("default").unwrap().starts_with("invalid role `default`"));
         }
     }
 
     #[test]
     fn errors_suggest_a_fix() {
-        let fault = features().fault("dbb").unwrap();
+        let error = features().role_error("dbb").unwrap();
         assert!(
-            fault
+            error
                 .starts_with("unknown feature `dbb`, did you mean `db`? (features: `db`, `http`, ")
         );
-        assert!(fault.contains("add `dbb = []` under `[features]`"), "{fault}");
-        let none = CargoFeatures(CargoFeatures::declared("")).fault("db").unwrap();
+        assert!(error.contains("add `dbb = []` under `[features]`"), "{error}");
+        let none = CargoFeatures(CargoFeatures::parse_manifest("")).role_error("db").unwrap();
         assert!(none.starts_with("unknown feature `db` (features: none); "), "{none}");
         for name in ["a b", "", "-a", "a/b", "a@h"] {
             assert!(
-                CargoFeatures(None).fault(name).unwrap().contains("its name may contain only"),
+                CargoFeatures(None).role_error(name).unwrap().contains("its name may contain only"),
                 "{name}"
             );
         }
@@ -155,6 +159,6 @@ mod tests {
 
     #[test]
     fn this_crate_has_no_features() {
-        assert!(CargoFeatures::here().fault("db").is_some());
+        assert!(CargoFeatures::from_current_crate().role_error("db").is_some());
     }
 }

@@ -11,9 +11,9 @@ use syn::{
 use crate::model::ApiMethod;
 use crate::recover::CompileErrors;
 use crate::signature::arguments::Argument;
-use crate::signature::reply::Style;
+use crate::signature::reply::AsyncStyle;
 use crate::signature::walk::{bound, only_argument, result_arguments};
-use crate::syntax::{bare, is_context, parameters};
+use crate::syntax::{is_context, parameters, ungrouped};
 use crate::{attributes, keyed, syntax};
 
 const MAX_ARGS: usize = 8;
@@ -25,10 +25,10 @@ pub(crate) const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
 pub(crate) fn check_trait(item: &ItemTrait, errors: &mut CompileErrors) -> bool {
-    let before = errors.count();
+    let errors_before = errors.count();
     neither_unsafe_nor_auto(item, errors);
     futures_are_send(item, errors);
-    errors.count() == before
+    errors.count() == errors_before
 }
 
 /// Checks the rules of one `#[api]` method that do not concern its types. Returns `false` if it is
@@ -50,11 +50,11 @@ pub(crate) fn check_method(sig: &Signature, is_keyed: bool, errors: &mut Compile
 }
 
 fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut CompileErrors) {
-    if let Some(word) = item.unsafety {
-        errors.at(word, "a service trait cannot be `unsafe`, because any node may call it");
+    if let Some(keyword) = item.unsafety {
+        errors.at(keyword, "a service trait cannot be `unsafe`, because any node may call it");
     }
-    if let Some(word) = item.modifiers.auto_token {
-        errors.at(word, "a service trait cannot be an `auto` trait, because it has methods");
+    if let Some(keyword) = item.modifiers.auto_token {
+        errors.at(keyword, "a service trait cannot be an `auto` trait, because it has methods");
     }
 }
 
@@ -70,14 +70,14 @@ fn futures_are_send(item: &ItemTrait, errors: &mut CompileErrors) {
 }
 
 /// Checks that there is at least one `#[api]` method, and that their indices fit in a `u16`.
-pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut CompileErrors) {
-    if marked == 0 {
+pub(crate) fn has_api_methods(item: &ItemTrait, api_count: usize, errors: &mut CompileErrors) {
+    if api_count == 0 {
         errors.at(
             &item.ident,
             format!("service trait `{}` must have at least one `#[api]` method", item.ident),
         );
     }
-    if marked > usize::from(u16::MAX) {
+    if api_count > usize::from(u16::MAX) {
         errors.at(
             &item.ident,
             format!("a service cannot have more than {} `#[api]` methods", u16::MAX),
@@ -123,11 +123,11 @@ pub(crate) fn distinct_wire_name(
     errors: &mut CompileErrors,
 ) -> bool {
     let duplicate = others.iter().find(|other| other.wire_name == method.wire_name);
-    let taken =
+    let is_duplicate =
         duplicate.is_some_and(|duplicate| duplicate.cfgs.is_empty() || method.cfgs.is_empty());
-    if taken {
+    if is_duplicate {
         errors.at(
-            &method.named_by,
+            &method.wire_name_tokens,
             format!(
                 "the wire name `{0}` is used by more than one method; give one of them a \
                  different name, such as `#[api(name = \"{0}_2\")]`",
@@ -135,15 +135,15 @@ pub(crate) fn distinct_wire_name(
             ),
         );
     }
-    !taken
+    !is_duplicate
 }
 
 fn no_qualifiers(sig: &Signature, errors: &mut CompileErrors) {
-    if let Some(word) = sig.constness {
-        errors.at(word, "an `#[api]` method cannot be `const`");
+    if let Some(keyword) = sig.constness {
+        errors.at(keyword, "an `#[api]` method cannot be `const`");
     }
-    if let Safety::Unsafe(word) = sig.safety {
-        errors.at(word, "an `#[api]` method cannot be `unsafe`, because any node may call it");
+    if let Safety::Unsafe(keyword) = sig.safety {
+        errors.at(keyword, "an `#[api]` method cannot be `unsafe`, because any node may call it");
     }
     if let Some(abi) = &sig.abi {
         errors.at(abi, "an `#[api]` method cannot be `extern`");
@@ -160,12 +160,12 @@ fn is_generic(sig: &Signature, errors: &mut CompileErrors) -> bool {
         GenericParam::Type(param) => Some((&param.ident, "a concrete type")),
         GenericParam::Const(param) => Some((&param.ident, "a constant")),
     });
-    if let Some((name, instead)) = generic {
+    if let Some((name, replacement)) = generic {
         errors.at(
             name,
             format!(
                 "an `#[api]` method cannot be generic, because the server is compiled without its \
-                 callers; replace `{name}` with {instead}, or remove `#[api]` to keep the method local"
+                 callers; replace `{name}` with {replacement}, or remove `#[api]` to keep the method local"
             ),
         );
     }
@@ -194,21 +194,21 @@ pub(crate) fn takes_shared_ref(sig: &Signature) -> bool {
 }
 
 fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
-    const WHY: &str = "calls run concurrently, so an `#[api]` method must take `&self`";
+    const RULE: &str = "calls run concurrently, so an `#[api]` method must take `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
             ReceiverKind::Reference(_, _, None) => {}
             ReceiverKind::Reference(_, _, Some(_)) => {
                 const ADVICE: &str = "put mutable state behind a `Mutex`, or use `#[service(keyed)]` \
                  for one actor per key, which handles one call at a time";
-                errors.at(receiver, format!("{WHY}; {ADVICE}"));
+                errors.at(receiver, format!("{RULE}; {ADVICE}"));
             }
             _ if takes_arc(sig) => {}
-            _ => errors.at(receiver, WHY),
+            _ => errors.at(receiver, RULE),
         },
         _ => errors.at(
             &sig.ident,
-            format!("{WHY} as its first parameter; write `{}(&self, ..)`", sig.ident),
+            format!("{RULE} as its first parameter; write `{}(&self, ..)`", sig.ident),
         ),
     }
 }
@@ -225,18 +225,18 @@ fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
         match pat {
             None => {}
             Some(Pat::Ident(pat)) => {
-                if let Some(word) = pat.by_ref {
+                if let Some(keyword) = pat.by_ref {
                     errors.at(
-                        word,
+                        keyword,
                         format!(
                             "`ref` is not allowed on `#[api]` parameters; write `{}`",
                             pat.ident
                         ),
                     );
                 }
-                if let Some((at, sub)) = &pat.subpat {
+                if let Some((at_token, sub)) = &pat.subpat {
                     errors.at(
-                        quote!(#at #sub),
+                        quote!(#at_token #sub),
                         "patterns are not allowed in `#[api]` parameters; use a plain name",
                     );
                 }
@@ -257,19 +257,19 @@ fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
 }
 
 fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
-    for (place, ty) in parameters(sig).map(|typed| &*typed.ty).enumerate() {
-        let Type::Reference(reference) = bare(ty) else { continue };
+    for (index, ty) in parameters(sig).map(|typed| &*typed.ty).enumerate() {
+        let Type::Reference(reference) = ungrouped(ty) else { continue };
         if !is_context(ty) {
             continue;
         }
-        if place > 0 {
+        if index > 0 {
             errors.at(
                 ty,
                 "nebula's `&Context` must be the first parameter after `&self`; if this is a \
                  different type, refer to it through a type alias",
             );
-        } else if let Some(word) = reference.mutability {
-            errors.at(word, "the context must be a shared reference; write `&Context`");
+        } else if let Some(keyword) = reference.mutability {
+            errors.at(keyword, "the context must be a shared reference; write `&Context`");
         } else if let Some(lifetime) = reference.lifetime.as_ref().filter(|it| it.ident == "static")
         {
             errors.at(lifetime, "the context lives only as long as the call; write `&Context`");
@@ -304,7 +304,7 @@ pub(crate) const IDLE_NEEDS_STREAM: &str =
     "`idle` requires a method that takes or returns a stream; use `timeout` instead";
 
 /// Checks that only streaming methods have an idle timeout, as far as the syntax reveals.
-pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
+pub(crate) fn idle_requires_stream(method: &ApiMethod, errors: &mut CompileErrors) {
     let has_no_stream = method.input().is_none() && method.reply.is_stream() == Some(false);
     if method.options.idle_ms.is_some() && has_no_stream {
         errors.at(&method.ident, IDLE_NEEDS_STREAM);
@@ -315,12 +315,12 @@ pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
 pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
     let name = &method.ident;
     let reply = &method.reply;
-    let spelling = syntax::readable(&reply.spelling);
+    let canonical = syntax::readable(&reply.canonical);
     if reply.copy.is_some() {
         errors.with_cause(
             "transparent: borrowed reply",
             &reply.declared,
-            format!("a `transparent` method cannot return borrowed data; return `{spelling}`"),
+            format!("a `transparent` method cannot return borrowed data; return `{canonical}`"),
         );
     } else if reply.is_plain() {
         errors.with_cause(
@@ -328,10 +328,10 @@ pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
             &reply.declared,
             format!(
                 "a `transparent` method must return a `Result`, because a call can fail in \
-                 transport; write `nebula::Result<{spelling}>`, or remove `transparent`"
+                 transport; write `nebula::Result<{canonical}>`, or remove `transparent`"
             ),
         );
-    } else if reply.style == Style::Stream && result_arguments(&reply.declared).is_some() {
+    } else if reply.style == AsyncStyle::Stream && result_arguments(&reply.declared).is_some() {
         errors.with_cause(
             "transparent: not async",
             name,

@@ -7,14 +7,14 @@ use syn::ext::IdentExt as _;
 use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 
 use crate::options::{AttrOption, name_error, options};
-use crate::recover::{self, CompileErrors, at};
+use crate::recover::{self, CompileErrors, generated_span};
 use crate::syntax;
-use crate::syntax::kind_of;
+use crate::syntax::generic_kind;
 
 const OPTIONS: &str = "key, keep_last, idempotent, deny_dropped_fields, name, version, crate";
 /// The maximum length of an event name. Lower than for services, because nebula derives longer
 /// names from it.
-const NAME_BYTES: usize = 100;
+const MAX_NAME_BYTES: usize = 100;
 
 /// The options of `#[event(..)]`.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
         }
         Ok(other) => {
             errors.at_span(
-                recover::start(&other),
+                recover::first_token_span(&other),
                 "`#[event]` can only be applied to a struct or an enum",
             );
             None
@@ -97,7 +97,7 @@ fn implement(
             impl #krate::pubsub::KeyedEvent for #ident where for<'a> Self: #krate::pubsub::Event {}
         }
     });
-    let (key, of_self, key_field) = match args.key.and_then(|option| key(&option, input, errors)) {
+    let (key, key_expr, key_field) = match args.key.and_then(|option| key(&option, input, errors)) {
         Some((member, ty)) => {
             let field = text(&member);
             (quote!(#ty), quote!(self.#member), Some(quote!(.key(#field))))
@@ -105,18 +105,19 @@ fn implement(
         None => (quote!(#krate::pubsub::NoKey), quote!(#krate::pubsub::NoKey), None),
     };
     if let Some(first) = input.generics.params.first() {
-        let what = kind_of(first);
+        let kind = generic_kind(first);
         errors.at(
             &input.generics.params,
             format!(
-                "an event cannot have {what} parameters, because its type is the topic; define \
+                "an event cannot have {kind} parameters, because its type is the topic; define \
                  one type per topic"
             ),
         );
         return None;
     }
     // Uses the type name's span, so that a missing `Serialize` or `Deserialize` is reported there.
-    let header = quote_spanned!(at(ident.span())=> impl #krate::pubsub::Event for #ident);
+    let header =
+        quote_spanned!(generated_span(ident.span())=> impl #krate::pubsub::Event for #ident);
     Some(quote! {
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
         #[allow(deprecated, unused_qualifications)]
@@ -127,7 +128,7 @@ fn implement(
                     #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent #deny;
                 type Key = #key;
                 fn key(&self) -> &#key {
-                    &#of_self
+                    &#key_expr
                 }
                 #krate::__private::event_schema!();
             }
@@ -138,8 +139,8 @@ fn implement(
 
 /// The wire name: the `name` option, or else the type's name.
 fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
-    let name = syntax::on_wire(option, ident);
-    let fault = name_error(&name, NAME_BYTES).or_else(|| {
+    let name = syntax::wire_name(option, ident);
+    let error = name_error(&name, MAX_NAME_BYTES).or_else(|| {
         if name.contains('@') {
             Some(
                 "an event name must not contain `@`, which separates the event from a group"
@@ -151,9 +152,9 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> S
             None
         }
     });
-    match (fault, option) {
-        (Some(fault), Some(text)) => errors.at(text, fault),
-        (Some(fault), None) => errors.at(ident, format!("{fault}; add `#[event(name = \"..\")]`")),
+    match (error, option) {
+        (Some(error), Some(text)) => errors.at(text, error),
+        (Some(error), None) => errors.at(ident, format!("{error}; add `#[event(name = \"..\")]`")),
         (None, _) => {}
     }
     name
@@ -176,7 +177,7 @@ fn key<'i>(
     let member = option.field(errors)?;
     let found = data.fields.members().zip(&data.fields).find(|(known, _)| *known == member);
     if found.is_none() {
-        errors.at(&member, no_field(&input.ident, &member, &data.fields));
+        errors.at(&member, unknown_field_message(&input.ident, &member, &data.fields));
     }
     found.map(|(_, field)| (member, &field.ty))
 }
@@ -188,7 +189,7 @@ fn text(member: &Member) -> String {
     }
 }
 
-fn no_field(ident: &Ident, member: &Member, fields: &Fields) -> String {
+fn unknown_field_message(ident: &Ident, member: &Member, fields: &Fields) -> String {
     if fields.is_empty() {
         return format!("`{ident}` has no fields; remove `key`");
     }

@@ -49,7 +49,8 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
             guide.extend(quote!(pub mod #name { #content }));
         }
     }
-    for (old, new) in fs::read_to_string(root.join(SITE_CONFIG))?.lines().filter_map(renaming) {
+    for (old, new) in fs::read_to_string(root.join(SITE_CONFIG))?.lines().filter_map(renamed_module)
+    {
         let old = format_ident!("{old}");
         let text = format!("Moved to [`{new}`](crate::guide::{new}).");
         guide.extend(quote!(#[doc = #text] pub mod #old {}));
@@ -58,7 +59,7 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
 }
 
 /// The old and the new name of a module, if the line redirects a page to one with another name.
-fn renaming(line: &str) -> Option<(String, String)> {
+fn renamed_module(line: &str) -> Option<(String, String)> {
     let (old, new) = line.strip_prefix("\"/")?.split_once(".html\" = \"")?;
     let old = format!("docs/{old}.md");
     let new = resolve(&old, &format!("{}.md", new.split_once(".html")?.0));
@@ -75,10 +76,10 @@ fn module_name(file: &str) -> Option<String> {
 /// Converts a page for rustdoc: its title becomes the summary, and its links become intra-doc
 /// links. A link to a file that has no module becomes the plain file name.
 fn for_rustdoc(page: &str, text: &str) -> String {
-    let mut done = String::new();
+    let mut output = String::new();
     for (index, part) in text.trim_start_matches("# ").split("```").enumerate() {
         if index % 2 == 1 {
-            done += &format!("```{part}```");
+            output += &format!("```{part}```");
             continue;
         }
         let mut rest = part;
@@ -87,7 +88,7 @@ fn for_rustdoc(page: &str, text: &str) -> String {
         {
             let (path, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
             let file = resolve(page, path);
-            done += &if path.is_empty() || path.contains(':') {
+            output += &if path.is_empty() || path.contains(':') {
                 format!("{before}]({target})")
             } else if file == INDEX {
                 format!("{before}](crate::guide{anchor})")
@@ -98,9 +99,9 @@ fn for_rustdoc(page: &str, text: &str) -> String {
             };
             rest = after;
         }
-        done += rest;
+        output += rest;
     }
-    done
+    output
 }
 
 /// Resolves a path relative to `page` into a path from the repository root.
@@ -123,7 +124,9 @@ fn without_open_bracket(text: &str) -> String {
         depth += i32::from(c == ']') - i32::from(c == '[');
         depth == 0
     });
-    open.map_or(text.to_owned(), |at| [text[..at].trim_end_matches('!'), &text[at + 1..]].concat())
+    open.map_or(text.to_owned(), |index| {
+        [text[..index].trim_end_matches('!'), &text[index + 1..]].concat()
+    })
 }
 
 #[cfg(test)]
@@ -155,9 +158,10 @@ mod tests {
 
     #[test]
     fn renamed_page_keeps_its_old_module() {
-        let renamed = renaming(r#""/guide/command-line.html" = "../reference/cli.html#usage""#);
+        let renamed =
+            renamed_module(r#""/guide/command-line.html" = "../reference/cli.html#usage""#);
         assert_eq!(renamed, Some(("command_line".into(), "cli".into())));
-        assert_eq!(renaming(r#""/guide/jobs.html" = "../features/jobs.html""#), None);
+        assert_eq!(renamed_module(r#""/guide/jobs.html" = "../features/jobs.html""#), None);
     }
 
     #[test]

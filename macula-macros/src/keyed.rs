@@ -7,9 +7,9 @@ use syn::{FnArg, ItemTrait, ReceiverKind, Signature, TraitItem};
 use crate::model::{ApiMethod, CallSettings, ServiceArgs, ServiceTrait};
 use crate::recover::CompileErrors;
 
-/// Checks that no option or name conflicts with `keyed`, whose token is `word`.
+/// Checks that no option or name conflicts with `keyed`, whose token is `keyword`.
 pub(crate) fn check(
-    word: &Ident,
+    keyword: &Ident,
     args: &ServiceArgs,
     item: &ItemTrait,
     methods: &[ApiMethod],
@@ -17,7 +17,7 @@ pub(crate) fn check(
 ) {
     if args.singleton {
         errors.at(
-            word,
+            keyword,
             "`keyed` cannot be combined with `singleton`, because a keyed service runs on many \
              nodes; remove `singleton`, and call `.exclusive()` on the service to allow only \
              one actor per key at a time",
@@ -25,12 +25,12 @@ pub(crate) fn check(
     }
     if args.transparent {
         errors.at(
-            word,
+            keyword,
             "`keyed` cannot be combined with `transparent`, because the client needs a \
          key and so cannot implement the trait; remove `transparent`",
         );
     }
-    no_routing_options(word, &args.calls, errors);
+    no_routing_options(keyword, &args.calls, errors);
     for method in methods {
         no_routing_options(&method.ident, &method.options.calls, errors);
     }
@@ -41,7 +41,7 @@ pub(crate) fn check(
              method, and add `#[api(name = \"key\")]` to keep its wire name if needed",
         );
     }
-    if let Some(name) = own_on_leave(item) {
+    if let Some(name) = declared_on_leave(item) {
         errors.at(
             name,
             "`on_leave` is already defined for a `keyed` service; remove it here, and write \
@@ -50,33 +50,34 @@ pub(crate) fn check(
     }
 }
 
-fn no_routing_options(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors) {
+fn no_routing_options(ident: &Ident, calls: &CallSettings, errors: &mut CompileErrors) {
     let options = [
         ("on", calls.on.is_some()),
         ("policy", calls.policy.is_some()),
         ("stragglers", calls.stragglers.is_some()),
     ];
     for (option, _) in options.iter().filter(|(_, is_set)| *is_set) {
-        errors.at(at, format!("a `keyed` service routes each call by its key; remove `{option}`"));
+        errors
+            .at(ident, format!("a `keyed` service routes each call by its key; remove `{option}`"));
     }
 }
 
 pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
-    const WHY: &str =
+    const RULE: &str =
         "the actor outlives the call, so an `#[api]` method must take `&mut self` or `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
             ReceiverKind::Reference(..) => {}
-            _ => errors.at(receiver, WHY),
+            _ => errors.at(receiver, RULE),
         },
         _ => errors.at(
             &sig.ident,
-            format!("{WHY} as its first parameter; write `{}(&mut self, ..)`", sig.ident),
+            format!("{RULE} as its first parameter; write `{}(&mut self, ..)`", sig.ident),
         ),
     }
 }
 
-fn own_on_leave(item: &ItemTrait) -> Option<&Ident> {
+fn declared_on_leave(item: &ItemTrait) -> Option<&Ident> {
     item.items.iter().find_map(|member| match member {
         TraitItem::Fn(function) if function.sig.ident == "on_leave" => Some(&function.sig.ident),
         _ => None,
@@ -84,7 +85,7 @@ fn own_on_leave(item: &ItemTrait) -> Option<&Ident> {
 }
 
 pub(crate) fn declares_on_leave(item: &ItemTrait) -> bool {
-    own_on_leave(item).is_some()
+    declared_on_leave(item).is_some()
 }
 
 /// Generates the `on_leave` method that is added to the trait.
@@ -131,8 +132,8 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
     let client = &service.client;
     let contract = service.bound();
     let vis = service.visibility();
-    let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
-    let named = free("named").then(|| {
+    let is_unused = |name: &str| service.methods.iter().all(|method| method.ident != name);
+    let named = is_unused("named").then(|| {
         quote! {
             /// Returns a client for the service instance that was started under this name.
             ///
@@ -147,7 +148,7 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
             }
         }
     });
-    let key = free("key").then(|| {
+    let key = is_unused("key").then(|| {
         quote! {
             /// Returns a client for the actor with this key. The key must have 1 to 256 bytes as a string;
             /// otherwise each call fails before it is sent.

@@ -8,16 +8,16 @@ use syn::spanned::Spanned as _;
 use syn::{Attribute, ItemTrait, LitStr, Path, Signature, Type};
 
 use crate::options::{AttrOption, options, version_error};
-use crate::recover::{CompileErrors, at, moved_to};
+use crate::recover::{CompileErrors, generated_span, respan};
 use crate::signature::arguments::Argument;
-use crate::signature::concrete::{Binding, Concrete};
+use crate::signature::concrete::{Binding, ConcreteTypes};
 use crate::signature::reply::Reply;
 
 /// One annotated trait.
 pub(crate) struct ServiceTrait {
     /// The trait with `#[api]` attributes stripped, and its members in the original order.
     pub(crate) item: ItemTrait,
-    pub(crate) concrete: Concrete,
+    pub(crate) concrete: ConcreteTypes,
     /// The attribute `#[async_trait]`, if it is below `#[service]`.
     pub(crate) async_trait: Option<Attribute>,
     /// The valid `#[api]` methods.
@@ -33,13 +33,13 @@ pub(crate) struct ServiceTrait {
     /// The distinct paths used for the `#[api]` attribute in the source.
     pub(crate) api_paths: Vec<Path>,
     /// Whether client and dispatch can be generated.
-    pub(crate) usable: bool,
+    pub(crate) can_generate: bool,
 }
 
 impl ServiceTrait {
     /// The visibility of the trait, marked as generated.
     pub(crate) fn visibility(&self) -> TokenStream {
-        moved_to(self.client.span(), &self.item.vis)
+        respan(self.client.span(), &self.item.vis)
     }
 
     /// The trait as a path: `Store<u64>`.
@@ -68,7 +68,7 @@ pub(crate) struct ApiMethod {
     pub(crate) marker: Ident,
     pub(crate) wire_name: String,
     /// The tokens that set the wire name, for errors about it.
-    pub(crate) named_by: TokenStream,
+    pub(crate) wire_name_tokens: TokenStream,
     /// The method's position among all `#[api]` methods in the source, independent of `#[cfg]`.
     pub(crate) index: u16,
     /// `#[cfg(..)]`: copied to everything that is generated for the method.
@@ -96,14 +96,18 @@ impl ApiMethod {
 
     /// The alias of the method's `ReplyForm`, or `None` for a plain reply.
     pub(crate) fn form(&self) -> Option<TokenStream> {
-        let alias = format_ident!("__Form{}", self.index, span = at(self.reply.declared.span()));
+        let alias = format_ident!(
+            "__Form{}",
+            self.index,
+            span = generated_span(self.reply.declared.span())
+        );
         (!self.reply.is_plain()).then(|| quote!(#alias))
     }
 }
 
-const SERVICE: &str = "global, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
+const SERVICE_OPTIONS: &str = "global, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
                        queue, stragglers, wait_for_provider, no_wait, deny_dropped_fields, transparent, client, types, crate";
-const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
+const API_OPTIONS: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, name, version";
 
 /// The options of `#[service(..)]`.
@@ -174,7 +178,12 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
             "types" => args.types = option.bindings(errors).unwrap_or_default(),
             "crate" => args.krate = option.path(errors),
             _ if args.calls.take(&option, errors) => {}
-            _ => option.unknown("`#[service]`", SERVICE, &[(API, "in `#[api(..)]`")], errors),
+            _ => option.unknown(
+                "`#[service]`",
+                SERVICE_OPTIONS,
+                &[(API_OPTIONS, "in `#[api(..)]`")],
+                errors,
+            ),
         }
     }
     args
@@ -191,7 +200,12 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.number(errors),
             _ if args.calls.take(&option, errors) => {}
-            _ => option.unknown("`#[api]`", API, &[(SERVICE, "in `#[service(..)]`")], errors),
+            _ => option.unknown(
+                "`#[api]`",
+                API_OPTIONS,
+                &[(SERVICE_OPTIONS, "in `#[service(..)]`")],
+                errors,
+            ),
         }
     }
     args
@@ -287,7 +301,7 @@ mod tests {
 
     #[test]
     fn errors_suggest_a_fix() {
-        for (tokens, says) in [
+        for (tokens, expected) in [
             (quote!(bogus), "unknown option `bogus` for `#[api]`; expected one of: idempotent"),
             (quote!(global), "belongs in `#[service(..)]`"),
             (quote!(timeout), "write `timeout = \\\"2s\\\"`"),
@@ -323,13 +337,13 @@ mod tests {
             (quote!(idempotent spawn), "expected `,`"),
         ] {
             let fault = api_fault(tokens);
-            assert!(fault.contains(says), "{says:?} is not in {fault}");
+            assert!(fault.contains(expected), "{expected:?} is not in {fault}");
         }
     }
 
     #[test]
     fn versions_have_three_numbers() {
-        for (version, fine) in [
+        for (version, is_valid) in [
             ("1.2.0", true),
             ("0.1.0+build.7", true),
             ("1.2", false),
@@ -338,7 +352,11 @@ mod tests {
         ] {
             let mut errors = CompileErrors::default();
             let args = service(quote!(version = #version), &mut errors);
-            assert_eq!((args.version.is_some(), errors.count() == 0), (fine, fine), "{version}");
+            assert_eq!(
+                (args.version.is_some(), errors.count() == 0),
+                (is_valid, is_valid),
+                "{version}"
+            );
         }
     }
 }

@@ -18,42 +18,43 @@ use crate::cargo_features::CargoFeatures;
 use crate::recover::CompileErrors;
 use crate::selector::{self, SpannedSelector};
 
-const FORM: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and \
+const USAGE: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and \
                     `on_nodes!(if &db { .. } else { .. })` in a function body";
 
 /// `on_nodes!(tokens)`.
 pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
-    expand_for(tokens, &CargoFeatures::here())
+    expand_for(tokens, &CargoFeatures::from_current_crate())
 }
 
 fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
     let mut errors = CompileErrors::default();
-    let mut choice = RoleChoice::default();
-    if let Err(error) = choice.read(&mut selector::flat(tokens).into_iter().peekable()) {
+    let mut branches = RoleBranches::default();
+    if let Err(error) = branches.read(&mut selector::flatten_groups(tokens).into_iter().peekable())
+    {
         errors.push(error);
     }
-    let roles = choice.arms.iter().flat_map(|arm| &arm.selector);
+    let roles = branches.arms.iter().flat_map(|arm| &arm.selector);
     for role in roles.flat_map(|selector| &selector.names) {
-        if let Some(fault) = fault(role.text(), features) {
-            errors.push(role.error(fault));
+        if let Some(message) = role_error(role.text(), features) {
+            errors.push(role.error(message));
         }
     }
-    if choice.body { choice.body(errors) } else { choice.items(errors) }
+    if branches.body { branches.body(errors) } else { branches.items(errors) }
 }
 
-fn fault(role: &str, features: &CargoFeatures) -> Option<String> {
+fn role_error(role: &str, features: &CargoFeatures) -> Option<String> {
     match role.split_once('@') {
         Some((short, _)) => Some(format!(
             "a role cannot be a full node name, because a build is not specific to one \
              machine; write `@{short}`, which refers to the feature of that name"
         )),
-        None => features.fault(role),
+        None => features.role_error(role),
     }
 }
 
 /// The branches of `on_nodes!`.
 #[derive(Default)]
-struct RoleChoice {
+struct RoleBranches {
     /// Whether the macro is used in a function body.
     body: bool,
     /// In source order: a build contains the first branch that matches.
@@ -67,36 +68,36 @@ struct RoleBranch {
     braces: Group,
 }
 
-impl RoleChoice {
+impl RoleBranches {
     /// Reads the branches up to the first error.
     fn read(
         &mut self,
         tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>,
     ) -> syn::Result<()> {
-        let is = |word: &'static str| {
+        let is_keyword = |word: &'static str| {
             move |token: &TokenTree| match token {
                 TokenTree::Ident(ident) => ident == word,
                 _ => false,
             }
         };
-        self.body = tokens.next_if(is("if")).is_some();
+        self.body = tokens.next_if(is_keyword("if")).is_some();
         loop {
             self.arms.push(arm(tokens)?);
             let Some(word) = tokens.next() else { return Ok(()) };
-            if !is("else")(&word) {
+            if !is_keyword("else")(&word) {
                 return Err(Error::new(
                     word.span(),
-                    format!("expected `else` or end of input; {FORM}"),
+                    format!("expected `else` or end of input; {USAGE}"),
                 ));
             }
-            if tokens.next_if(is("if")).is_some() {
+            if tokens.next_if(is_keyword("if")).is_some() {
                 continue;
             }
             let braces = match tokens.next() {
                 Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Brace => group,
                 other => {
-                    let at = other.map_or(word.span(), |token| token.span());
-                    return Err(Error::new(at, "expected `{ .. }` or `if` after `else`"));
+                    let span = other.map_or(word.span(), |token| token.span());
+                    return Err(Error::new(span, "expected `{ .. }` or `if` after `else`"));
                 }
             };
             self.arms.push(RoleBranch { selector: None, braces });
@@ -111,18 +112,19 @@ impl RoleChoice {
 
     /// Returns the `cfg` predicate of each branch.
     fn predicates(&self) -> Vec<TokenStream> {
-        let mut before = Vec::new();
+        let mut earlier = Vec::new();
         let mut predicates = Vec::new();
         for arm in &self.arms {
-            let mut needs: Vec<_> = before.iter().map(|before| quote!(not(#before))).collect();
+            let mut conditions: Vec<_> =
+                earlier.iter().map(|earlier| quote!(not(#earlier))).collect();
             if let Some(selector) = &arm.selector {
-                let own = selector.predicate();
-                needs.push(own.clone());
-                before.push(own);
+                let predicate = selector.predicate();
+                conditions.push(predicate.clone());
+                earlier.push(predicate);
             }
-            predicates.push(match needs.as_slice() {
+            predicates.push(match conditions.as_slice() {
                 [one] => one.clone(),
-                _ => quote!(all(#(#needs),*)),
+                _ => quote!(all(#(#conditions),*)),
             });
         }
         predicates
@@ -135,11 +137,11 @@ impl RoleChoice {
                 self.arms.first().map(|RoleBranch { braces, .. }| quote!(#[cfg(all())] #braces));
             return quote!({ #errors #first });
         }
-        let whole = self.arms.last().is_some_and(|last| last.selector.is_none());
+        let has_else = self.arms.last().is_some_and(|last| last.selector.is_none());
         let predicates = self.predicates();
         let arms =
             self.arms.iter().zip(predicates).map(|(RoleBranch { braces, .. }, predicate)| {
-                if whole {
+                if has_else {
                     quote!(#[cfg(#predicate)] #braces)
                 } else {
                     // Like `if` without `else`: the value must be `()`.
@@ -157,8 +159,8 @@ impl RoleChoice {
                 Ok(items) => arms.push(items),
                 Err(error) => {
                     arms.push(Vec::new());
-                    let fault = format!("expected an item ({error}); {FORM}");
-                    errors.at_span(error.span(), fault);
+                    let message = format!("expected an item ({error}); {USAGE}");
+                    errors.at_span(error.span(), message);
                 }
             }
         }
@@ -168,32 +170,32 @@ impl RoleChoice {
             let errors = errors.into_tokens();
             return quote!(#(#first)* #errors);
         }
-        let marked = arms.into_iter().zip(self.predicates()).flat_map(|(items, predicate)| {
+        let gated = arms.into_iter().zip(self.predicates()).flat_map(|(items, predicate)| {
             items.into_iter().map(move |item| quote!(#[cfg(#predicate)] #item))
         });
-        marked.collect()
+        gated.collect()
     }
 }
 
 fn arm(
     tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>,
 ) -> syn::Result<RoleBranch> {
-    let mut written = Vec::new();
+    let mut selector_tokens = Vec::new();
     for token in tokens.by_ref() {
         match token {
             TokenTree::Group(braces) if braces.delimiter() == Delimiter::Brace => {
-                if written.is_empty() {
-                    let fault = format!("expected a selector before `{{`; {FORM}");
-                    return Err(Error::new(braces.span_open(), fault));
+                if selector_tokens.is_empty() {
+                    let message = format!("expected a selector before `{{`; {USAGE}");
+                    return Err(Error::new(braces.span_open(), message));
                 }
-                let selector = Some(selector::from_tokens(written.into_iter().collect())?);
+                let selector = Some(selector::from_tokens(selector_tokens.into_iter().collect())?);
                 return Ok(RoleBranch { selector, braces });
             }
-            other => written.push(other),
+            other => selector_tokens.push(other),
         }
     }
-    let last = written.last().map_or_else(Span::call_site, TokenTree::span);
-    Err(Error::new(last, format!("expected `{{ .. }}` after the selector; {FORM}")))
+    let last = selector_tokens.last().map_or_else(Span::call_site, TokenTree::span);
+    Err(Error::new(last, format!("expected `{{ .. }}` after the selector; {USAGE}")))
 }
 
 /// Parses a braced list of items, as found in a module or an `impl` block.

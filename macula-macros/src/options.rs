@@ -21,12 +21,12 @@ const POLICIES: [(&str, &str); 5] = [
     ("least_loaded", "LeastLoaded"),
     ("closest", "Closest"),
 ];
-const STICKY: &str = "`sticky` cannot be set in an attribute, because it needs a per-call key; write \
+const STICKY_ERROR: &str = "`sticky` cannot be set in an attribute, because it needs a per-call key; write \
                       `.policy(Policy::sticky(key))` on the call";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The maximum number of deadline extensions per call; the same as in `macula::rpc`.
 const MAX_EXTENSIONS: u32 = 1000;
-const NAME_BYTES: usize = 128;
+const MAX_NAME_BYTES: usize = 128;
 
 /// One option: a name, or a name and a value.
 pub(crate) struct AttrOption {
@@ -115,20 +115,23 @@ impl AttrOption {
         errors: &mut CompileErrors,
     ) -> Option<T> {
         let Some(Lit::Str(text)) = self.literal() else {
-            self.lacks(&format!("a string literal; write `{} = \"{example}\"`", self.name), errors);
+            self.report_expected(
+                &format!("a string literal; write `{} = \"{example}\"`", self.name),
+                errors,
+            );
             return None;
         };
-        parse(text).map_err(|fault| errors.at(text, fault)).ok()
+        parse(text).map_err(|error| errors.at(text, error)).ok()
     }
 
-    /// The value of `name = "text"`, unless `fault` rejects it.
+    /// The value of `name = "text"`, unless `validate` rejects it.
     pub(crate) fn text(
         &self,
         example: &str,
-        fault: fn(&str) -> Option<String>,
+        validate: fn(&str) -> Option<String>,
         errors: &mut CompileErrors,
     ) -> Option<LitStr> {
-        self.parsed(example, |text| fault(&text.value()).map_or(Ok(text.clone()), Err), errors)
+        self.parsed(example, |text| validate(&text.value()).map_or(Ok(text.clone()), Err), errors)
     }
 
     /// The value of `name = 2`, unless `rule` rejects it with an error message.
@@ -138,7 +141,10 @@ impl AttrOption {
         errors: &mut CompileErrors,
     ) -> Option<u32> {
         let Some(Lit::Int(number)) = self.literal() else {
-            self.lacks(&format!("an unsigned integer; write `{} = 2`", self.name), errors);
+            self.report_expected(
+                &format!("an unsigned integer; write `{} = 2`", self.name),
+                errors,
+            );
             return None;
         };
         let value = number.base10_parse().map_err(|_| format!("must be at most {}", u32::MAX));
@@ -146,7 +152,7 @@ impl AttrOption {
         value.map_err(|rule| errors.at(number, format!("`{}` {rule}", self.name))).ok()
     }
 
-    pub(crate) fn lacks(&self, what: &str, errors: &mut CompileErrors) {
+    pub(crate) fn report_expected(&self, what: &str, errors: &mut CompileErrors) {
         let message = format!("`{}` expects {what}", self.name);
         match &self.value {
             Some(value) => errors.at(value, message),
@@ -175,27 +181,28 @@ impl AttrOption {
     }
 
     pub(crate) fn wire_name(&self, errors: &mut CompileErrors) -> Option<LitStr> {
-        self.text("users", |name| name_error(name, NAME_BYTES), errors)
+        self.text("users", |name| name_error(name, MAX_NAME_BYTES), errors)
     }
 
     /// The field that the value names: `room`, or `0` for a tuple field.
     pub(crate) fn field(&self, errors: &mut CompileErrors) -> Option<Member> {
         let field = syn::parse2(self.value.to_token_stream()).ok();
         if field.is_none() {
-            self.lacks(&format!("a field name; write `{} = room`", self.name), errors);
+            self.report_expected(&format!("a field name; write `{} = room`", self.name), errors);
         }
         field
     }
 
     pub(crate) fn selector(&self, errors: &mut CompileErrors) -> Option<LitStr> {
-        let fault = |text: &str| macula_selector::parse(text).err().map(|error| error.to_string());
-        self.text("&db !@backup", fault, errors)
+        let validate =
+            |text: &str| macula_selector::parse(text).err().map(|error| error.to_string());
+        self.text("&db !@backup", validate, errors)
     }
 
     pub(crate) fn path(&self, errors: &mut CompileErrors) -> Option<Path> {
-        const FORM: &str = "`crate` expects a path; write `crate = \"my::nebula\"`";
+        const USAGE: &str = "`crate` expects a path; write `crate = \"my::nebula\"`";
         // The path has the span of the literal, so that errors about it are shown there.
-        let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| FORM);
+        let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| USAGE);
         self.parsed("my::nebula", parse, errors)
     }
 
@@ -206,7 +213,10 @@ impl AttrOption {
             _ => syn::parse2(self.value.to_token_stream()).ok(),
         };
         if name.is_none() {
-            self.lacks(&format!("a type name; write `{} = RemoteUsers`", self.name), errors);
+            self.report_expected(
+                &format!("a type name; write `{} = RemoteUsers`", self.name),
+                errors,
+            );
         }
         name
     }
@@ -232,13 +242,17 @@ impl AttrOption {
     }
 
     /// The name of the descriptor builder method that sets this flag, which is also the flag's
-    /// name. Reports an error if the opposite flag was already set (`said`).
-    pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut CompileErrors) -> Option<Ident> {
+    /// name. Reports an error if the opposite flag was already set (`previous`).
+    pub(crate) fn wait(
+        &self,
+        previous: Option<Ident>,
+        errors: &mut CompileErrors,
+    ) -> Option<Ident> {
         self.flag(errors);
-        if said.is_some() {
+        if previous.is_some() {
             errors.at(&self.name, "`wait_for_provider` and `no_wait` are mutually exclusive");
         }
-        said.or(Some(format_ident!("{}", self.name.unraw().to_string())))
+        previous.or(Some(format_ident!("{}", self.name.unraw().to_string())))
     }
 
     pub(crate) fn policy(&self, errors: &mut CompileErrors) -> Option<Ident> {
@@ -249,29 +263,30 @@ impl AttrOption {
         self.parsed(example, |text| milliseconds(&text.value()), errors)
     }
 
-    /// Reports an unknown option: the attribute `of` accepts only the options in `known`. Each
+    /// Reports an unknown option: `attribute` accepts only the options in `known`. Each
     /// entry of `elsewhere` pairs a list of options with the place where they are valid.
     pub(crate) fn unknown(
         &self,
-        of: &str,
+        attribute: &str,
         known: &str,
         elsewhere: &[(&str, &str)],
         errors: &mut CompileErrors,
     ) {
         let name = self.name.to_string();
-        let belongs = elsewhere.iter().find(|(list, _)| list.split(", ").any(|it| it == name));
-        let hint = belongs.map(|(_, place)| format!(" (`{name}` belongs {place})"));
-        let message = format!("unknown option `{name}` for {of}; expected one of: {known}");
+        let owner = elsewhere.iter().find(|(list, _)| list.split(", ").any(|it| it == name));
+        let hint = owner.map(|(_, location)| format!(" (`{name}` belongs {location})"));
+        let message = format!("unknown option `{name}` for {attribute}; expected one of: {known}");
         errors.at(&self.name, message + &hint.unwrap_or_default());
     }
 }
 
-/// Returns why `name` is not a valid wire name of at most `most` bytes, or `None` if it is valid.
-pub(crate) fn name_error(name: &str, most: usize) -> Option<String> {
+/// Returns why `name` is not a valid wire name of at most `max_bytes` bytes, or `None` if it is
+/// valid.
+pub(crate) fn name_error(name: &str, max_bytes: usize) -> Option<String> {
     if name.is_empty() {
         Some("a name must not be empty".to_owned())
-    } else if name.len() > most {
-        Some(format!("a name must be at most {most} bytes long, found {}", name.len()))
+    } else if name.len() > max_bytes {
+        Some(format!("a name must be at most {max_bytes} bytes long, found {}", name.len()))
     } else if let Some(bad) = name.chars().find(|c| c.is_whitespace() || is_hidden(*c)) {
         Some(format!("a name must not contain {bad:?}"))
     } else if name.contains('/') {
@@ -288,7 +303,7 @@ fn policy_variant(text: &LitStr) -> Result<Ident, String> {
     let name = text.value();
     match POLICIES.iter().find(|(known, _)| *known == name) {
         Some((_, variant)) => Ok(Ident::new(variant, text.span())),
-        None if name == "sticky" => Err(STICKY.to_owned()),
+        None if name == "sticky" => Err(STICKY_ERROR.to_owned()),
         None => {
             let known = POLICIES.map(|(known, _)| format!("`\"{known}\"`")).join(", ");
             Err(format!("unknown policy `{name}`; expected one of {known}"))
@@ -297,7 +312,7 @@ fn policy_variant(text: &LitStr) -> Result<Ident, String> {
 }
 
 fn milliseconds(text: &str) -> Result<u64, &'static str> {
-    const FORM: &str = "invalid duration: expected an integer followed by `ms`, `s`, `m` or `h`, \
+    const USAGE: &str = "invalid duration: expected an integer followed by `ms`, `s`, `m` or `h`, \
      such as `\"2s\"`";
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -306,10 +321,10 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
         "s" => 1000,
         "m" => 60 * 1000,
         "h" => 60 * 60 * 1000,
-        _ => return Err(FORM),
+        _ => return Err(USAGE),
     };
     if number.is_empty() {
-        return Err(FORM);
+        return Err(USAGE);
     }
     match number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
         Some(0) => Err("a timeout must be greater than zero, or every call would fail"),
@@ -322,9 +337,9 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
 pub(crate) fn version_error(text: &str) -> Option<String> {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let parts = numbers.split('.').collect::<Vec<_>>();
-    let fine = parts.len() == 3
+    let is_valid = parts.len() == 3
         && parts.iter().all(|part| part.parse::<u32>().is_ok_and(|n| n.to_string() == **part));
-    (!fine).then(|| "invalid version: expected three numbers, such as `\"1.2.0\"`".to_owned())
+    (!is_valid).then(|| "invalid version: expected three numbers, such as `\"1.2.0\"`".to_owned())
 }
 
 #[cfg(test)]

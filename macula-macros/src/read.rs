@@ -4,13 +4,13 @@ use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens as _;
 use syn::{Attribute, FnArg, ItemTrait, Meta, Pat, Path, Signature, TraitItem, Type, parse_quote};
 
-use crate::attributes::{self, Conditional, is_doc, remove_api};
+use crate::attributes::{self, ConditionalAttribute, is_doc, remove_api};
 use crate::model::{self, ApiArgs, ApiMethod, RejectedMethod, ServiceArgs, ServiceTrait};
 use crate::recover::CompileErrors;
 use crate::signature::arguments::Argument;
-use crate::signature::concrete::Concrete;
+use crate::signature::concrete::ConcreteTypes;
 use crate::signature::reply::Reply;
-use crate::syntax::{bare, is_context, parameters};
+use crate::syntax::{is_context, parameters, ungrouped};
 use crate::{check, keyed, syntax};
 
 /// Converts the trait and checks every rule.
@@ -19,31 +19,32 @@ pub(crate) fn read_service(
     mut args: ServiceArgs,
     errors: &mut CompileErrors,
 ) -> ServiceTrait {
-    let concrete = Concrete::read(&item, std::mem::take(&mut args.types), errors);
-    let usable = check::check_trait(&item, errors) && concrete.is_some();
+    let concrete = ConcreteTypes::read(&item, std::mem::take(&mut args.types), errors);
+    let can_generate = check::check_trait(&item, errors) && concrete.is_some();
     let concrete = concrete.unwrap_or_default();
     let mut methods = Vec::new();
     let mut rejected = Vec::new();
     let mut api_paths = Vec::new();
-    let mut marked = 0;
+    let mut api_count = 0;
     for member in &mut item.items {
         let apis = take_api(member, args.krate.as_ref(), &mut api_paths, errors);
         let TraitItem::Fn(function) = member else { continue };
         for api in apis {
-            let index = u16::try_from(marked).unwrap_or(u16::MAX);
-            marked += 1;
+            let index = u16::try_from(api_count).unwrap_or(u16::MAX);
+            api_count += 1;
             let sig = concrete.signature(&function.sig);
             let taken = methods.iter().map(|method: &ApiMethod| &method.marker);
-            let marker = syntax::marker(&sig.ident, taken);
+            let marker = syntax::marker_ident(&sig.ident, taken);
             let cfgs = [attributes::select(&function.attrs, "cfg"), api.cfgs].concat();
-            let mut own = CompileErrors::default();
-            let position = Position { index, marker, cfgs: cfgs.clone() };
-            let method = method(&sig, &function.attrs, api.options, position, &args, &mut own);
-            if own.count() > 0 {
-                errors.extend_from_method(&sig.ident, own);
+            let mut method_errors = CompileErrors::default();
+            let identity = MethodIdentity { index, marker, cfgs: cfgs.clone() };
+            let method =
+                method(&sig, &function.attrs, api.options, identity, &args, &mut method_errors);
+            if method_errors.count() > 0 {
+                errors.extend_from_method(&sig.ident, method_errors);
                 rejected.push(RejectedMethod { sig, cfgs });
             } else if let Some(method) = method {
-                check::idle_stream(&method, errors);
+                check::idle_requires_stream(&method, errors);
                 if check::distinct_wire_name(&method, &methods, errors) {
                     methods.push(method);
                 }
@@ -56,14 +57,14 @@ pub(crate) fn read_service(
             }
         }
     }
-    check::has_api_methods(&item, marked, errors);
-    if let Some(word) = &args.keyed {
-        keyed::check(word, &args, &item, &methods, errors);
+    check::has_api_methods(&item, api_count, errors);
+    if let Some(keyword) = &args.keyed {
+        keyed::check(keyword, &args, &item, &methods, errors);
     }
     ServiceTrait {
-        wire_name: syntax::on_wire(args.name.as_ref(), &item.ident),
-        client: args.client.clone().unwrap_or_else(|| syntax::client(&item.ident)),
-        module: syntax::module(&item.ident),
+        wire_name: syntax::wire_name(args.name.as_ref(), &item.ident),
+        client: args.client.clone().unwrap_or_else(|| syntax::client_ident(&item.ident)),
+        module: syntax::module_ident(&item.ident),
         krate: args.krate.clone().unwrap_or_else(|| parse_quote!(::nebula)),
         async_trait: attributes::select(&item.attrs, "async_trait").pop(),
         item,
@@ -72,7 +73,7 @@ pub(crate) fn read_service(
         rejected,
         args,
         api_paths,
-        usable,
+        can_generate,
     }
 }
 
@@ -99,7 +100,7 @@ fn take_api(
         _ => return Vec::new(),
     };
     let mut apis: Vec<Api> = Vec::new();
-    for Conditional { predicates, meta } in remove_api(attrs, krate) {
+    for ConditionalAttribute { predicates, meta } in remove_api(attrs, krate) {
         let text = |path: &Path| path.to_token_stream().to_string();
         if paths.iter().all(|path| text(path) != text(meta.path())) {
             paths.push(meta.path().clone());
@@ -130,7 +131,7 @@ fn take_api(
 }
 
 /// Identifies a method in the generated code.
-struct Position {
+struct MethodIdentity {
     index: u16,
     marker: Ident,
     cfgs: Vec<Attribute>,
@@ -141,7 +142,7 @@ fn method(
     sig: &Signature,
     attrs: &[Attribute],
     options: ApiArgs,
-    Position { index, marker, cfgs }: Position,
+    MethodIdentity { index, marker, cfgs }: MethodIdentity,
     service: &ServiceArgs,
     errors: &mut CompileErrors,
 ) -> Option<ApiMethod> {
@@ -149,7 +150,7 @@ fn method(
         return None;
     }
     let context = parameters(sig).next().filter(|first| is_context(&first.ty));
-    let context = context.and_then(|first| match bare(&first.ty) {
+    let context = context.and_then(|first| match ungrouped(&first.ty) {
         Type::Reference(reference) => Some((*reference.elem).clone()),
         _ => None,
     });
@@ -168,8 +169,8 @@ fn method(
         ident: sig.ident.clone(),
         sig: sig.clone(),
         marker,
-        wire_name: syntax::on_wire(options.name.as_ref(), &sig.ident),
-        named_by: match &options.name {
+        wire_name: syntax::wire_name(options.name.as_ref(), &sig.ident),
+        wire_name_tokens: match &options.name {
             Some(name) => name.to_token_stream(),
             None => sig.ident.to_token_stream(),
         },

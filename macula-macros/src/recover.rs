@@ -9,7 +9,7 @@ use crate::attributes::remove_api;
 /// All errors found so far, which are reported together.
 #[derive(Debug, Default)]
 pub(crate) struct CompileErrors {
-    all: Vec<CompileError>,
+    errors: Vec<CompileError>,
 }
 
 #[derive(Debug)]
@@ -24,20 +24,21 @@ struct CompileError {
 impl CompileError {
     fn into_error(self) -> Error {
         let [_, others @ ..] = &self.methods[..] else { return self.error };
-        let (first, last) = ends(&self.error.to_compile_error());
-        between(first, last, format!("{}{}", self.error, also_in(others)))
+        let (first, last) = span_range(&self.error.to_compile_error());
+        error_between(first, last, format!("{}{}", self.error, also_applies_note(others)))
     }
 }
 
 /// The end of a message that also applies to these methods.
-pub(crate) fn also_in(methods: &[Ident]) -> String {
-    const MAX_NAMED: usize = 8;
+pub(crate) fn also_applies_note(methods: &[Ident]) -> String {
+    const MAX_LISTED_METHODS: usize = 8;
     let names =
-        Vec::from_iter(methods.iter().take(MAX_NAMED).map(|name| format!("`{name}`"))).join(", ");
+        Vec::from_iter(methods.iter().take(MAX_LISTED_METHODS).map(|name| format!("`{name}`")))
+            .join(", ");
     match methods.len() {
         0 => String::new(),
-        1..=MAX_NAMED => format!("\nthe same applies to {names}"),
-        count => format!("\nthe same applies to {names} and {} more", count - MAX_NAMED),
+        1..=MAX_LISTED_METHODS => format!("\nthe same applies to {names}"),
+        count => format!("\nthe same applies to {names} and {} more", count - MAX_LISTED_METHODS),
     }
 }
 
@@ -54,22 +55,22 @@ impl CompileErrors {
 
     /// Adds an error from another parser.
     pub(crate) fn push(&mut self, error: Error) {
-        self.all.push(CompileError { cause: error.to_string(), error, methods: Vec::new() });
+        self.errors.push(CompileError { cause: error.to_string(), error, methods: Vec::new() });
     }
 
     /// Adds an error whose message differs between the methods that share its `cause`.
     pub(crate) fn with_cause(&mut self, cause: &str, tokens: impl ToTokens, message: String) {
         let error = Error::new_spanned(tokens, message);
-        self.all.push(CompileError { error, cause: cause.to_owned(), methods: Vec::new() });
+        self.errors.push(CompileError { error, cause: cause.to_owned(), methods: Vec::new() });
     }
 
     /// Adds the errors of a method, and merges them with those of earlier methods.
     pub(crate) fn extend_from_method(&mut self, method: &Ident, other: Self) {
-        for new in other.all {
-            match self.all.iter_mut().find(|known| known.cause == new.cause) {
+        for new in other.errors {
+            match self.errors.iter_mut().find(|known| known.cause == new.cause) {
                 Some(known) if known.methods.contains(method) => {}
                 Some(known) => known.methods.push(method.clone()),
-                None => self.all.push(CompileError { methods: vec![method.clone()], ..new }),
+                None => self.errors.push(CompileError { methods: vec![method.clone()], ..new }),
             }
         }
     }
@@ -77,7 +78,7 @@ impl CompileErrors {
     /// Removes the first error and embeds it in the definition of the type `__Error`. The compiler
     /// suppresses errors in code that uses this type.
     pub(crate) fn take_error_type(&mut self) -> Option<TokenStream> {
-        let first = (!self.all.is_empty()).then(|| self.all.remove(0))?;
+        let first = (!self.errors.is_empty()).then(|| self.errors.remove(0))?;
         let mut errors = first.into_error().into_iter();
         let first = errors.next()?.to_compile_error();
         errors.for_each(|error| self.push(error));
@@ -86,12 +87,12 @@ impl CompileErrors {
 
     /// The number of errors, to check whether a step added one.
     pub(crate) fn count(&self) -> usize {
-        self.all.len()
+        self.errors.len()
     }
 
     /// The errors, if there are any.
     pub(crate) fn into_result(self) -> syn::Result<()> {
-        let mut errors = self.all.into_iter().map(CompileError::into_error);
+        let mut errors = self.errors.into_iter().map(CompileError::into_error);
         let Some(mut first) = errors.next() else { return Ok(()) };
         first.extend(errors);
         Err(first)
@@ -109,14 +110,14 @@ pub(crate) fn error_body() -> TokenStream {
 }
 
 /// Creates an error that spans from one token to another.
-pub(crate) fn between(from: Span, to: Span, message: impl std::fmt::Display) -> Error {
+pub(crate) fn error_between(from: Span, to: Span, message: impl std::fmt::Display) -> Error {
     let mut tokens = quote_spanned!(from=> x);
     tokens.extend(quote_spanned!(to=> x));
     Error::new_spanned(tokens, message)
 }
 
 /// The spans of the first and the last token.
-pub(crate) fn ends(tokens: &impl ToTokens) -> (Span, Span) {
+pub(crate) fn span_range(tokens: &impl ToTokens) -> (Span, Span) {
     let mut spans = tokens.to_token_stream().into_iter().map(|token| token.span());
     let first = spans.next().unwrap_or_else(Span::call_site);
     (first, spans.last().unwrap_or(first))
@@ -153,7 +154,7 @@ pub(crate) fn not_a_trait(
         }
         other => {
             errors.at_span(
-                start(other),
+                first_token_span(other),
                 "`#[service]` can only be applied to a trait, such as `pub trait Users { .. }`",
             );
         }
@@ -164,29 +165,29 @@ pub(crate) fn not_a_trait(
 
 /// The first token of an item after its attributes, so that an error does not underline the whole
 /// item.
-pub(crate) fn start(item: &Item) -> Span {
-    let of_attribute = |token: &TokenTree| match token {
+pub(crate) fn first_token_span(item: &Item) -> Span {
+    let is_attribute_token = |token: &TokenTree| match token {
         TokenTree::Punct(punct) => punct.as_char() == '#',
         TokenTree::Group(group) => group.delimiter() == Delimiter::Bracket,
         _ => false,
     };
-    let token = item.to_token_stream().into_iter().find(|token| !of_attribute(token));
+    let token = item.to_token_stream().into_iter().find(|token| !is_attribute_token(token));
     token.map_or_else(Span::call_site, |token| token.span())
 }
 
 /// A span at the position of the user's code, for errors, but marked as generated: names resolve as
 /// in the macro, and lints skip it.
-pub(crate) fn at(place: Span) -> Span {
-    Span::call_site().located_at(place)
+pub(crate) fn generated_span(location: Span) -> Span {
+    Span::call_site().located_at(location)
 }
 
-/// Respans all tokens to the span that [`at`] returns for `place`.
-pub(crate) fn moved_to(place: Span, tokens: impl ToTokens) -> TokenStream {
+/// Respans all tokens to the span that [`generated_span`] returns for `location`.
+pub(crate) fn respan(location: Span, tokens: impl ToTokens) -> TokenStream {
     let moved = tokens.into_token_stream().into_iter().map(|mut token| {
         if let TokenTree::Group(group) = &token {
-            token = Group::new(group.delimiter(), moved_to(place, group.stream())).into();
+            token = Group::new(group.delimiter(), respan(location, group.stream())).into();
         }
-        token.set_span(at(place));
+        token.set_span(generated_span(location));
         token
     });
     moved.collect()

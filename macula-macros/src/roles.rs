@@ -8,18 +8,18 @@ use quote::quote;
 use syn::LitStr;
 
 use crate::cargo_features::CargoFeatures;
-use crate::recover::{CompileErrors, between};
+use crate::recover::{CompileErrors, error_between};
 use crate::selector::SourceText;
 use crate::{selector, syntax};
 
 /// `roles![tokens]`.
 pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
-    expand_for(tokens, &CargoFeatures::here())
+    expand_for(tokens, &CargoFeatures::from_current_crate())
 }
 
 fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
     let mut errors = CompileErrors::default();
-    let (krate, tokens) = match syntax::split(tokens) {
+    let (krate, tokens) = match syntax::split_crate_path(tokens) {
         Ok(parts) => parts,
         Err(error) => {
             let error = error.to_compile_error();
@@ -42,11 +42,11 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
 }
 
 fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErrors) -> Vec<LitStr> {
-    let tokens = selector::flat(tokens);
-    let comma = |token: &TokenTree| matches!(token, TokenTree::Punct(p) if p.as_char() == ',');
-    let mut named = Vec::new();
+    let tokens = selector::flatten_groups(tokens);
+    let is_comma = |token: &TokenTree| matches!(token, TokenTree::Punct(p) if p.as_char() == ',');
+    let mut roles = Vec::new();
     let mut seen = BTreeSet::new();
-    let mut entries = tokens.split(comma).peekable();
+    let mut entries = tokens.split(is_comma).peekable();
     while let Some(entry) = entries.next() {
         let (Some(first), Some(last)) = (entry.first(), entry.last()) else {
             if entries.peek().is_some() {
@@ -55,24 +55,25 @@ fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErro
             continue;
         };
         let text = match entry {
-            [one] => selector::string(one),
+            [one] => selector::string_literal(one),
             _ => None,
         };
-        let bare = || Some(SourceText::new(entry).ok()?.text).filter(|it| it.chars().all(is_bare));
-        let text = text.or_else(bare).unwrap_or_default();
-        let fault = match text.as_str() {
+        let unquoted =
+            || Some(SourceText::new(entry).ok()?.text).filter(|it| it.chars().all(is_bare));
+        let text = text.or_else(unquoted).unwrap_or_default();
+        let error = match text.as_str() {
             "" => Some(
                 "expected comma-separated role names, such as `roles![db, \"web-1\"]`".to_owned(),
             ),
             text if !seen.insert(text.to_owned()) => Some(format!("duplicate role `{text}`")),
-            text => features.fault(text),
+            text => features.role_error(text),
         };
-        match fault {
-            Some(fault) => errors.push(between(first.span(), last.span(), fault)),
-            None => named.push(LitStr::new(&text, last.span())),
+        match error {
+            Some(error) => errors.push(error_between(first.span(), last.span(), error)),
+            None => roles.push(LitStr::new(&text, last.span())),
         }
     }
-    named
+    roles
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use quote::quote;
 use syn::ext::IdentExt as _;
 use syn::{Error, Lit, LitStr};
 
-use crate::recover::between;
+use crate::recover::error_between;
 
 /// A valid selector, with the source spans of its names.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct SpannedName {
 
 /// Parses the selector in `tokens`.
 pub(crate) fn from_tokens(tokens: TokenStream) -> syn::Result<SpannedSelector> {
-    let source = SourceText::new(&flat(tokens))?;
+    let source = SourceText::new(&flatten_groups(tokens))?;
     let mut names = Vec::new();
     let parsed = parse_with_names(&source.text, &mut |clause, bytes| {
         let sigil = source.span_at(bytes.start);
@@ -52,14 +52,14 @@ impl SpannedSelector {
     fn predicate_for(&self, clause: &Selector) -> TokenStream {
         let (operator, operands) = match expression(clause) {
             SelectorExpr::Tag(name) | SelectorExpr::Node(name) => {
-                let written = self.names.iter().find(|written| written.clause == *clause);
-                let feature = LitStr::new(name, written.map_or_else(Span::call_site, |it| it.last));
+                let spanned = self.names.iter().find(|spanned| spanned.clause == *clause);
+                let feature = LitStr::new(name, spanned.map_or_else(Span::call_site, |it| it.last));
                 return quote!(feature = #feature);
             }
             SelectorExpr::Any => (quote!(all), &[][..]),
             SelectorExpr::Not(inner) => (quote!(not), std::slice::from_ref(inner)),
             SelectorExpr::All(clauses) => (quote!(all), &clauses[..]),
-            SelectorExpr::Either(sides) => (quote!(any), &sides[..]),
+            SelectorExpr::Either(alternatives) => (quote!(any), &alternatives[..]),
         };
         let operands = operands.iter().map(|operand| self.predicate_for(operand));
         quote!(#operator(#(#operands),*))
@@ -77,7 +77,7 @@ impl SpannedName {
 
     /// Creates an error that spans the whole name.
     pub(crate) fn error(&self, message: impl std::fmt::Display) -> Error {
-        between(self.sigil, self.last, message)
+        error_between(self.sigil, self.last, message)
     }
 }
 
@@ -98,14 +98,14 @@ impl SourceText {
     }
 
     fn write(&mut self, tokens: &[TokenTree]) -> syn::Result<()> {
-        for (at, token) in tokens.iter().enumerate() {
-            if at > 0 && !are_adjacent(&tokens[at - 1], token) {
+        for (index, token) in tokens.iter().enumerate() {
+            if index > 0 && !are_adjacent(&tokens[index - 1], token) {
                 self.text.push(' ');
             }
             match token {
                 TokenTree::Group(group) if group.delimiter() == Delimiter::Parenthesis => {
                     self.push("(", group.span_open());
-                    self.write(&flat(group.stream()))?;
+                    self.write(&flatten_groups(group.stream()))?;
                     self.push(")", group.span_close());
                 }
                 TokenTree::Group(group) => {
@@ -116,7 +116,8 @@ impl SourceText {
                 }
                 TokenTree::Ident(ident) => self.push(&ident.unraw().to_string(), ident.span()),
                 other => {
-                    let text = string(other).map_or_else(|| other.to_string(), |it| quoted(&it));
+                    let text =
+                        string_literal(other).map_or_else(|| other.to_string(), |it| quoted(&it));
                     self.push(&text, other.span());
                 }
             }
@@ -138,7 +139,7 @@ impl SourceText {
 }
 
 /// The value of a string literal.
-pub(crate) fn string(token: &TokenTree) -> Option<String> {
+pub(crate) fn string_literal(token: &TokenTree) -> Option<String> {
     let TokenTree::Literal(literal) = token else { return None };
     match Lit::new(literal.clone()) {
         Lit::Str(text) => Some(text.value()),
@@ -147,12 +148,12 @@ pub(crate) fn string(token: &TokenTree) -> Option<String> {
 }
 
 /// The tokens without the invisible groups that `macro_rules` puts around its fragments.
-pub(crate) fn flat(tokens: TokenStream) -> Vec<TokenTree> {
+pub(crate) fn flatten_groups(tokens: TokenStream) -> Vec<TokenTree> {
     let mut out = Vec::new();
     for token in tokens {
         match token {
             TokenTree::Group(group) if group.delimiter() == Delimiter::None => {
-                out.extend(flat(Group::stream(&group)));
+                out.extend(flatten_groups(Group::stream(&group)));
             }
             token => out.push(token),
         }
@@ -172,16 +173,16 @@ fn are_adjacent(left: &TokenTree, right: &TokenTree) -> bool {
     if !proc_macro::is_available() {
         return true;
     }
-    let place = |token: &TokenTree| match token {
+    let start_span = |token: &TokenTree| match token {
         TokenTree::Group(group) => group.span_open().unwrap(),
         token => token.span().unwrap(),
     };
-    let left = place(left);
-    let right = place(right);
+    let left = start_span(left);
+    let right = start_span(right);
     let end = left.end();
     let start = right.start();
-    let apart = end.line() == start.line() && end.column() < start.column();
-    !apart || left.file() != right.file()
+    let has_gap = end.line() == start.line() && end.column() < start.column();
+    !has_gap || left.file() != right.file()
 }
 
 #[cfg(test)]

@@ -10,9 +10,10 @@ use syn::spanned::Spanned as _;
 use syn::{Data, DeriveInput, Fields, LitStr, Member, Path, Type, WhereClause, WherePredicate};
 
 use self::attribute::{
-    CaseOptions, code_error, for_case, for_field, reject_on_enum, status_options, take_crate,
+    CaseOptions, code_error, parse_case_options, parse_field_options, reject_on_enum,
+    status_options, take_crate,
 };
-use crate::recover::{CompileErrors, at};
+use crate::recover::{CompileErrors, generated_span};
 use crate::syntax;
 
 /// `#[derive(IntoStatus)] item`.
@@ -38,7 +39,13 @@ struct StatusCase {
 /// The source of the status of a variant.
 enum StatusSource {
     /// The variant itself.
-    Own { code: String, http: u16, public: bool, message: Option<LitStr>, data: Vec<DataField> },
+    Declared {
+        code: String,
+        http: u16,
+        public: bool,
+        message: Option<LitStr>,
+        data: Vec<DataField>,
+    },
     /// The variant's only field.
     Field(Member, Box<Type>),
 }
@@ -62,14 +69,14 @@ fn read(
             reject_on_enum(&options, errors);
             let cases = data.variants.iter().map(|variant| {
                 let name = &variant.ident;
-                let options = for_case(&status_options(&variant.attrs, errors), errors);
+                let options = parse_case_options(&status_options(&variant.attrs, errors), errors);
                 let status = status_source(name, options, &variant.fields, errors);
                 StatusCase { path: quote!(Self::#name), status }
             });
             cases.collect()
         }
         Data::Struct(data) => {
-            let options = for_case(&options, errors);
+            let options = parse_case_options(&options, errors);
             let status = status_source(&input.ident, options, &data.fields, errors);
             vec![StatusCase { path: quote!(Self), status }]
         }
@@ -91,35 +98,35 @@ fn status_source(
     errors: &mut CompileErrors,
 ) -> StatusSource {
     let data = data(fields, options.transparent.as_ref(), errors);
-    if let Some(word) = &options.transparent {
-        let mut all = fields.members().zip(fields);
-        match (all.next(), all.next()) {
+    if let Some(keyword) = &options.transparent {
+        let mut members = fields.members().zip(fields);
+        match (members.next(), members.next()) {
             (Some((member, field)), None) => {
                 return StatusSource::Field(member, Box::new(field.ty.clone()));
             }
-            _ => errors.at(word, "`transparent` requires exactly one field"),
+            _ => errors.at(keyword, "`transparent` requires exactly one field"),
         }
     }
     let code = match options.name {
         Some(code) => code.value(),
         None => {
-            let code = syntax::snake(name);
-            if let Some(fault) = code_error(&code) {
-                errors.at(name, format!("{fault}; add `#[status(name = \"..\")]`"));
+            let code = syntax::snake_case(name);
+            if let Some(error) = code_error(&code) {
+                errors.at(name, format!("{error}; add `#[status(name = \"..\")]`"));
             }
             code
         }
     };
-    if let (Some(word), WITHHELD) = (&options.public, code.as_str()) {
+    if let (Some(keyword), WITHHELD_CODE) = (&options.public, code.as_str()) {
         errors.at(
-            word,
+            keyword,
             "`internal_error` cannot be `public`, because external clients receive this \
              code for every withheld status; choose another `name`",
         );
     }
     let http = options.http.unwrap_or(500);
     let public = options.public.is_some();
-    StatusSource::Own { code, http, public, message: options.message, data }
+    StatusSource::Declared { code, http, public, message: options.message, data }
 }
 
 fn data(
@@ -129,12 +136,14 @@ fn data(
 ) -> Vec<DataField> {
     let mut data: Vec<DataField> = Vec::new();
     for (member, field) in fields.members().zip(fields) {
-        let Some((word, key)) = for_field(&status_options(&field.attrs, errors), errors) else {
+        let Some((keyword, key)) =
+            parse_field_options(&status_options(&field.attrs, errors), errors)
+        else {
             continue;
         };
         if transparent.is_some() {
             errors.at(
-                word,
+                keyword,
                 "`data` cannot be combined with `transparent`, which forwards the field's status",
             );
             continue;
@@ -143,12 +152,15 @@ fn data(
             (Some(key), _) => key.value(),
             (None, Some(name)) => name.unraw().to_string(),
             (None, None) => {
-                errors.at(word, "`data` on an unnamed field requires a key; write `data = \"id\"`");
+                errors.at(
+                    keyword,
+                    "`data` on an unnamed field requires a key; write `data = \"id\"`",
+                );
                 continue;
             }
         };
         if data.iter().any(|other| other.key == key) {
-            errors.at(word, format!("duplicate data key `{key}`"));
+            errors.at(keyword, format!("duplicate data key `{key}`"));
             continue;
         }
         data.push(DataField { key, member, ty: field.ty.clone() });
@@ -159,9 +171,9 @@ fn data(
 fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> TokenStream {
     let krate = krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let name = &input.ident;
-    let (with_params, params, _) = input.generics.split_for_impl();
-    let (for_status, for_from) = clauses(input, cases);
-    let status = matched(cases, cases.iter().map(|case| status(name, case)));
+    let (impl_generics, type_generics, _) = input.generics.split_for_impl();
+    let (status_where, from_where) = where_clauses(input, cases);
+    let status = match_self(cases, cases.iter().map(|case| status(name, case)));
     let shown = shown(cases);
     quote! {
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
@@ -169,15 +181,15 @@ fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> To
         const _: () = {
             use #krate as __nebula;
             #[automatically_derived]
-            impl #with_params __nebula::IntoStatus for #name #params #for_status {
+            impl #impl_generics __nebula::IntoStatus for #name #type_generics #status_where {
                 fn status(&self) -> __nebula::Status {
                     #status
                 }
                 #shown
             }
             #[automatically_derived]
-            impl #with_params ::core::convert::From<#name #params> for __nebula::Status #for_from {
-                fn from(error: #name #params) -> Self {
+            impl #impl_generics ::core::convert::From<#name #type_generics> for __nebula::Status #from_where {
+                fn from(error: #name #type_generics) -> Self {
                     __nebula::IntoStatus::status(&error)
                 }
             }
@@ -186,7 +198,7 @@ fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> To
 }
 
 /// A `match` with these arms, or an empty `match` for an uninhabited type.
-fn matched(cases: &[StatusCase], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
+fn match_self(cases: &[StatusCase], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
     match cases {
         [] => quote!(match *self {}),
         _ => quote!(match self { #(#arms)* }),
@@ -195,39 +207,42 @@ fn matched(cases: &[StatusCase], arms: impl Iterator<Item = TokenStream>) -> Tok
 
 fn status(name: &Ident, StatusCase { path, status }: &StatusCase) -> TokenStream {
     let (code, http, public, message, data) = match status {
-        StatusSource::Own { code, http, public, message, data } => {
+        StatusSource::Declared { code, http, public, message, data } => {
             (code, http, public, message, data)
         }
         StatusSource::Field(member, ty) => {
-            let of_field = quote_spanned!(at(ty.span())=> __nebula::IntoStatus::status(__field));
-            return quote!(#path { #member: __field } => #of_field,);
+            let field_status =
+                quote_spanned!(generated_span(ty.span())=> __nebula::IntoStatus::status(__field));
+            return quote!(#path { #member: __field } => #field_status,);
         }
     };
     // Uses the spans of the user's code, so that a missing `Display` impl is reported there.
     let message = match message {
         Some(message) => quote!(#message),
-        None => quote_spanned!(at(name.span())=> __nebula::__private::worded(self)),
+        None => quote_spanned!(generated_span(name.span())=> __nebula::__private::worded(self)),
     };
-    let bound = (0..data.len()).map(|at| format_ident!("__data_{at}")).collect::<Vec<_>>();
+    let bindings = (0..data.len()).map(|index| format_ident!("__data_{index}")).collect::<Vec<_>>();
     let members = data.iter().map(|field| &field.member);
-    let with = data.iter().zip(&bound).map(|(DataField { key, ty, .. }, bound)| {
-        let bound = Ident::new(&bound.to_string(), at(ty.span()));
-        let value = quote_spanned!(at(ty.span())=> __nebula::__private::worded(#bound));
+    let with_calls = data.iter().zip(&bindings).map(|(DataField { key, ty, .. }, binding)| {
+        let binding = Ident::new(&binding.to_string(), generated_span(ty.span()));
+        let value =
+            quote_spanned!(generated_span(ty.span())=> __nebula::__private::worded(#binding));
         quote!(.with(#key, #value))
     });
     let internal = (!public).then(|| quote!(.internal()));
     quote! {
-        #path { #(#members: #bound,)* .. } =>
-            __nebula::Status::new(#code, #http, #message) #(#with)* #internal,
+        #path { #(#members: #bindings,)* .. } =>
+            __nebula::Status::new(#code, #http, #message) #(#with_calls)* #internal,
     }
 }
 
 /// Generates `shown`, which is only needed for transparent variants.
 fn shown(cases: &[StatusCase]) -> Option<TokenStream> {
     let arms = cases.iter().filter_map(|StatusCase { path, status }| match status {
-        StatusSource::Own { .. } => None,
+        StatusSource::Declared { .. } => None,
         StatusSource::Field(member, ty) => {
-            let shown = quote_spanned!(at(ty.span())=> __nebula::IntoStatus::shown(__field));
+            let shown =
+                quote_spanned!(generated_span(ty.span())=> __nebula::IntoStatus::shown(__field));
             Some(quote!(#path { #member: __field } => #shown,))
         }
     });
@@ -245,7 +260,7 @@ fn shown(cases: &[StatusCase]) -> Option<TokenStream> {
 
 /// The `where` clauses of the two `impl`s. A generic type gets the bounds that its variants need;
 /// otherwise the concrete types are checked.
-fn clauses(
+fn where_clauses(
     input: &DeriveInput,
     cases: &[StatusCase],
 ) -> (Option<WhereClause>, Option<WhereClause>) {
@@ -254,34 +269,36 @@ fn clauses(
     if generics.type_params().next().is_none() {
         return (clause(), clause());
     }
-    let worded =
-        |case: &StatusCase| matches!(&case.status, StatusSource::Own { message: None, .. });
-    let mut needs: Vec<WherePredicate> = Vec::new();
-    if cases.iter().any(worded) {
-        needs.push(syn::parse_quote!(Self: ::core::fmt::Display));
+    let uses_display =
+        |case: &StatusCase| matches!(&case.status, StatusSource::Declared { message: None, .. });
+    let mut predicates: Vec<WherePredicate> = Vec::new();
+    if cases.iter().any(uses_display) {
+        predicates.push(syn::parse_quote!(Self: ::core::fmt::Display));
     }
     for case in cases {
         match &case.status {
-            StatusSource::Own { data, .. } => {
+            StatusSource::Declared { data, .. } => {
                 let data = data.iter().map(|DataField { ty, .. }| ty);
-                needs.extend(data.map(|ty| syn::parse_quote!(#ty: ::core::fmt::Display)));
+                predicates.extend(data.map(|ty| syn::parse_quote!(#ty: ::core::fmt::Display)));
             }
-            StatusSource::Field(_, ty) => needs.push(syn::parse_quote!(#ty: __nebula::IntoStatus)),
+            StatusSource::Field(_, ty) => {
+                predicates.push(syn::parse_quote!(#ty: __nebula::IntoStatus))
+            }
         }
     }
     let name = &input.ident;
-    let (_, params, _) = generics.split_for_impl();
-    let has_status = [syn::parse_quote!(#name #params: __nebula::IntoStatus)];
-    let with = |more: &[WherePredicate]| {
+    let (_, type_generics, _) = generics.split_for_impl();
+    let has_status = [syn::parse_quote!(#name #type_generics: __nebula::IntoStatus)];
+    let where_clause_with = |more: &[WherePredicate]| {
         let mut generics = generics.clone();
         generics.make_where_clause().predicates.extend(more.iter().cloned());
         generics.where_clause
     };
-    (with(&needs), with(&has_status))
+    (where_clause_with(&predicates), where_clause_with(&has_status))
 }
 
 /// The code that external clients receive for a withheld status.
-const WITHHELD: &str = "internal_error";
+const WITHHELD_CODE: &str = "internal_error";
 
 #[cfg(test)]
 mod tests;

@@ -10,59 +10,62 @@ use syn::{
     ReturnType, Signature, Type,
 };
 
-use crate::recover::at;
+use crate::recover::generated_span;
 
 /// The wire name: the `name` option, or else the item's name.
-pub(crate) fn on_wire(option: Option<&LitStr>, item: &Ident) -> String {
+pub(crate) fn wire_name(option: Option<&LitStr>, item: &Ident) -> String {
     option.map_or_else(|| item.unraw().to_string(), LitStr::value)
 }
 
 /// `Users` → `UsersClient`.
-pub(crate) fn client(service: &Ident) -> Ident {
-    Ident::new(&format!("{}Client", service.unraw()), at(service.span()))
+pub(crate) fn client_ident(service: &Ident) -> Ident {
+    Ident::new(&format!("{}Client", service.unraw()), generated_span(service.span()))
 }
 
 /// `Users` → `__users`, the hidden module that holds the marker types.
-pub(crate) fn module(service: &Ident) -> Ident {
-    Ident::new(&format!("__{}", snake(service)), at(service.span()))
+pub(crate) fn module_ident(service: &Ident) -> Ident {
+    Ident::new(&format!("__{}", snake_case(service)), generated_span(service.span()))
 }
 
 /// `NotFound` → `not_found`.
-pub(crate) fn snake(name: &Ident) -> String {
+pub(crate) fn snake_case(name: &Ident) -> String {
     let letters = name.unraw().to_string().chars().collect::<Vec<_>>();
-    let mut snake = String::new();
-    for (at, letter) in letters.iter().enumerate() {
-        let before = at.checked_sub(1).and_then(|at| letters.get(at));
-        let after = letters.get(at + 1);
+    let mut snake_case = String::new();
+    for (index, letter) in letters.iter().enumerate() {
+        let before = index.checked_sub(1).and_then(|index| letters.get(index));
+        let after = letters.get(index + 1);
         let starts_word = before.is_some_and(|c| c.is_lowercase() || c.is_numeric())
             || before.is_some_and(|c| c.is_uppercase()) && after.is_some_and(|c| c.is_lowercase());
         if letter.is_uppercase() && starts_word {
-            snake.push('_');
+            snake_case.push('_');
         }
-        snake.extend(letter.to_lowercase());
+        snake_case.extend(letter.to_lowercase());
     }
-    snake
+    snake_case
 }
 
 /// `put_all` → `PutAll`, the marker of a method. Names that would collide (`a_b` and `a__b`) get a
 /// `_` at the end.
-pub(crate) fn marker<'n>(method: &Ident, taken: impl Iterator<Item = &'n Ident> + Clone) -> Ident {
+pub(crate) fn marker_ident<'n>(
+    method: &Ident,
+    taken: impl Iterator<Item = &'n Ident> + Clone,
+) -> Ident {
     let name = method.unraw().to_string();
-    let core = name.trim_start_matches('_');
-    let mut camel = "_".repeat(name.len() - core.len());
+    let stem = name.trim_start_matches('_');
+    let mut camel = "_".repeat(name.len() - stem.len());
     let mut start = true;
-    for letter in core.trim_end_matches('_').chars() {
+    for letter in stem.trim_end_matches('_').chars() {
         match letter {
             '_' => start = true,
             letter if std::mem::take(&mut start) => camel.extend(letter.to_uppercase()),
             letter => camel.push(letter),
         }
     }
-    camel.push_str(&"_".repeat(core.len() - core.trim_end_matches('_').len()));
+    camel.push_str(&"_".repeat(stem.len() - stem.trim_end_matches('_').len()));
     if camel == "Self" || camel == "_" {
         camel.push('_');
     }
-    let mut marker = Ident::new(&camel, at(method.span()));
+    let mut marker = Ident::new(&camel, generated_span(method.span()));
     while taken.clone().any(|other| *other == marker) {
         marker = format_ident!("{marker}_", span = marker.span());
     }
@@ -71,23 +74,23 @@ pub(crate) fn marker<'n>(method: &Ident, taken: impl Iterator<Item = &'n Ident> 
 
 /// The formatted text of a type: `Result<(), PutError>`.
 pub(crate) fn readable(ty: &Type) -> String {
-    text(ty, " ")
+    render(ty, " ")
 }
 
 /// The normalised signature from which the signature key is computed. It has no white space, so
 /// that formatting has no effect.
 pub(crate) fn signature<'t>(args: impl Iterator<Item = &'t Type>, reply: &Type) -> String {
-    let args = args.map(|ty| text(ty, "")).collect::<Vec<_>>();
-    format!("({})->{}", args.join(","), text(reply, ""))
+    let args = args.map(|ty| render(ty, "")).collect::<Vec<_>>();
+    format!("({})->{}", args.join(","), render(reply, ""))
 }
 
-fn text(ty: &Type, gap: &str) -> String {
+fn render(ty: &Type, space: &str) -> String {
     let mut out = String::new();
-    write(ty.to_token_stream(), gap, &mut out);
+    write(ty.to_token_stream(), space, &mut out);
     out
 }
 
-fn write(tokens: TokenStream, gap: &str, out: &mut String) {
+fn write(tokens: TokenStream, space: &str, out: &mut String) {
     let mut tokens = tokens.into_iter().peekable();
     while let Some(token) = tokens.next() {
         match token {
@@ -99,7 +102,7 @@ fn write(tokens: TokenStream, gap: &str, out: &mut String) {
                     Delimiter::None => ("", ""),
                 };
                 out.push_str(open);
-                write(group.stream(), gap, out);
+                write(group.stream(), space, out);
                 out.push_str(close);
             }
             TokenTree::Punct(punct) => {
@@ -110,10 +113,10 @@ fn write(tokens: TokenStream, gap: &str, out: &mut String) {
                     ',' if closes => {}
                     c @ (',' | ';') => {
                         out.push(c);
-                        out.push_str(if next.is_some() { gap } else { "" });
+                        out.push_str(if next.is_some() { space } else { "" });
                     }
                     // `impl Stream<Item = u8>`
-                    '=' => out.extend([gap, "=", gap]),
+                    '=' => out.extend([space, "=", space]),
                     c => out.push(c),
                 }
             }
@@ -130,7 +133,7 @@ fn write(tokens: TokenStream, gap: &str, out: &mut String) {
 }
 
 /// The kind of a generic parameter, for messages.
-pub(crate) fn kind_of(param: &GenericParam) -> &'static str {
+pub(crate) fn generic_kind(param: &GenericParam) -> &'static str {
     match param {
         GenericParam::Lifetime(_) => "lifetime",
         GenericParam::Type(_) => "type",
@@ -159,17 +162,17 @@ pub(crate) fn reply_type(output: &ReturnType, span: Span) -> Type {
 }
 
 /// A type without the invisible groups of `macro_rules` and without parentheses.
-pub(crate) fn bare(ty: &Type) -> &Type {
+pub(crate) fn ungrouped(ty: &Type) -> &Type {
     match ty {
-        Type::Group(group) => bare(&group.elem),
-        Type::Paren(paren) => bare(&paren.elem),
+        Type::Group(group) => ungrouped(&group.elem),
+        Type::Paren(paren) => ungrouped(&paren.elem),
         ty => ty,
     }
 }
 
 /// The last segment of a path type, such as `Result` of `std::result::Result<T, E>`.
 pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
-    match bare(ty) {
+    match ungrouped(ty) {
         Type::Path(path) => path.path.segments.last(),
         _ => None,
     }
@@ -177,7 +180,7 @@ pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
 
 /// Whether a type is `&Context`.
 pub(crate) fn is_context(ty: &Type) -> bool {
-    match bare(ty) {
+    match ungrouped(ty) {
         Type::Reference(reference) => {
             last_segment(&reference.elem).is_some_and(|last| last.ident == "Context")
         }
@@ -191,7 +194,7 @@ pub(crate) fn is_primitive(ty: &Type) -> bool {
         "bool", "char", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64",
         "i128", "isize", "f32", "f64", "String",
     ];
-    match bare(ty) {
+    match ungrouped(ty) {
         Type::Tuple(tuple) => tuple.elems.is_empty(),
         Type::Path(path) => NAMES.iter().any(|name| path.path.is_ident(name)),
         _ => false,
@@ -213,19 +216,19 @@ pub(crate) fn type_arguments(segment: &PathSegment) -> Vec<&Type> {
 /// # Errors
 ///
 /// If `crate =` is not followed by a path and `;`.
-pub(crate) fn split(tokens: TokenStream) -> syn::Result<(TokenStream, TokenStream)> {
-    let mut ahead = tokens.clone().into_iter();
-    let says = matches!(ahead.next(), Some(TokenTree::Ident(word)) if word == "crate")
-        && matches!(ahead.next(), Some(TokenTree::Punct(punct)) if punct.as_char() == '=');
-    if !says {
+pub(crate) fn split_crate_path(tokens: TokenStream) -> syn::Result<(TokenStream, TokenStream)> {
+    let mut lookahead = tokens.clone().into_iter();
+    let has_crate_path = matches!(lookahead.next(), Some(TokenTree::Ident(word)) if word == "crate")
+        && matches!(lookahead.next(), Some(TokenTree::Punct(punct)) if punct.as_char() == '=');
+    if !has_crate_path {
         return Ok((quote!(::nebula), tokens));
     }
-    let ends =
+    let is_semicolon =
         |token: &TokenTree| matches!(token, TokenTree::Punct(punct) if punct.as_char() == ';');
     let mut path = Vec::new();
     loop {
-        match ahead.next() {
-            Some(token) if ends(&token) => break,
+        match lookahead.next() {
+            Some(token) if is_semicolon(&token) => break,
             Some(token) => path.push(token),
             None => {
                 let last = path.last().map_or_else(Span::call_site, TokenTree::span);
@@ -237,7 +240,7 @@ pub(crate) fn split(tokens: TokenStream) -> syn::Result<(TokenStream, TokenStrea
         }
     }
     let path = Path::parse_mod_style.parse2(path.into_iter().collect())?;
-    Ok((path.to_token_stream(), ahead.collect()))
+    Ok((path.to_token_stream(), lookahead.collect()))
 }
 
 #[cfg(test)]
@@ -259,9 +262,9 @@ mod tests {
             ("users", "__users"),
             ("r#type", "__type"),
         ] {
-            assert_eq!(module(&ident(service)), name, "{service}");
+            assert_eq!(module_ident(&ident(service)), name, "{service}");
         }
-        assert_eq!(client(&ident("r#type")), "typeClient");
+        assert_eq!(client_ident(&ident("r#type")), "typeClient");
     }
 
     #[test]
@@ -272,7 +275,7 @@ mod tests {
         ];
         let mut taken = Vec::new();
         for name in names {
-            let marker = marker(&ident(name), taken.iter());
+            let marker = marker_ident(&ident(name), taken.iter());
             taken.push(marker);
         }
         let texts = taken.iter().map(Ident::to_string).collect::<Vec<_>>();
@@ -298,7 +301,7 @@ mod tests {
     }
 
     fn parts(source: &str) -> Result<(String, String), String> {
-        let split = split(source.parse().unwrap()).map_err(|error| error.to_string())?;
+        let split = split_crate_path(source.parse().unwrap()).map_err(|error| error.to_string())?;
         Ok((split.0.to_string(), split.1.to_string()))
     }
 

@@ -17,19 +17,20 @@ use quote::{format_ident, quote};
 use syn::parse::{Parse, ParseStream};
 use syn::{Attribute, Error, LitStr, Token, Visibility};
 
-use crate::recover::{CompileErrors, between, ends};
+use crate::recover::{CompileErrors, error_between, span_range};
 use crate::{expand, selector, syntax};
 
 /// The maximum number of names in the doc of a constant.
-const LISTED: usize = 20;
+const MAX_LISTED_NAMES: usize = 20;
 
 /// `topology!(tokens)`.
 pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
-    let (krate, rest) = match syntax::split(tokens) {
+    let (krate, rest) = match syntax::split_crate_path(tokens) {
         Ok(parts) => parts,
         Err(error) => return error.to_compile_error(),
     };
-    let declared = match absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest)) {
+    let declared = match require_absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest))
+    {
         Ok(declared) => declared,
         Err(error) => return error.to_compile_error(),
     };
@@ -37,8 +38,8 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
     let path = declared.path.value();
     let (known, readable) = match nodes(&path) {
         Ok(known) => (known, true),
-        Err(fault) => {
-            errors.at(&declared.path, fault);
+        Err(error) => {
+            errors.at(&declared.path, error);
             (NodeTags::default(), false)
         }
     };
@@ -53,14 +54,14 @@ pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
     let (Some(TokenTree::Group(krate)), Some(known)) = (tokens.next(), tokens.next()) else {
         return TokenStream::new();
     };
-    let known = from_compact(&selector::string(&known).unwrap_or_default());
+    let known = from_compact(&selector::string_literal(&known).unwrap_or_default());
     expand::selector(&krate.stream(), select(&known, tokens.collect()))
 }
 
 /// Parses a selector. All its tags and nodes must be known, and at least one node must match.
 /// Every unknown name is reported.
 fn select(known: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
-    let (first, last) = ends(&tokens);
+    let (first, last) = span_range(&tokens);
     let read = selector::from_tokens(tokens)?;
     let mut errors = CompileErrors::default();
     for name in &read.names {
@@ -69,7 +70,7 @@ fn select(known: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
         }
     }
     errors.into_result()?;
-    check(known, &read.selector).map_err(|no_match| between(first, last, no_match))?;
+    check(known, &read.selector).map_err(|no_match| error_between(first, last, no_match))?;
     Ok(read.selector)
 }
 
@@ -100,26 +101,26 @@ struct TopologyInput {
 
 impl Parse for TopologyInput {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        const FORM: &str = "expected `topology!(mod cluster = \"nebula.toml\")`, or only the path";
+        const USAGE: &str = "expected `topology!(mod cluster = \"nebula.toml\")`, or only the path";
         let attrs = input.call(Attribute::parse_outer)?;
         let vis: Visibility = input.parse()?;
         let name = if input.peek(Token![mod]) {
             input.parse::<Token![mod]>()?;
             let name = input.parse()?;
-            input.parse::<Token![=]>().map_err(|error| Error::new(error.span(), FORM))?;
+            input.parse::<Token![=]>().map_err(|error| Error::new(error.span(), USAGE))?;
             name
         } else {
             format_ident!("topology")
         };
-        let path = input.parse().map_err(|error: Error| Error::new(error.span(), FORM))?;
+        let path = input.parse().map_err(|error: Error| Error::new(error.span(), USAGE))?;
         // Accept a trailing `;` inside the macro call, as well as after it.
         input.parse::<Option<Token![;]>>()?;
-        if input.is_empty() { Ok(Self { attrs, vis, name, path }) } else { Err(input.error(FORM)) }
+        if input.is_empty() { Ok(Self { attrs, vis, name, path }) } else { Err(input.error(USAGE)) }
     }
 }
 
 /// Checks that the path to the `nebula` crate is absolute, because it is used in a nested module.
-fn absolute(krate: &TokenStream) -> syn::Result<()> {
+fn require_absolute(krate: &TokenStream) -> syn::Result<()> {
     match krate.clone().into_iter().next() {
         Some(TokenTree::Ident(first)) if first != "crate" => Err(Error::new(
             first.span(),
@@ -156,7 +157,7 @@ fn nodes(path: &str) -> Result<NodeTags, String> {
         let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "this crate".into());
         format!("{what}; the path is relative to the directory of the `Cargo.toml` of `{package}`")
     })?;
-    from_toml(&text).map_err(|fault| format!("`{path}`, {fault}"))
+    from_toml(&text).map_err(|error| format!("`{path}`, {error}"))
 }
 
 fn module(
@@ -168,23 +169,23 @@ fn module(
 ) -> TokenStream {
     let TopologyInput { attrs, vis, name, path } = declared;
     let text = path.value();
-    let below = format!("/{text}");
-    let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #below));
+    let path_suffix = format!("/{text}");
+    let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #path_suffix));
     // Recompiles the crate when the file changes; a missing file has already been reported.
     let tracked = readable.then(|| {
         quote!(
             const _: &[u8] = ::core::include_bytes!(#included);
         )
     });
-    let about = format!(" The nodes declared in `{text}`, loaded at compile time.");
+    let module_doc = format!(" The nodes declared in `{text}`, loaded at compile time.");
     let compact = compact(known);
 
     let tags: BTreeSet<_> = known.values().flatten().map(String::as_str).collect();
     let (tags, clashes) = constants(tags.into_iter());
     clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the tags {clash}")));
     let tags = tags.into_iter().map(|(constant, tag)| {
-        let carriers = known.iter().filter(|(_, tags)| tags.contains(tag));
-        let doc = format!(" The tag `{tag}`, set on {}.", list(carriers.map(|(node, _)| node)));
+        let tagged_nodes = known.iter().filter(|(_, tags)| tags.contains(tag));
+        let doc = format!(" The tag `{tag}`, set on {}.", list(tagged_nodes.map(|(node, _)| node)));
         let constant = ident(&constant);
         quote! {
             #[doc = #doc]
@@ -196,7 +197,7 @@ fn module(
     let (nodes, clashes) = constants(names);
     clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the nodes {clash}")));
     let nodes = nodes.into_iter().map(|(constant, name)| {
-        let doc = about_node(known, name);
+        let doc = node_doc(known, name);
         let constant = ident(&constant);
         quote! {
             #[doc = #doc]
@@ -206,7 +207,7 @@ fn module(
 
     quote! {
         #(#attrs)*
-        #[doc = #about]
+        #[doc = #module_doc]
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
         #[allow(dead_code, nonstandard_style, unreachable_pub, unused_imports, unused_macros)]
         #vis mod #name {
@@ -230,10 +231,10 @@ fn module(
     }
 }
 
-fn about_node(known: &NodeTags, name: &str) -> String {
-    let meant = known.iter().filter(|(node, _)| *node == name || short_name(node) == name);
-    let meant: Vec<_> = meant.collect();
-    match meant.as_slice() {
+fn node_doc(known: &NodeTags, name: &str) -> String {
+    let matching = known.iter().filter(|(node, _)| *node == name || short_name(node) == name);
+    let matching: Vec<_> = matching.collect();
+    match matching.as_slice() {
         [(node, tags)] => match tags.len() {
             0 => format!(" The node `{node}`, which has no tags."),
             1 => format!(" The node `{node}`, with the tag {}.", list(tags.iter())),
@@ -245,8 +246,10 @@ fn about_node(known: &NodeTags, name: &str) -> String {
 
 fn list<'a>(words: impl Iterator<Item = &'a String>) -> String {
     let words: Vec<_> = words.map(|word| format!("`{word}`")).collect();
-    match words.get(LISTED..) {
-        Some(more @ [_, ..]) => format!("{} and {} more", words[..LISTED].join(", "), more.len()),
+    match words.get(MAX_LISTED_NAMES..) {
+        Some(more @ [_, ..]) => {
+            format!("{} and {} more", words[..MAX_LISTED_NAMES].join(", "), more.len())
+        }
         _ => words.join(", "),
     }
 }
@@ -275,7 +278,7 @@ pub(crate) fn constants<'a>(
 
 /// The constant for a name: in upper case, with `_` for invalid characters.
 fn constant(name: &str) -> String {
-    let fits = |c: char| {
+    let is_ident_char = |c: char| {
         if c.is_ascii() {
             c.is_ascii_alphanumeric() || c == '_'
         } else {
@@ -283,7 +286,8 @@ fn constant(name: &str) -> String {
         }
     };
     let upper = name.to_uppercase();
-    let mut constant: String = upper.chars().map(|c| if fits(c) { c } else { '_' }).collect();
+    let mut constant: String =
+        upper.chars().map(|c| if is_ident_char(c) { c } else { '_' }).collect();
     if !is_ident(&constant) {
         constant.insert(0, '_');
     }

@@ -7,40 +7,40 @@ use crate::selector::{Selector, SelectorExpr, expression};
 /// The names that the selector asks for, sorted: `a` and `b` in `&db (@a | @b) !@c`.
 pub fn named_nodes(selector: &Selector) -> Vec<&str> {
     let mut names = BTreeSet::new();
-    let mut open = vec![(selector, true)];
-    while let Some((clause, is_wanted)) = open.pop() {
+    let mut stack = vec![(selector, true)];
+    while let Some((clause, is_positive)) = stack.pop() {
         match expression(clause) {
-            SelectorExpr::Node(name) if is_wanted => names.extend([name.as_str()]),
+            SelectorExpr::Node(name) if is_positive => names.extend([name.as_str()]),
             SelectorExpr::Any | SelectorExpr::Tag(_) | SelectorExpr::Node(_) => {}
-            SelectorExpr::Not(inner) => open.push((inner, !is_wanted)),
+            SelectorExpr::Not(inner) => stack.push((inner, !is_positive)),
             SelectorExpr::All(clauses) | SelectorExpr::Either(clauses) => {
-                open.extend(clauses.iter().map(|clause| (clause, is_wanted)));
+                stack.extend(clauses.iter().map(|clause| (clause, is_positive)));
             }
         }
     }
-    names.into_iter().filter(|name| may_be(true, selector, Some(name))).collect()
+    names.into_iter().filter(|name| can_evaluate_to(true, selector, Some(name))).collect()
 }
 
 /// Whether only the [named nodes](named_nodes) can match the selector.
 pub fn matches_only_named(selector: &Selector) -> bool {
-    !may_be(true, selector, None)
+    !can_evaluate_to(true, selector, None)
 }
 
 /// Whether the selector can evaluate to `result` for a node with unknown tags. `None` stands for a
 /// name that does not occur in the selector.
-fn may_be(result: bool, selector: &Selector, name: Option<&str>) -> bool {
+fn can_evaluate_to(result: bool, selector: &Selector, name: Option<&str>) -> bool {
     match (expression(selector), result) {
         (SelectorExpr::Any, _) => result,
         (SelectorExpr::Tag(_), _) => true,
         (SelectorExpr::Node(_), _) => {
             name.is_some_and(|name| selector.matches(name, &BTreeSet::new())) == result
         }
-        (SelectorExpr::Not(inner), _) => may_be(!result, inner, name),
+        (SelectorExpr::Not(inner), _) => can_evaluate_to(!result, inner, name),
         (SelectorExpr::All(clauses), true) | (SelectorExpr::Either(clauses), false) => {
-            clauses.iter().all(|clause| may_be(result, clause, name))
+            clauses.iter().all(|clause| can_evaluate_to(result, clause, name))
         }
         (SelectorExpr::All(clauses), false) | (SelectorExpr::Either(clauses), true) => {
-            clauses.iter().any(|clause| may_be(result, clause, name))
+            clauses.iter().any(|clause| can_evaluate_to(result, clause, name))
         }
     }
 }

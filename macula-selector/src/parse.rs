@@ -50,7 +50,7 @@ pub fn parse_with_names(
     text: &str,
     on_name: &mut dyn FnMut(&Selector, Range<usize>),
 ) -> Result<Selector, SelectorParseError> {
-    let mut parser = SelectorParser { text, at: 0, depth: 0, on_name };
+    let mut parser = SelectorParser { text, offset: 0, depth: 0, on_name };
     parser.selector_to_end().map_err(|(offset, fault)| SelectorParseError {
         text: text.chars().take(MAX_BYTES).collect(),
         offset,
@@ -155,15 +155,18 @@ impl fmt::Display for SelectorParseError {
         }
         // The input may be long, so show an excerpt that fits on one terminal line.
         let (before, after) = self.text.split_at_checked(self.offset).unwrap_or((&self.text, ""));
-        let blank = |c: char| if c.is_whitespace() || c.is_control() { ' ' } else { c };
-        let mut lead: Vec<char> = before.chars().rev().take(EXCERPT_CHARS).map(blank).collect();
-        lead.reverse();
-        let cut = if before.chars().nth(EXCERPT_CHARS).is_some() { "…" } else { "" };
-        let more = if after.chars().nth(EXCERPT_CHARS).is_some() { "…" } else { "" };
-        let indent = " ".repeat(2 + cut.chars().count() + lead.iter().map(columns).sum::<usize>());
-        let lead = lead.into_iter().collect::<String>();
-        let rest = after.chars().take(EXCERPT_CHARS).map(blank).collect::<String>();
-        write!(f, "\n  {cut}{lead}{rest}{more}\n{indent}^")
+        let sanitize = |c: char| if c.is_whitespace() || c.is_control() { ' ' } else { c };
+        let mut prefix: Vec<char> =
+            before.chars().rev().take(EXCERPT_CHARS).map(sanitize).collect();
+        prefix.reverse();
+        let leading_ellipsis = if before.chars().nth(EXCERPT_CHARS).is_some() { "…" } else { "" };
+        let trailing_ellipsis = if after.chars().nth(EXCERPT_CHARS).is_some() { "…" } else { "" };
+        let indent = " ".repeat(
+            2 + leading_ellipsis.chars().count() + prefix.iter().map(display_width).sum::<usize>(),
+        );
+        let prefix = prefix.into_iter().collect::<String>();
+        let rest = after.chars().take(EXCERPT_CHARS).map(sanitize).collect::<String>();
+        write!(f, "\n  {leading_ellipsis}{prefix}{rest}{trailing_ellipsis}\n{indent}^")
     }
 }
 
@@ -171,7 +174,7 @@ impl std::error::Error for SelectorParseError {}
 
 /// The width of a character in a terminal, for common scripts: wide East Asian characters and most
 /// pictographs take two columns, combining marks none.
-fn columns(c: &char) -> usize {
+fn display_width(c: &char) -> usize {
     match u32::from(*c) {
         0x0300..=0x036F | 0x200B..=0x200F | 0x20D0..=0x20FF | 0xFE00..=0xFE0F => 0,
         0x1100..=0x115F
@@ -196,7 +199,7 @@ type ParseResult<T> = Result<T, (usize, SelectorFault)>;
 
 struct SelectorParser<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
     depth: usize,
     on_name: &'a mut dyn FnMut(&Selector, Range<usize>),
 }
@@ -212,20 +215,20 @@ impl<'a> SelectorParser<'a> {
         let selector = self.selector()?;
         match self.peek_token() {
             None => Ok(selector),
-            Some(_) => Err((self.at, SelectorFault::ParenthesisStray)),
+            Some(_) => Err((self.offset, SelectorFault::ParenthesisStray)),
         }
     }
 
     fn selector(&mut self) -> ParseResult<Selector> {
-        let mut selector = self.all()?;
+        let mut selector = self.conjunction()?;
         while self.peek_token() == Some('|') {
-            self.at += 1;
-            selector = selector | self.all()?;
+            self.offset += 1;
+            selector = selector | self.conjunction()?;
         }
         Ok(selector)
     }
 
-    fn all(&mut self) -> ParseResult<Selector> {
+    fn conjunction(&mut self) -> ParseResult<Selector> {
         let mut selector = self.clause()?;
         while !matches!(self.peek_token(), None | Some('|' | ')')) {
             selector = selector & self.clause()?;
@@ -236,60 +239,60 @@ impl<'a> SelectorParser<'a> {
     fn clause(&mut self) -> ParseResult<Selector> {
         match self.peek_token() {
             Some('!') => {
-                self.at += 1;
-                self.positive().map(|inner| !inner)
+                self.offset += 1;
+                self.primary().map(|inner| !inner)
             }
-            _ => self.positive(),
+            _ => self.primary(),
         }
     }
 
-    fn positive(&mut self) -> ParseResult<Selector> {
+    fn primary(&mut self) -> ParseResult<Selector> {
         let next = self.peek_token();
-        let start = self.at;
+        let start = self.offset;
         match next {
             Some(sigil @ ('&' | '@')) => {
                 let name = self.name(sigil)?;
                 let clause = if sigil == '&' { tag(name) } else { node(name) };
-                (self.on_name)(&clause, start..self.at);
+                (self.on_name)(&clause, start..self.offset);
                 Ok(clause)
             }
             Some('(') => {
-                self.at += 1;
+                self.offset += 1;
                 self.group(start)
             }
             Some('"' | '\'') => Err((start, SelectorFault::QuoteMisplaced)),
             Some(found @ (',' | ';')) => Err((start, SelectorFault::Separator { found })),
             None | Some('|' | ')' | '!') => Err((start, SelectorFault::ClauseExpected)),
-            Some(_) => match self.bare() {
+            Some(_) => match self.bare_name() {
                 "*" => Ok(Selector::any()),
-                word => Err((start, SelectorFault::BareWord { word: shortened(word) })),
+                word => Err((start, SelectorFault::BareWord { word: truncated(word) })),
             },
         }
     }
 
-    fn group(&mut self, opened: usize) -> ParseResult<Selector> {
+    fn group(&mut self, open_offset: usize) -> ParseResult<Selector> {
         if self.depth == MAX_DEPTH {
-            return Err((opened, SelectorFault::TooDeep));
+            return Err((open_offset, SelectorFault::TooDeep));
         }
         self.depth += 1;
         let selector = self.selector()?;
         self.depth -= 1;
         match self.peek_token() {
             Some(')') => {
-                self.at += 1;
+                self.offset += 1;
                 Ok(selector)
             }
-            _ => Err((opened, SelectorFault::ParenthesisOpen)),
+            _ => Err((open_offset, SelectorFault::ParenthesisOpen)),
         }
     }
 
     /// Parses a name after its sigil, which is the next character.
     fn name(&mut self, sigil: char) -> ParseResult<String> {
-        let start = self.at;
-        self.at += 1;
+        let start = self.offset;
+        self.offset += 1;
         let name = match self.rest().chars().next() {
             Some('"') => self.quoted()?,
-            _ => self.bare().to_owned(),
+            _ => self.bare_name().to_owned(),
         };
         if name.is_empty() {
             return Err((start, SelectorFault::NameExpected { sigil }));
@@ -297,31 +300,31 @@ impl<'a> SelectorParser<'a> {
         // Parsed as two clauses, `@db@host` would require a node to have two names, and never
         // match.
         if sigil == '@' && self.rest().starts_with('@') {
-            let whole = self.rest().find(|c| c != '@' && !is_bare(c));
-            let host = self.rest().get(..whole.unwrap_or(self.rest().len())).unwrap_or_default();
-            let name = shortened(&format!("{name}{host}"));
+            let host_end = self.rest().find(|c| c != '@' && !is_bare(c));
+            let host = self.rest().get(..host_end.unwrap_or(self.rest().len())).unwrap_or_default();
+            let name = truncated(&format!("{name}{host}"));
             return Err((start, SelectorFault::FullNameUnquoted { name }));
         }
         Ok(name)
     }
 
-    fn bare(&mut self) -> &'a str {
+    fn bare_name(&mut self) -> &'a str {
         let rest = self.rest();
         let (word, _) = rest
             .split_at_checked(rest.find(|c| !is_bare(c)).unwrap_or(rest.len()))
             .unwrap_or((rest, ""));
-        self.at += word.len();
+        self.offset += word.len();
         word
     }
 
     fn quoted(&mut self) -> ParseResult<String> {
-        let opened = self.at;
+        let open_offset = self.offset;
         let mut name = String::new();
         let mut chars = self.rest().char_indices().skip(1).peekable();
         while let Some((i, c)) = chars.next() {
             match c {
                 '"' => {
-                    self.at = opened + i + 1;
+                    self.offset = open_offset + i + 1;
                     return Ok(name);
                 }
                 '\\' => {
@@ -331,22 +334,22 @@ impl<'a> SelectorParser<'a> {
                 c => name.push(c),
             }
         }
-        Err((opened, SelectorFault::QuoteOpen))
+        Err((open_offset, SelectorFault::QuoteOpen))
     }
 
     /// Skips white space and returns the next character without consuming it.
     fn peek_token(&mut self) -> Option<char> {
         let rest = self.rest().trim_start();
-        self.at = self.text.len() - rest.len();
+        self.offset = self.text.len() - rest.len();
         rest.chars().next()
     }
 
     fn rest(&self) -> &'a str {
-        self.text.get(self.at..).unwrap_or_default()
+        self.text.get(self.offset..).unwrap_or_default()
     }
 }
 
-fn shortened(word: &str) -> Box<str> {
+fn truncated(word: &str) -> Box<str> {
     word.chars().take(40).collect()
 }
 
@@ -357,7 +360,7 @@ mod tests {
     use super::*;
     use crate::selector::tests::{chosen, selectors};
 
-    fn refused(text: &str) -> (usize, String) {
+    fn parse_error(text: &str) -> (usize, String) {
         let error = parse(text).unwrap_err();
         (error.offset(), error.to_string())
     }
@@ -483,7 +486,7 @@ mod tests {
             ("&a (&b", 3, "unclosed `(`"),
             ("&a) &b", 2, "unmatched `)`"),
         ] {
-            assert_eq!(refused(text), (offset, sentence.to_owned()), "{text}");
+            assert_eq!(parse_error(text), (offset, sentence.to_owned()), "{text}");
         }
     }
 
@@ -491,13 +494,13 @@ mod tests {
     fn parse_limits_length_and_depth() {
         let nested = |n| format!("{}&a{}", "(".repeat(n), ")".repeat(n));
         assert_eq!(parse(&nested(MAX_DEPTH)), Ok(tag("a")));
-        let (offset, sentence) = refused(&nested(MAX_DEPTH + 1));
+        let (offset, sentence) = parse_error(&nested(MAX_DEPTH + 1));
         assert_eq!((offset, &*sentence), (32, "parentheses must be nested at most 32 levels deep"));
-        assert_eq!(refused(&"(".repeat(4096)).0, 32);
+        assert_eq!(parse_error(&"(".repeat(4096)).0, 32);
 
         let long = format!("&{}", "a".repeat(MAX_BYTES - 1));
         assert!(parse(&long).is_ok());
-        let sentence = refused(&format!("{long}a")).1;
+        let sentence = parse_error(&format!("{long}a")).1;
         assert_eq!(sentence, "a selector must be at most 4096 bytes long, found 4097");
     }
 

@@ -49,7 +49,7 @@ impl Selector {
         match &*self.0 {
             SelectorExpr::Any => true,
             SelectorExpr::Tag(tag) => tags.contains(tag),
-            SelectorExpr::Node(wanted) => has_name(name, wanted),
+            SelectorExpr::Node(selected_name) => has_name(name, selected_name),
             SelectorExpr::Not(inner) => !inner.matches(name, tags),
             SelectorExpr::All(clauses) => clauses.iter().all(|clause| clause.matches(name, tags)),
             SelectorExpr::Either(clauses) => {
@@ -101,13 +101,13 @@ impl Selector {
         leaf: fn(&SelectorExpr) -> Option<&String>,
     ) -> impl Iterator<Item = &str> {
         let mut found = BTreeSet::new();
-        let mut open = vec![self];
-        while let Some(Self(expr)) = open.pop() {
+        let mut stack = vec![self];
+        while let Some(Self(expr)) = stack.pop() {
             found.extend(leaf(expr).map(String::as_str));
             match &**expr {
                 SelectorExpr::Any | SelectorExpr::Tag(_) | SelectorExpr::Node(_) => {}
-                SelectorExpr::Not(inner) => open.push(inner),
-                SelectorExpr::All(clauses) | SelectorExpr::Either(clauses) => open.extend(clauses),
+                SelectorExpr::Not(inner) => stack.push(inner),
+                SelectorExpr::All(clauses) | SelectorExpr::Either(clauses) => stack.extend(clauses),
             }
         }
         found.into_iter()
@@ -153,9 +153,9 @@ impl BitOr for Selector {
         if other.matches_none() {
             return self;
         }
-        let mut sides = self.into_sides();
-        sides.append(&mut other.into_sides());
-        Self::from_expr(SelectorExpr::Either(sides))
+        let mut alternatives = self.into_alternatives();
+        alternatives.append(&mut other.into_alternatives());
+        Self::from_expr(SelectorExpr::Either(alternatives))
     }
 }
 
@@ -184,7 +184,7 @@ impl fmt::Display for Selector {
             SelectorExpr::All(clauses) => {
                 write_joined(f, clauses, " ", |clause| matches!(clause, SelectorExpr::Either(_)))
             }
-            SelectorExpr::Either(sides) => write_joined(f, sides, " | ", |_| false),
+            SelectorExpr::Either(alternatives) => write_joined(f, alternatives, " | ", |_| false),
         }
     }
 }
@@ -236,21 +236,22 @@ impl Selector {
     }
 
     /// The clauses joined by `|` at the top level.
-    fn into_sides(mut self) -> Vec<Selector> {
+    fn into_alternatives(mut self) -> Vec<Selector> {
         match Arc::get_mut(&mut self.0) {
-            Some(SelectorExpr::Either(sides)) => std::mem::take(sides),
+            Some(SelectorExpr::Either(alternatives)) => std::mem::take(alternatives),
             _ => match &*self.0 {
-                SelectorExpr::Either(sides) => sides.clone(),
+                SelectorExpr::Either(alternatives) => alternatives.clone(),
                 _ => vec![self],
             },
         }
     }
 }
 
-/// Whether `wanted` is the full or the short name of a node.
-fn has_name(name: &str, wanted: &str) -> bool {
-    name.strip_prefix(wanted)
-        .is_some_and(|rest| rest.is_empty() || (rest.starts_with('@') && !wanted.contains('@')))
+/// Whether `selected_name` is the full or the short name of a node.
+fn has_name(name: &str, selected_name: &str) -> bool {
+    name.strip_prefix(selected_name).is_some_and(|rest| {
+        rest.is_empty() || (rest.starts_with('@') && !selected_name.contains('@'))
+    })
 }
 
 /// The part of a node's name before the `@`, or all of it.
@@ -280,13 +281,13 @@ fn write_joined(
     f: &mut fmt::Formatter<'_>,
     clauses: &[Selector],
     separator: &str,
-    parentheses: impl Fn(&SelectorExpr) -> bool,
+    needs_parentheses: impl Fn(&SelectorExpr) -> bool,
 ) -> fmt::Result {
     for (i, clause) in clauses.iter().enumerate() {
         if i > 0 {
             f.write_str(separator)?;
         }
-        if parentheses(&clause.0) {
+        if needs_parentheses(&clause.0) {
             write!(f, "({clause})")?;
         } else {
             write!(f, "{clause}")?;
@@ -330,9 +331,9 @@ pub(crate) mod tests {
             match self {
                 Self::Any => true,
                 Self::Tag(tag) => tags.iter().any(|have| have == tag),
-                Self::Node(wanted) => {
+                Self::Node(selected_name) => {
                     let short: String = name.chars().take_while(|c| *c != '@').collect();
-                    *wanted == name || *wanted == short
+                    *selected_name == name || *selected_name == short
                 }
                 Self::Not(inner) => !inner.eval(name, tags),
                 Self::And(a, b) => a.eval(name, tags) & b.eval(name, tags),

@@ -17,14 +17,14 @@ use crate::selector::Selector;
 /// Fails for a selector that would not round-trip: one that exceeds the parser's limits, or has an
 /// empty name.
 impl Serialize for Selector {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let text = self.to_string();
         parse(&text).map_err(|error| {
             ser::Error::custom(format_args!(
                 "cannot serialize a selector that would not parse back: {error}"
             ))
         })?;
-        to.serialize_str(&text)
+        serializer.serialize_str(&text)
     }
 }
 
@@ -34,8 +34,8 @@ impl Serialize for Selector {
 ///
 /// Returns the errors of [`parse`](crate::parse()), with the input and a caret under the position.
 impl<'de> Deserialize<'de> for Selector {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_str(SelectorVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(SelectorVisitor)
     }
 }
 

@@ -37,34 +37,34 @@ pub fn from_toml(text: &str) -> Result<NodeTags, TopologyError> {
     if text.len() as u64 > MAX_FILE {
         return Err(TopologyError::TooLarge);
     }
-    let at = |offset, error| {
+    let at_line = |offset, error| {
         let line = text.get(..offset).unwrap_or(text).matches('\n').count() + 1;
         TopologyError::AtLine { line, error: Box::new(error) }
     };
     let document = DeTable::parse(text).map_err(|error| {
         let span = error.span().unwrap_or_default();
-        let place = text.get(span.clone()).unwrap_or_default().trim();
-        let reason = if place.is_empty() {
+        let excerpt = text.get(span.clone()).unwrap_or_default().trim();
+        let reason = if excerpt.is_empty() {
             error.message().to_owned()
         } else {
-            format!("{} at `{:.80}`", error.message(), place)
+            format!("{} at `{:.80}`", error.message(), excerpt)
         };
-        at(span.start, TopologyError::Syntax { reason })
+        at_line(span.start, TopologyError::Syntax { reason })
     })?;
     let mut declared = NodeTags::new();
     for (key, value) in document.get_ref() {
         if key.get_ref() != "nodes" {
             let key_text = key.get_ref().to_string();
-            return Err(at(key.span().start, TopologyError::UnknownKey { key: key_text }));
+            return Err(at_line(key.span().start, TopologyError::UnknownKey { key: key_text }));
         }
         let DeValue::Table(nodes) = value.get_ref() else {
-            return Err(at(value.span().start, TopologyError::NotATable));
+            return Err(at_line(value.span().start, TopologyError::NotATable));
         };
         for (name, tags) in nodes {
             let name_text = name.get_ref().as_ref();
             read_tags(name_text, tags)
                 .and_then(|tags| declare(&mut declared, name_text.to_owned(), tags.into_iter()))
-                .map_err(|error| at(name.span().start, error))?;
+                .map_err(|error| at_line(name.span().start, error))?;
         }
     }
     Ok(declared)
@@ -86,17 +86,17 @@ pub fn declare(
     if nodes.contains_key(&name) {
         return Err(TopologyError::Duplicate { name });
     }
-    let mut all = BTreeSet::new();
+    let mut valid_tags = BTreeSet::new();
     for tag in tags {
         if let Some(why) = tag_fault(&tag) {
             return Err(TopologyError::Tag { node: name, tag, why });
         }
-        all.insert(tag);
+        valid_tags.insert(tag);
     }
-    if all.len() > MAX_TAGS {
-        return Err(TopologyError::TooManyTags { node: name, count: all.len() });
+    if valid_tags.len() > MAX_TAGS {
+        return Err(TopologyError::TooManyTags { node: name, count: valid_tags.len() });
     }
-    nodes.insert(name, all);
+    nodes.insert(name, valid_tags);
     Ok(())
 }
 
@@ -113,9 +113,11 @@ pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelec
         return Err(UnknownInSelector::Tag { tag: tag.to_owned(), close, known });
     }
     let names = || nodes.keys().map(String::as_str);
-    let spellings = || names().chain(names().map(short_name));
-    if let Some(name) = selector.names().find(|name| spellings().all(|known| known != *name)) {
-        let close = closest(name, spellings());
+    let full_and_short_names = || names().chain(names().map(short_name));
+    if let Some(name) =
+        selector.names().find(|name| full_and_short_names().all(|known| known != *name))
+    {
+        let close = closest(name, full_and_short_names());
         let known = names().map(str::to_owned).collect();
         return Err(UnknownInSelector::Node { name: name.to_owned(), close, known });
     }
@@ -136,7 +138,7 @@ pub enum TopologyError {
         name: String,
     },
     /// The name of a node is invalid.
-    #[error("invalid node name `{}`: {why}", safe(name))]
+    #[error("invalid node name `{}`: {why}", escaped(name))]
     Name {
         /// The name.
         name: String,
@@ -144,7 +146,7 @@ pub enum TopologyError {
         why: &'static str,
     },
     /// A tag is invalid.
-    #[error("invalid tag `{}` on node `{node}`: {why}", safe(tag))]
+    #[error("invalid tag `{}` on node `{node}`: {why}", escaped(tag))]
     Tag {
         /// The full name of the node.
         node: String,
@@ -217,7 +219,7 @@ pub enum TopologyError {
 }
 
 fn read_tags(node: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, TopologyError> {
-    let refuse =
+    let wrong_type =
         |found: &DeValue<'_>| TopologyError::Tags { node: node.into(), found: found.type_str() };
     match value.get_ref() {
         DeValue::String(tag) => Ok(vec![tag.to_string()]),
@@ -225,10 +227,10 @@ fn read_tags(node: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, To
             .iter()
             .map(|tag| match tag.get_ref() {
                 DeValue::String(tag) => Ok(tag.to_string()),
-                other => Err(refuse(other)),
+                other => Err(wrong_type(other)),
             })
             .collect(),
-        other => Err(refuse(other)),
+        other => Err(wrong_type(other)),
     }
 }
 
@@ -238,9 +240,9 @@ pub fn name_fault(name: &str) -> Option<&'static str> {
         return Some("must be at most 255 bytes long");
     }
     match name.split_once('@') {
-        None => word_fault(name),
+        None => word_error(name),
         Some((_, host)) if host.contains('@') => Some("must not contain more than one `@`"),
-        Some((short, host)) => word_fault(short).or_else(|| word_fault(host)),
+        Some((short, host)) => word_error(short).or_else(|| word_error(host)),
     }
 }
 
@@ -249,11 +251,11 @@ pub fn tag_fault(tag: &str) -> Option<&'static str> {
     if tag.len() > MAX_TAG_BYTES {
         return Some("must be at most 64 bytes long");
     }
-    word_fault(tag)
+    word_error(tag)
 }
 
 /// Returns why the word cannot be written in a selector without quotes, or `None` if it can.
-fn word_fault(word: &str) -> Option<&'static str> {
+fn word_error(word: &str) -> Option<&'static str> {
     if word.is_empty() {
         return Some("must not be empty or have an empty part");
     }
@@ -269,16 +271,16 @@ fn word_fault(word: &str) -> Option<&'static str> {
 // depend on. A test in nebula keeps the two lists in sync.
 
 /// Returns `text` with control and invisible characters escaped.
-pub(crate) fn safe(text: &str) -> String {
-    let mut safe = String::new();
+pub(crate) fn escaped(text: &str) -> String {
+    let mut escaped = String::new();
     for c in text.chars() {
         if is_hidden(c) {
-            safe.extend(c.escape_default());
+            escaped.extend(c.escape_default());
         } else {
-            safe.push(c);
+            escaped.push(c);
         }
     }
-    safe
+    escaped
 }
 
 /// Whether a character is a control character, changes the text direction, or is invisible.

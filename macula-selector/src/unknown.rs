@@ -38,11 +38,11 @@ pub enum UnknownInSelector {
 /// `word`. Ties are broken alphabetically.
 pub fn closest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let length = word.chars().count();
-    let near = known.filter_map(|other| {
-        let far = distance(word, other)?;
-        (far < length).then_some((far, other))
+    let candidates = known.filter_map(|other| {
+        let distance = edit_distance(word, other)?;
+        (distance < length).then_some((distance, other))
     });
-    near.min().map(|(_, other)| other.to_owned())
+    candidates.min().map(|(_, other)| other.to_owned())
 }
 
 /// Returns the suffix of an error message about an unknown word: the closest match, and the list of
@@ -54,19 +54,19 @@ pub fn suggestion(word: &str, kind: &str, known: &[String]) -> String {
 /// The maximum number of names in an error message.
 const MAX_LISTED_NAMES: usize = 20;
 
-fn hint(close: &Option<String>, kind: &str, known: &[String]) -> String {
-    let close = close.as_ref().map(|word| format!(", did you mean `{word}`?"));
+fn hint(closest: &Option<String>, kind: &str, known: &[String]) -> String {
+    let did_you_mean = closest.as_ref().map(|word| format!(", did you mean `{word}`?"));
     let mut list: Vec<String> =
         known.iter().take(MAX_LISTED_NAMES).map(|word| format!("`{word}`")).collect();
     if known.len() > MAX_LISTED_NAMES {
         list.push(format!("{} more", known.len() - MAX_LISTED_NAMES));
     }
     let list = if list.is_empty() { "none are configured".to_owned() } else { list.join(", ") };
-    format!("{} ({kind}: {list})", close.unwrap_or_default())
+    format!("{} ({kind}: {list})", did_you_mean.unwrap_or_default())
 }
 
 /// The Levenshtein distance of two words, if it is at most two.
-fn distance(a: &str, b: &str) -> Option<usize> {
+fn edit_distance(a: &str, b: &str) -> Option<usize> {
     const MAX_DISTANCE: usize = 2;
     let b: Vec<char> = b.chars().collect();
     if a.chars().count().abs_diff(b.len()) > MAX_DISTANCE {
@@ -78,12 +78,12 @@ fn distance(a: &str, b: &str) -> Option<usize> {
         let mut next = vec![i + 1];
         for (to, pair) in b.iter().zip(row.windows(2)) {
             let (&[diagonal, above], Some(&left)) = (pair, next.last()) else { continue };
-            let changed = diagonal + usize::from(from != *to);
-            next.push(changed.min(above + 1).min(left + 1));
+            let substitution = diagonal + usize::from(from != *to);
+            next.push(substitution.min(above + 1).min(left + 1));
         }
         row = next;
     }
-    row.last().copied().filter(|far| *far <= MAX_DISTANCE)
+    row.last().copied().filter(|distance| *distance <= MAX_DISTANCE)
 }
 
 #[cfg(test)]
@@ -93,12 +93,14 @@ mod tests {
     use super::*;
 
     /// Naive reference implementation of the edit distance, in exponential time.
-    fn slow(a: &[char], b: &[char]) -> usize {
+    fn naive_distance(a: &[char], b: &[char]) -> usize {
         match (a, b) {
             ([], rest) | (rest, []) => rest.len(),
-            ([x, a @ ..], [y, b @ ..]) if x == y => slow(a, b),
+            ([x, a @ ..], [y, b @ ..]) if x == y => naive_distance(a, b),
             ([_, short_a @ ..], [_, short_b @ ..]) => {
-                1 + slow(short_a, b).min(slow(a, short_b)).min(slow(short_a, short_b))
+                1 + naive_distance(short_a, b)
+                    .min(naive_distance(a, short_b))
+                    .min(naive_distance(short_a, short_b))
             }
         }
     }
@@ -107,8 +109,8 @@ mod tests {
         #[test]
         fn edit_distance_agrees_with_its_recursive_definition(a in "[abé]{0,6}", b in "[abé]{0,6}") {
             let chars = |s: &str| s.chars().collect::<Vec<_>>();
-            let expected = slow(&chars(&a), &chars(&b));
-            prop_assert_eq!(distance(&a, &b), Some(expected).filter(|far| *far <= 2));
+            let expected = naive_distance(&chars(&a), &chars(&b));
+            prop_assert_eq!(edit_distance(&a, &b), Some(expected).filter(|distance| *distance <= 2));
         }
     }
 

@@ -33,26 +33,26 @@ pub const BREAK: u8 = 0xff;
 pub(crate) const ARRAY_INDEFINITE: u8 = 0x9f;
 pub(crate) const MAP_INDEFINITE: u8 = 0xbf;
 /// The bignum tags, for integers wider than 64 bits.
-pub(crate) const BIG: u8 = 0xc2;
-pub(crate) const BIG_NEGATIVE: u8 = 0xc3;
+pub(crate) const BIGNUM: u8 = 0xc2;
+pub(crate) const NEGATIVE_BIGNUM: u8 = 0xc3;
 /// The tag of a `Some` whose content is null.
 pub const SOME: u8 = 0xc6;
 
 /// Appends the head of a value: its major type, and its length or its number.
 #[inline]
-pub fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
+pub fn put_head(major_type: u8, number: u64, out: &mut Vec<u8>) {
     match number {
-        0..=23 => out.push((kind << 5) | number as u8),
-        24..=0xff => out.extend_from_slice(&[(kind << 5) | 24, number as u8]),
-        _ => put_long_head(kind << 5, number, out),
+        0..=23 => out.push((major_type << 5) | number as u8),
+        24..=0xff => out.extend_from_slice(&[(major_type << 5) | 24, number as u8]),
+        _ => put_long_head(major_type << 5, number, out),
     }
 }
 
-fn put_long_head(kind: u8, number: u64, out: &mut Vec<u8>) {
+fn put_long_head(major_type: u8, number: u64, out: &mut Vec<u8>) {
     match number {
-        0..=0xffff => put_fixed(kind | 25, (number as u16).to_be_bytes(), out),
-        0x1_0000..=0xffff_ffff => put_fixed(kind | 26, (number as u32).to_be_bytes(), out),
-        _ => put_fixed(kind | 27, number.to_be_bytes(), out),
+        0..=0xffff => put_fixed(major_type | 25, (number as u16).to_be_bytes(), out),
+        0x1_0000..=0xffff_ffff => put_fixed(major_type | 26, (number as u32).to_be_bytes(), out),
+        _ => put_fixed(major_type | 27, number.to_be_bytes(), out),
     }
 }
 
@@ -103,54 +103,54 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
 #[inline(always)]
 pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
     let first = take_array::<1>(bytes)?[0];
-    let kind = first >> 5;
-    let short = first & 31;
-    if kind == SIMPLE_OR_FLOAT {
+    let major_type = first >> 5;
+    let additional_info = first & 31;
+    if major_type == SIMPLE_OR_FLOAT {
         return Ok(match first {
             FALSE => CborToken::Bool(false),
             TRUE => CborToken::Bool(true),
             NULL => CborToken::Null,
             FLOAT_32 => CborToken::Float32(f32::from_be_bytes(take_array(bytes)?)),
             FLOAT_64 => CborToken::Float64(f64::from_be_bytes(take_array(bytes)?)),
-            _ => return Err(unknown(first)),
+            _ => return Err(invalid_initial_byte(first)),
         });
     }
-    let number = match short {
-        0..=23 => u64::from(short),
+    let number = match additional_info {
+        0..=23 => u64::from(additional_info),
         24 => u64::from(take_array::<1>(bytes)?[0]),
         25 => u64::from(u16::from_be_bytes(take_array(bytes)?)),
         26 => u64::from(u32::from_be_bytes(take_array(bytes)?)),
         27 => u64::from_be_bytes(take_array(bytes)?),
-        31 if kind == ARRAY => return Ok(CborToken::Array(None)),
-        31 if kind == MAP => return Ok(CborToken::Map(None)),
-        _ => return Err(unknown(first)),
+        31 if major_type == ARRAY => return Ok(CborToken::Array(None)),
+        31 if major_type == MAP => return Ok(CborToken::Map(None)),
+        _ => return Err(invalid_initial_byte(first)),
     };
-    Ok(match kind {
+    Ok(match major_type {
         UNSIGNED => CborToken::Unsigned(number),
         NEGATIVE => CborToken::Negative(number),
         BYTES => CborToken::Bytes(take_slice(bytes, number)?),
         TEXT => CborToken::Text(utf8(take_slice(bytes, number)?)?),
         // Each element has at least one byte.
-        ARRAY | MAP if number > bytes.len() as u64 => return Err(ReadError::end()),
+        ARRAY | MAP if number > bytes.len() as u64 => return Err(ReadError::unexpected_end()),
         ARRAY => CborToken::Array(Some(number as usize)),
         MAP => CborToken::Map(Some(number as usize)),
         TAG => match first {
             SOME => CborToken::Some,
-            BIG => CborToken::Big(big(bytes)?),
-            BIG_NEGATIVE => CborToken::BigNegative(big(bytes)?),
-            _ => return Err(unknown(first)),
+            BIGNUM => CborToken::Big(take_bignum(bytes)?),
+            NEGATIVE_BIGNUM => CborToken::BigNegative(take_bignum(bytes)?),
+            _ => return Err(invalid_initial_byte(first)),
         },
-        _ => return Err(unknown(first)),
+        _ => return Err(invalid_initial_byte(first)),
     })
 }
 
 /// Decodes the number or the definite length in a head of this major type. Returns `None`, and
 /// consumes nothing, if `bytes` start with anything else.
 #[inline]
-pub(crate) fn try_take_head(kind: u8, bytes: &mut &[u8]) -> Option<u64> {
+pub(crate) fn try_take_head(major_type: u8, bytes: &mut &[u8]) -> Option<u64> {
     let (first, rest) = bytes.split_first()?;
-    let (number, length) = match first ^ (kind << 5) {
-        short @ 0..=23 => (short.into(), 0),
+    let (number, length) = match first ^ (major_type << 5) {
+        additional_info @ 0..=23 => (additional_info.into(), 0),
         24 => ((*rest.first()?).into(), 1),
         25 => (u16::from_be_bytes(*rest.first_chunk()?).into(), 2),
         26 => (u32::from_be_bytes(*rest.first_chunk()?).into(), 4),
@@ -167,13 +167,13 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, ReadError> {
 }
 
 /// Iterates over the tokens at all depths, with their offsets. Stops at the first malformed token.
-pub(crate) fn tokens(all: &[u8]) -> impl Iterator<Item = (usize, CborToken<'_>)> {
-    let mut bytes = all;
+pub(crate) fn tokens(input: &[u8]) -> impl Iterator<Item = (usize, CborToken<'_>)> {
+    let mut bytes = input;
     std::iter::from_fn(move || {
         while let Some(rest) = bytes.strip_prefix(&[BREAK]) {
             bytes = rest;
         }
-        let offset = all.len() - bytes.len();
+        let offset = input.len() - bytes.len();
         Some((offset, take(&mut bytes).ok()?))
     })
 }
@@ -189,11 +189,11 @@ pub(crate) fn has_non_finite(bytes: &[u8]) -> bool {
 }
 
 /// Decodes the byte string of up to 16 bytes that follows a bignum tag.
-fn big(bytes: &mut &[u8]) -> Result<u128, ReadError> {
+fn take_bignum(bytes: &mut &[u8]) -> Result<u128, ReadError> {
     match take_array::<1>(bytes)?[0].checked_sub(BYTES << 5) {
         Some(length @ 0..=16) => {
-            let big = take_slice(bytes, length.into())?;
-            Ok(big.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)))
+            let digits = take_slice(bytes, length.into())?;
+            Ok(digits.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)))
         }
         _ => Err(ReadError::new("integer out of range")),
     }
@@ -201,21 +201,21 @@ fn big(bytes: &mut &[u8]) -> Result<u128, ReadError> {
 
 #[inline]
 pub(crate) fn take_slice<'de>(bytes: &mut &'de [u8], length: u64) -> Result<&'de [u8], ReadError> {
-    let length = usize::try_from(length).map_err(|_| ReadError::end())?;
-    let (taken, rest) = bytes.split_at_checked(length).ok_or_else(ReadError::end)?;
+    let length = usize::try_from(length).map_err(|_| ReadError::unexpected_end())?;
+    let (taken, rest) = bytes.split_at_checked(length).ok_or_else(ReadError::unexpected_end)?;
     *bytes = rest;
     Ok(taken)
 }
 
 #[inline]
 pub(crate) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], ReadError> {
-    let (taken, rest) = bytes.split_first_chunk::<N>().ok_or_else(ReadError::end)?;
+    let (taken, rest) = bytes.split_first_chunk::<N>().ok_or_else(ReadError::unexpected_end)?;
     *bytes = rest;
     Ok(*taken)
 }
 
 #[cold]
-fn unknown(first: u8) -> ReadError {
+fn invalid_initial_byte(first: u8) -> ReadError {
     ReadError::new(format!("invalid CBOR initial byte {first:#04x}"))
 }
 

@@ -34,9 +34,9 @@ const MAX_UNMATCHED: usize = 1024;
 const MAX_SCANS: usize = 32;
 const MIN_SCAN_BUDGET: usize = 1 << 20;
 /// The maximum length of a reported name, in bytes.
-const MAX_NAME: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 /// The maximum number of missing fields that are reported.
-const MAX_NAMES: usize = 16;
+const MAX_REPORTED_FIELDS: usize = 16;
 
 /// A field whose value was ignored, while another field of the same struct got its default.
 #[derive(Debug)]
@@ -65,14 +65,14 @@ thread_local! {
 
 /// Runs `decode`, which must not panic, and returns the first field that it has dropped.
 pub fn watch<T>(decode: impl FnOnce() -> T) -> (T, Option<DroppedField>) {
-    let outer = IS_WATCHING.replace(true);
+    let was_watching = IS_WATCHING.replace(true);
     let decoded = decode();
-    let has_found = !IS_WATCHING.replace(outer);
+    let has_found = !IS_WATCHING.replace(was_watching);
     (decoded, if has_found { FOUND.take() } else { None })
 }
 
 /// Marks the value that is being decoded as one that may have dropped a field.
-pub(crate) fn suspect() {
+pub(crate) fn mark_suspect() {
     IS_SUSPECT.set(true);
 }
 
@@ -80,8 +80,8 @@ pub(crate) fn suspect() {
 pub(crate) fn check<T: DeserializeOwned + Serialize>(value: &T, sent: &[u8]) {
     if IS_SUSPECT.take() && IS_WATCHING.get() {
         let is_unchanged = || {
-            let mut kept = Vec::with_capacity(sent.len());
-            write(value, Format::Cbor, &mut kept).is_ok() && kept == sent
+            let mut reencoded = Vec::with_capacity(sent.len());
+            write(value, Format::Cbor, &mut reencoded).is_ok() && reencoded == sent
         };
         let encode = || if is_unchanged() { None } else { write_all_fields(value).ok() };
         compare(sent, &encode, |bytes| read::take::<T>(bytes, Format::Cbor).is_ok());
@@ -91,9 +91,10 @@ pub(crate) fn check<T: DeserializeOwned + Serialize>(value: &T, sent: &[u8]) {
 /// Not generic, so that it is compiled once.
 fn compare(sent: &[u8], encode: &dyn Fn() -> Option<Vec<u8>>, accepts: fn(&[u8]) -> bool) {
     let found = probing::catch(|| {
-        let kept = encode()?;
-        let budget = (sent.len() + kept.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
-        Comparison { input: sent, accepts, budget, ignored: BTreeMap::new() }.values(sent, &kept)
+        let reencoded = encode()?;
+        let budget = (sent.len() + reencoded.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
+        Comparison { input: sent, accepts, budget, ignored: BTreeMap::new() }
+            .compare_values(sent, &reencoded)
     });
     if let Some(found) = found.flatten() {
         FOUND.set(Some(found));
@@ -117,40 +118,44 @@ struct Comparison<'b> {
 
 impl<'b> Comparison<'b> {
     /// `sent` is a part of the input.
-    fn values(&mut self, sent: &'b [u8], kept: &'b [u8]) -> Option<DroppedField> {
-        self.budget = self.budget.checked_sub(sent.len() + kept.len())?;
-        if sent == kept {
+    fn compare_values(&mut self, sent: &'b [u8], reencoded: &'b [u8]) -> Option<DroppedField> {
+        self.budget = self.budget.checked_sub(sent.len() + reencoded.len())?;
+        if sent == reencoded {
             return None;
         }
-        match (split_head(sent)?, split_head(kept)?) {
-            ((CborToken::Array(_), sent), (CborToken::Array(_), kept)) => {
-                items(sent).zip(items(kept)).find_map(|(sent, kept)| self.values(sent, kept))
-            }
-            ((CborToken::Map(_), _), (CborToken::Map(_), _)) => self.maps(sent, kept),
+        match (split_head(sent)?, split_head(reencoded)?) {
+            ((CborToken::Array(_), sent), (CborToken::Array(_), reencoded)) => items(sent)
+                .zip(items(reencoded))
+                .find_map(|(sent, reencoded)| self.compare_values(sent, reencoded)),
+            ((CborToken::Map(_), _), (CborToken::Map(_), _)) => self.compare_maps(sent, reencoded),
             _ => None,
         }
     }
 
-    fn maps(&mut self, sent: &'b [u8], kept: &'b [u8]) -> Option<DroppedField> {
+    fn compare_maps(&mut self, sent: &'b [u8], reencoded: &'b [u8]) -> Option<DroppedField> {
         // The usual change: one type has more fields at its end.
         let sent_content = map_content(sent)?;
-        let kept_content = map_content(kept)?;
-        if kept_content.starts_with(sent_content) || sent_content.starts_with(kept_content) {
+        let reencoded_content = map_content(reencoded)?;
+        if reencoded_content.starts_with(sent_content)
+            || sent_content.starts_with(reencoded_content)
+        {
             return None;
         }
         let mut sent_entries = entries(sent_content).peekable();
-        let mut kept_entries = entries(kept_content).peekable();
+        let mut reencoded_entries = entries(reencoded_content).peekable();
         // Fields are usually in the same order. Once one side has none left, none was renamed.
-        while sent_entries.peek()?.0 == kept_entries.peek()?.0 {
-            if let Some(found) = self.values(sent_entries.next()?.1, kept_entries.next()?.1) {
+        while sent_entries.peek()?.0 == reencoded_entries.peek()?.0 {
+            if let Some(found) =
+                self.compare_values(sent_entries.next()?.1, reencoded_entries.next()?.1)
+            {
                 return Some(found);
             }
         }
-        let mut missing = BTreeMap::from_iter(kept_entries);
+        let mut missing = BTreeMap::from_iter(reencoded_entries);
         let mut unmatched = Vec::new();
         for (key, value) in sent_entries {
-            if let Some(kept) = missing.remove(key) {
-                if let Some(found) = self.values(value, kept) {
+            if let Some(reencoded) = missing.remove(key) {
+                if let Some(found) = self.compare_values(value, reencoded) {
                     return Some(found);
                 }
             } else if unmatched.len() < MAX_UNMATCHED {
@@ -173,10 +178,12 @@ impl<'b> Comparison<'b> {
         for (_, value) in aliased {
             // The alias belongs to the field with the most similar value.
             let major_type = |value: &[u8]| value.first().map(|head| head >> 5);
-            let similarity = |kept: &[u8]| (kept == value, major_type(kept) == major_type(value));
-            let (&key, &kept) = missing.iter().max_by_key(|(_, kept)| similarity(kept))?;
+            let similarity =
+                |reencoded: &[u8]| (reencoded == value, major_type(reencoded) == major_type(value));
+            let (&key, &reencoded) =
+                missing.iter().max_by_key(|(_, reencoded)| similarity(reencoded))?;
             missing.remove(key);
-            if let Some(found) = self.values(value, kept) {
+            if let Some(found) = self.compare_values(value, reencoded) {
                 return Some(found);
             }
         }
@@ -184,8 +191,9 @@ impl<'b> Comparison<'b> {
         values.find_map(|(key, value)| {
             // Nothing is lost if the value equals the default.
             let defaulted = missing.iter().filter(|(_, default)| **default != value);
-            let defaulted =
-                Vec::from_iter(defaulted.filter_map(|(key, _)| name(key)).take(MAX_NAMES));
+            let defaulted = Vec::from_iter(
+                defaulted.filter_map(|(key, _)| name(key)).take(MAX_REPORTED_FIELDS),
+            );
             let dropped = name(key).filter(|_| !defaulted.is_empty())?;
             Some(DroppedField { dropped, defaulted })
         })
@@ -246,7 +254,7 @@ fn entries(content: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 
 fn name(key: &[u8]) -> Option<String> {
     let (CborToken::Text(name), _) = split_head(key)? else { return None };
-    name.get(..name.floor_char_boundary(MAX_NAME)).map(str::to_owned)
+    name.get(..name.floor_char_boundary(MAX_NAME_BYTES)).map(str::to_owned)
 }
 
 #[cfg(test)]

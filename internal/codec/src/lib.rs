@@ -48,9 +48,9 @@ pub enum Format {
 /// The stack size of the thread that drops deeply nested values. Memory is committed only as it is
 /// used.
 #[cfg(target_pointer_width = "64")]
-const DROP_STACK: usize = 1 << 30;
+const DROP_STACK_BYTES: usize = 1 << 30;
 #[cfg(not(target_pointer_width = "64"))]
-const DROP_STACK: usize = 64 << 20;
+const DROP_STACK_BYTES: usize = 64 << 20;
 
 /// Drops a value that is nested too deeply for a normal thread's stack. Leaks the value if a thread
 /// with a larger stack cannot be spawned.
@@ -58,9 +58,10 @@ const DROP_STACK: usize = 64 << 20;
 pub fn drop_deep(value: Box<dyn Any + Send>) {
     // If the thread cannot be started, the closure is dropped here, and must not drop the value.
     let value = ManuallyDrop::new(value);
-    let drop_there = move || drop(ManuallyDrop::into_inner(value));
-    let thread = std::thread::Builder::new().name("drop-deep".to_owned()).stack_size(DROP_STACK);
-    match thread.spawn(drop_there) {
+    let drop_value = move || drop(ManuallyDrop::into_inner(value));
+    let thread =
+        std::thread::Builder::new().name("drop-deep".to_owned()).stack_size(DROP_STACK_BYTES);
+    match thread.spawn(drop_value) {
         // Join, so that the process does not exit before the value is dropped.
         Ok(thread) => drop(thread.join()),
         Err(error) => tracing::warn!(

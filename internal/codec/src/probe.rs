@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use nebula_util::fnv::FNV_OFFSET;
 
 use crate::read::error::ReadError;
-use crate::samples::{TypeKind, number, sample};
+use crate::samples::{TypeKind, encoded_number, sample};
 use crate::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
 
 /// The maximum nesting depth of types.
@@ -37,7 +37,7 @@ pub(super) struct TypeProbe {
     /// The stack of values being read, outermost first.
     frames: Vec<ProbeFrame>,
     /// The number of samples that each check has rejected.
-    refused: BTreeMap<RejectingCheck, usize>,
+    rejections: BTreeMap<RejectingCheck, usize>,
     last: Option<LastSample>,
     /// The reason why the shape cannot be determined.
     failure: Option<String>,
@@ -45,14 +45,14 @@ pub(super) struct TypeProbe {
     /// The number of alternatives that were read for the first time in this pass.
     newly_read: usize,
     /// Whether every option and list is empty in this pass.
-    keeps_empty: bool,
+    forces_empty: bool,
     /// Whether an enum had no variant left to choose.
     is_stuck: bool,
     /// The state of the random number generator that chooses options, lists and variants. It is set
     /// once the shape is known.
-    random: Option<u64>,
+    rng_state: Option<u64>,
     /// Whether scalars start with their second sample, which is neither zero nor empty.
-    is_filled: bool,
+    uses_nonzero_samples: bool,
 }
 
 /// A value that is being read.
@@ -65,37 +65,37 @@ struct ProbeFrame {
 
 impl TypeProbe {
     /// Creates a probe for the type of this name.
-    pub(super) fn new(name: &'static str, is_filled: bool) -> Self {
+    pub(super) fn new(name: &'static str, uses_nonzero_samples: bool) -> Self {
         Self {
             graph: TypeGraph::new(name),
             frames: Vec::new(),
-            refused: BTreeMap::new(),
+            rejections: BTreeMap::new(),
             last: None,
             failure: None,
             steps: 0,
             newly_read: 0,
-            keeps_empty: false,
+            forces_empty: false,
             is_stuck: false,
-            random: None,
-            is_filled,
+            rng_state: None,
+            uses_nonzero_samples,
         }
     }
 
     /// Switches to generating random values, in which only some options and lists are empty.
     pub(super) fn randomize(&mut self) {
-        self.random = Some(FNV_OFFSET);
+        self.rng_state = Some(FNV_OFFSET);
     }
 
-    /// Returns a random number less than `below`. The sequence is the same in each run. Returns
+    /// Returns a random number less than `bound`. The sequence is the same in each run. Returns
     /// `None` while the shape is being determined.
-    fn draw(&mut self, below: usize) -> Option<usize> {
-        let state = self.random.as_mut()?;
+    fn random_below(&mut self, bound: usize) -> Option<usize> {
+        let state = self.rng_state.as_mut()?;
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        Some((*state >> 33) as usize % below.max(1))
+        Some((*state >> 33) as usize % bound.max(1))
     }
 
     pub(super) fn begin_pass(&mut self) {
-        self.graph.close_all();
+        self.graph.reset_open_counts();
         self.frames.clear();
         self.frames.push(ProbeFrame { next: TypePosition::default(), is_empty: false });
         self.last = None;
@@ -106,24 +106,24 @@ impl TypeProbe {
     /// Finishes a pass. Once the outcome is known, returns the shape hash or the reason why the
     /// type has none.
     pub(super) fn end_pass(&mut self, passed: bool) -> Option<Result<u64, String>> {
-        if let Some(why) = self.failure.take() {
-            return Some(Err(why));
+        if let Some(reason) = self.failure.take() {
+            return Some(Err(reason));
         }
         let root = TypePosition::default();
         if passed {
             self.graph.alternative(root).is_done = true;
         }
-        let kept_empty = std::mem::take(&mut self.keeps_empty);
+        let was_forced_empty = std::mem::take(&mut self.forces_empty);
         let name = self.graph.node(root.parent).name;
         if self.is_stuck {
-            if kept_empty {
+            if was_forced_empty {
                 return Some(Err(format!("{name} has no finite value")));
             }
-            self.keeps_empty = true;
+            self.forces_empty = true;
             return None;
         }
         if passed {
-            if self.graph.measure() {
+            if self.graph.update_distances() {
                 return Some(self.graph.hash());
             }
             if self.newly_read == 0 {
@@ -133,11 +133,11 @@ impl TypeProbe {
             let Some(LastSample { key, samples, kind, position }) = self.last else {
                 return Some(Err(format!("{name} rejects a variant")));
             };
-            let refused = self.refused.entry(key).or_default();
-            *refused += 1;
-            if *refused >= samples {
-                let place = self.graph.describe(position);
-                return Some(Err(format!("{place} rejects every sample of {kind:?}")));
+            let rejections = self.rejections.entry(key).or_default();
+            *rejections += 1;
+            if *rejections >= samples {
+                let location = self.graph.describe(position);
+                return Some(Err(format!("{location} rejects every sample of {kind:?}")));
             }
         }
         None
@@ -145,11 +145,11 @@ impl TypeProbe {
 
     /// Records that the shape cannot be determined.
     #[cold]
-    pub(super) fn give_up(&mut self, why: &str) -> ReadError {
+    pub(super) fn fail(&mut self, reason: &str) -> ReadError {
         let position = self.frames.last().map(|frame| frame.next).unwrap_or_default();
-        let why = format!("{}: {why}", self.graph.describe(position));
-        self.failure.get_or_insert(why);
-        refused()
+        let reason = format!("{}: {reason}", self.graph.describe(position));
+        self.failure.get_or_insert(reason);
+        sample_rejected()
     }
 
     /// Returns the position of the requested value.
@@ -170,22 +170,22 @@ impl TypeProbe {
     ) -> Result<(usize, TypePosition), ReadError> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
-            return Err(self.give_up("type has too many fields"));
+            return Err(self.fail("type has too many fields"));
         }
         if self.frames.len() > MAX_LEVELS {
-            return Err(self.give_up("type is nested too deeply"));
+            return Err(self.fail("type is nested too deeply"));
         }
-        let number = self.graph.number_of(kind, types, names, (length, alternatives));
+        let index = self.graph.intern(kind, types, names, (length, alternatives));
         let position = self.next_position();
         let children = &mut self.graph.alternative(position).children;
         if children.len() == position.child {
-            children.push(number);
+            children.push(index);
         }
-        let is_same = children.get(position.child) == Some(&number);
-        if !is_same || self.graph.node(number).names != names {
-            return Err(self.give_up("type depends on the preceding values"));
+        let is_same = children.get(position.child) == Some(&index);
+        if !is_same || self.graph.node(index).names != names {
+            return Err(self.fail("type depends on the preceding values"));
         }
-        Ok((number, position))
+        Ok((index, position))
     }
 
     /// Returns the sample for a scalar.
@@ -197,12 +197,12 @@ impl TypeProbe {
     ) -> Result<&'static [u8], ReadError> {
         let (_, position) = self.add_child(kind, (visitor, ""), &[], (0, 0))?;
         let key = RejectingCheck::Visitor(visitor);
-        let refused = |key| self.refused.get(&key).copied().unwrap_or(0);
-        let number = refused(RejectingCheck::Position(position)) + refused(key);
-        let (_, samples) = sample(kind, number);
-        let offset = usize::from(self.is_filled && !self.is_in_map_key());
-        let offset = offset + self.draw_other_sample(number > 0, samples);
-        let (bytes, _) = sample(kind, number + offset);
+        let rejections = |key| self.rejections.get(&key).copied().unwrap_or(0);
+        let index = rejections(RejectingCheck::Position(position)) + rejections(key);
+        let (_, samples) = sample(kind, index);
+        let offset = usize::from(self.uses_nonzero_samples && !self.is_in_map_key());
+        let offset = offset + self.random_sample_offset(index > 0, samples);
+        let (bytes, _) = sample(kind, index + offset);
         self.last = Some(LastSample { key, samples, kind, position });
         Ok(bytes)
     }
@@ -240,27 +240,27 @@ impl TypeProbe {
         let (parent, _) = self.add_child(kind, types, names, (length, alternatives))?;
         let alternative = match kind {
             TypeKind::Enum => self
-                .draw_variant(parent)
+                .random_variant(parent)
                 .or_else(|| self.graph.next_variant(parent))
                 .ok_or_else(|| {
                     self.is_stuck = true;
-                    refused()
+                    sample_rejected()
                 })?,
             _ => 0,
         };
         let next = TypePosition { parent, alternative, child: 0 };
         let can_be_empty = matches!(kind, TypeKind::Option | TypeKind::List | TypeKind::Map);
-        let is_drawn = can_be_empty && self.draw(2) == Some(0);
-        let open = &mut self.graph.alternative(next).open;
+        let is_randomly_empty = can_be_empty && self.random_below(2) == Some(0);
+        let open_count = &mut self.graph.alternative(next).open_count;
         // A recursive occurrence of an option or list is empty, which terminates the recursion.
-        let is_empty = can_be_empty && (self.keeps_empty || is_drawn || *open > 0);
+        let is_empty = can_be_empty && (self.forces_empty || is_randomly_empty || *open_count > 0);
         if !is_empty {
-            *open += 1;
+            *open_count += 1;
         }
         self.frames.push(ProbeFrame { next, is_empty });
         Ok(match kind {
-            TypeKind::Enum => number(alternative),
-            _ if can_be_empty => number(usize::from(!is_empty)),
+            TypeKind::Enum => encoded_number(alternative),
+            _ if can_be_empty => encoded_number(usize::from(!is_empty)),
             _ => &[],
         })
     }
@@ -268,20 +268,21 @@ impl TypeProbe {
     /// Returns a random offset from the default sample, for generating random values. Offset zero
     /// selects the default sample, so that some generated values are equal. If `is_checked`, the
     /// type has already rejected samples and may reject others, so zero is returned more often.
-    fn draw_other_sample(&mut self, is_checked: bool, samples: usize) -> usize {
-        match self.draw(if is_checked { 8 } else { 2 }) {
-            Some(1) => self.draw(samples).unwrap_or(0),
+    fn random_sample_offset(&mut self, is_checked: bool, samples: usize) -> usize {
+        match self.random_below(if is_checked { 8 } else { 2 }) {
+            Some(1) => self.random_below(samples).unwrap_or(0),
             _ => 0,
         }
     }
 
     /// Chooses a random variant, unless the enum is nested in itself.
-    fn draw_variant(&mut self, number: usize) -> Option<usize> {
-        let drawn = self.draw(self.graph.node(number).alternatives.len())?;
-        let alternatives = &self.graph.node(number).alternatives;
-        let is_inside_itself = alternatives.iter().any(|one| one.open > 0);
-        let is_variant = alternatives.get(drawn).is_some_and(|one| one.form != ALIAS);
-        (is_variant && !is_inside_itself).then_some(drawn)
+    fn random_variant(&mut self, index: usize) -> Option<usize> {
+        let variant = self.random_below(self.graph.node(index).alternatives.len())?;
+        let alternatives = &self.graph.node(index).alternatives;
+        let is_recursive = alternatives.iter().any(|alternative| alternative.open_count > 0);
+        let is_variant =
+            alternatives.get(variant).is_some_and(|alternative| alternative.variant_kind != ALIAS);
+        (is_variant && !is_recursive).then_some(variant)
     }
 
     /// Leaves the innermost container.
@@ -301,7 +302,7 @@ impl TypeProbe {
             && !exists
         {
             let alternative = self.graph.alternative(frame.next);
-            alternative.form = ALIAS;
+            alternative.variant_kind = ALIAS;
             alternative.is_done = true;
             self.newly_read += 1;
         }
@@ -309,10 +310,10 @@ impl TypeProbe {
 
     /// Records the kind of the current variant.
     #[cold]
-    pub(super) fn set_form(&mut self, form: &'static str, names: MemberNames) {
+    pub(super) fn set_variant_kind(&mut self, variant_kind: &'static str, names: MemberNames) {
         if let Some(frame) = self.frames.last() {
             let alternative = self.graph.alternative(frame.next);
-            alternative.form = form;
+            alternative.variant_kind = variant_kind;
             alternative.names = names;
         }
     }
@@ -321,6 +322,6 @@ impl TypeProbe {
 /// The variant kind recorded for an `alias` of another variant.
 const ALIAS: &str = "alias";
 
-fn refused() -> ReadError {
+fn sample_rejected() -> ReadError {
     ReadError::new("sample rejected")
 }

@@ -32,8 +32,8 @@ pub(super) enum TypeKind {
     Enum,
 }
 
-static TEXTS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    let texts = [
+static STRINGS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let strings = [
         "",
         "0",
         "2020-01-01T00:00:00Z",
@@ -52,15 +52,15 @@ static TEXTS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
         "Mon",
         "January",
     ];
-    texts.map(|text| with_length(text.as_bytes())).into()
+    strings.map(|text| with_length_prefix(text.as_bytes())).into()
 });
 
 static BYTES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    [0, 16, 4, 8, 32, 12, 20, 64].map(|length| with_length(&vec![0; length])).into()
+    [0, 16, 4, 8, 32, 12, 20, 64].map(|length| with_length_prefix(&vec![0; length])).into()
 });
 
 /// Adds a length prefix to a slice of fewer than 128 bytes.
-fn with_length(bytes: &[u8]) -> Vec<u8> {
+fn with_length_prefix(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8], bytes].concat()
 }
 
@@ -70,7 +70,7 @@ pub(super) fn sample(kind: TypeKind, number: usize) -> (&'static [u8], usize) {
         (samples.get(number % samples.len()).map_or(&[][..], Vec::as_slice), samples.len())
     };
     let fixed: &'static [&'static [u8]] = match kind {
-        TypeKind::Text => return pick(&TEXTS),
+        TypeKind::Text => return pick(&STRINGS),
         TypeKind::Bytes => return pick(&BYTES),
         TypeKind::Bool => &[&[0], &[1]],
         TypeKind::U8 | TypeKind::I8 => &[&[0], &[1], &[10], &[100]],
@@ -91,7 +91,7 @@ pub(super) fn sample(kind: TypeKind, number: usize) -> (&'static [u8], usize) {
 }
 
 /// Encodes a number below 1024 in postcard.
-pub(super) fn number(number: usize) -> &'static [u8] {
+pub(super) fn encoded_number(number: usize) -> &'static [u8] {
     static NUMBERS: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
         (0..1024_u16)
             .map(|n| if n < 0x80 { [n as u8, 0] } else { [n as u8 | 0x80, (n >> 7) as u8] })

@@ -39,7 +39,7 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
     let name = type_name::<T>();
     let probe = move || {
         let read: &mut SampleCheckFn<'_> =
-            &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
+            &mut |reader| read_next::<T>(reader).ok().map(|value| round_trip(&value));
         let (hash, probe) = find_shape(name, false, read)?;
         random_values_round_trip(probe, read).then_some(hash).ok_or(asymmetric(name))
     };
@@ -62,11 +62,11 @@ pub fn filled_samples_of<T: Wire>() -> (Vec<Vec<u8>>, Option<Names>) {
     (samples, probe.map(|probe| probe.names().collect()))
 }
 
-fn find_samples<T: Wire>(is_filled: bool) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
+fn find_samples<T: Wire>(uses_nonzero_samples: bool) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
     let probe = move || {
         let mut samples = Vec::new();
         // Even if the shape cannot be determined, some samples have been found.
-        let shape = find_shape(type_name::<T>(), is_filled, &mut |reader| {
+        let shape = find_shape(type_name::<T>(), uses_nonzero_samples, &mut |reader| {
             let mut sample = Vec::new();
             if encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok() {
                 samples.push(sample);
@@ -87,7 +87,7 @@ enum RoundTripResult {
     NeedsNames,
 }
 
-fn check<T: Wire>(value: &T) -> RoundTripResult {
+fn round_trip<T: Wire>(value: &T) -> RoundTripResult {
     let mut first = Vec::new();
     let mut second = Vec::new();
     match write(value, Format::Postcard, &mut first) {
@@ -96,9 +96,9 @@ fn check<T: Wire>(value: &T) -> RoundTripResult {
         // The value cannot be encoded at all, so it is never sent.
         Err(_) => return RoundTripResult::Same,
     }
-    let again = take::<T>(&first, Format::Postcard).ok().filter(|(_, rest)| rest.is_empty());
-    let written = again.map(|(again, _)| write(&again, Format::Postcard, &mut second));
-    match written {
+    let decoded = take::<T>(&first, Format::Postcard).ok().filter(|(_, rest)| rest.is_empty());
+    let reencoded = decoded.map(|(decoded, _)| write(&decoded, Format::Postcard, &mut second));
+    match reencoded {
         Some(Ok(())) if first == second => RoundTripResult::Same,
         _ => RoundTripResult::Changed,
     }
@@ -123,11 +123,11 @@ fn run_pass(
 /// recorded it. The function is not generic, so it is compiled only once.
 fn find_shape(
     name: &'static str,
-    is_filled: bool,
+    uses_nonzero_samples: bool,
     read: &mut SampleCheckFn<'_>,
 ) -> Result<(u64, Box<TypeProbe>), ShapeError> {
     let mut needs_names = false;
-    let mut probe = Box::new(TypeProbe::new(name, is_filled));
+    let mut probe = Box::new(TypeProbe::new(name, uses_nonzero_samples));
     for _ in 0..MAX_PASSES {
         let Some((returned, result)) = run_pass(probe, read) else { break };
         probe = returned;

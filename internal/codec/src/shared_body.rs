@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 /// The minimum length of a shared byte string. A body of more than 32 KiB is received into a buffer
 /// of its own.
-const MIN_SHARED: usize = 33 << 10;
+const MIN_SHARED_BYTES: usize = 33 << 10;
 
 thread_local! {
     static CURRENT_BODY: RefCell<Option<Bytes>> = const { RefCell::new(None) };
@@ -20,7 +20,7 @@ thread_local! {
 
 /// Runs `read` with the bytes of `body`, so that long parts of it can be shared.
 pub fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
-    if body.len() < MIN_SHARED {
+    if body.len() < MIN_SHARED_BYTES {
         return read(body);
     }
     let _previous = PreviousBodyGuard(replace_body(Some(body.clone())));
@@ -31,14 +31,14 @@ pub fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
 /// body, and as a copy otherwise.
 pub(crate) fn share_or_copy(bytes: &[u8]) -> Bytes {
     let shared = |body: &Bytes| {
-        let from = body.as_ptr_range();
-        let to = bytes.as_ptr_range();
-        let within = from.start <= to.start && to.end <= from.end;
-        (within && bytes.len() >= body.len() / 2).then(|| body.slice_ref(bytes))
+        let body_range = body.as_ptr_range();
+        let part_range = bytes.as_ptr_range();
+        let is_inside = body_range.start <= part_range.start && part_range.end <= body_range.end;
+        (is_inside && bytes.len() >= body.len() / 2).then(|| body.slice_ref(bytes))
     };
-    let long = bytes.len() >= MIN_SHARED;
+    let is_long = bytes.len() >= MIN_SHARED_BYTES;
     let shared =
-        long.then(|| CURRENT_BODY.try_with(|body| body.borrow().as_ref().and_then(shared)));
+        is_long.then(|| CURRENT_BODY.try_with(|body| body.borrow().as_ref().and_then(shared)));
     shared.and_then(Result::ok).flatten().unwrap_or_else(|| Bytes::copy_from_slice(bytes))
 }
 
@@ -53,7 +53,7 @@ impl Drop for PreviousBodyGuard {
 }
 
 fn replace_body(body: Option<Bytes>) -> Option<Bytes> {
-    CURRENT_BODY.try_with(|kept| kept.replace(body)).ok().flatten()
+    CURRENT_BODY.try_with(|current| current.replace(body)).ok().flatten()
 }
 
 #[cfg(test)]
@@ -66,29 +66,30 @@ mod tests {
 
     #[test]
     fn share_or_copy_shares_only_long_parts_of_the_current_body() {
-        let body = Bytes::from(vec![7; 3 * MIN_SHARED]);
+        let body = Bytes::from(vec![7; 3 * MIN_SHARED_BYTES]);
         let long = read(&body, |bytes| share_or_copy(&bytes[3..]));
         assert!(shares(&body, &long) && long == body[3..]);
         assert!(
-            !shares(&body, &read(&body, |bytes| share_or_copy(&bytes[..MIN_SHARED]))),
+            !shares(&body, &read(&body, |bytes| share_or_copy(&bytes[..MIN_SHARED_BYTES]))),
             "a third of the body must be copied"
         );
         assert!(!shares(&body, &share_or_copy(&body)), "the body is no longer being decoded");
-        let other = Bytes::from(vec![9; MIN_SHARED]);
+        let other = Bytes::from(vec![9; MIN_SHARED_BYTES]);
         assert!(
             !shares(&other, &read(&body, |_| share_or_copy(&other))),
             "bytes of another body must be copied"
         );
-        let short = Bytes::from(vec![1; MIN_SHARED - 1]);
+        let short = Bytes::from(vec![1; MIN_SHARED_BYTES - 1]);
         assert!(!shares(&short, &read(&short, share_or_copy)));
     }
 
     #[test]
     fn read_restores_the_previous_body_after_nesting_and_panics() {
-        let (outer, inner) = (Bytes::from(vec![1; MIN_SHARED]), Bytes::from(vec![2; MIN_SHARED]));
-        let (within, after) =
+        let (outer, inner) =
+            (Bytes::from(vec![1; MIN_SHARED_BYTES]), Bytes::from(vec![2; MIN_SHARED_BYTES]));
+        let (nested, after) =
             read(&outer, |bytes| (read(&inner, share_or_copy), share_or_copy(bytes)));
-        assert!(shares(&inner, &within) && shares(&outer, &after));
+        assert!(shares(&inner, &nested) && shares(&outer, &after));
         let panics = std::panic::catch_unwind(|| read(&outer, |_| panic!("no")));
         assert!(panics.is_err() && !shares(&outer, &share_or_copy(&outer)));
     }

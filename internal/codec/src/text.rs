@@ -14,8 +14,8 @@ pub const MAX_TEXT: usize = 1024;
 /// Renders the value in a JSON-like syntax. Overlong or malformed values are truncated with `…`.
 pub fn text_of(mut bytes: &[u8]) -> String {
     let mut text = String::new();
-    let is_whole = write_value(&mut bytes, 0, &mut text).is_some();
-    if !is_whole || text.len() > MAX_TEXT {
+    let is_complete = write_value(&mut bytes, 0, &mut text).is_some();
+    if !is_complete || text.len() > MAX_TEXT {
         text.truncate(text.floor_char_boundary(MAX_TEXT - '…'.len_utf8()));
         text.push('…');
     }
@@ -54,12 +54,12 @@ fn write_entries(
     out: &mut String,
 ) -> Option<()> {
     out.push(if has_keys { '{' } else { '[' });
-    for at in 0..length.unwrap_or(usize::MAX) {
+    for index in 0..length.unwrap_or(usize::MAX) {
         if let (None, [cbor::BREAK, rest @ ..]) = (length, *bytes) {
             *bytes = rest;
             break;
         }
-        if at > 0 {
+        if index > 0 {
             out.push_str(", ");
         }
         if has_keys {

@@ -16,17 +16,17 @@ pub(super) const MAX_STEPS: usize = 100_000;
 /// The names of fields or variants.
 pub(super) type MemberNames = &'static [&'static str];
 
-/// One form of a type. An enum has one form per variant, a type without nested types has none, and
-/// every other type has exactly one.
+/// One alternative of a type. An enum has one per variant, a type without nested types has none,
+/// and every other type has exactly one.
 #[derive(Default)]
-pub(super) struct TypeForm {
-    pub(super) form: &'static str,
+pub(super) struct Alternative {
+    pub(super) variant_kind: &'static str,
     pub(super) names: MemberNames,
     /// The numbers of the nested types.
     pub(super) children: Vec<usize>,
-    /// The number of values of this form that are being read.
-    pub(super) open: usize,
-    /// Whether a value of this form was read completely.
+    /// The number of values of this alternative that are being read.
+    pub(super) open_count: usize,
+    /// Whether a value of this alternative was read completely.
     pub(super) is_done: bool,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct TypeNode {
     /// The name of the type in Rust.
     pub(super) name: &'static str,
     pub(super) names: MemberNames,
-    pub(super) alternatives: Vec<TypeForm>,
+    pub(super) alternatives: Vec<Alternative>,
     /// The first alternative that was read completely. It is finite, so it serves as the base case
     /// of a recursive type.
     pub(super) first_done: Option<usize>,
@@ -72,14 +72,19 @@ impl TypeGraph {
         names: MemberNames,
         alternatives: usize,
     ) {
-        let alternatives = (0..alternatives).map(|_| TypeForm::default()).collect();
-        let first_done = None;
-        let distance = 0;
-        self.types.push(TypeNode { kind, name, names, alternatives, first_done, distance });
+        let alternatives = (0..alternatives).map(|_| Alternative::default()).collect();
+        self.types.push(TypeNode {
+            kind,
+            name,
+            names,
+            alternatives,
+            first_done: None,
+            distance: 0,
+        });
     }
 
     /// Returns the number of a type, and adds the type if it is new.
-    pub(super) fn number_of(
+    pub(super) fn intern(
         &mut self,
         kind: TypeKind,
         (visitor, name): (&'static str, &'static str),
@@ -101,42 +106,48 @@ impl TypeGraph {
         &self.types[number]
     }
 
-    pub(super) fn alternative(&mut self, position: TypePosition) -> &mut TypeForm {
+    pub(super) fn alternative(&mut self, position: TypePosition) -> &mut Alternative {
         &mut self.types[position.parent].alternatives[position.alternative]
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = MemberNames> {
-        let forms = self.types.iter().flat_map(|node| &node.alternatives).map(|form| form.names);
-        self.types.iter().map(|node| node.names).chain(forms)
+        let variant_fields =
+            self.types.iter().flat_map(|node| &node.alternatives).map(|it| it.names);
+        self.types.iter().map(|node| node.names).chain(variant_fields)
     }
 
-    /// Resets the `open` count of every form.
-    pub(super) fn close_all(&mut self) {
+    /// Resets the `open_count` of every alternative.
+    pub(super) fn reset_open_counts(&mut self) {
         let alternatives = self.types.iter_mut().flat_map(|node| &mut node.alternatives);
-        alternatives.for_each(|alternative| alternative.open = 0);
+        alternatives.for_each(|alternative| alternative.open_count = 0);
     }
 
-    /// Records that a value was read completely. Returns whether it is the first one of its form.
+    /// Records that a value was read completely. Returns whether it is the first one of its
+    /// alternative.
     pub(super) fn finish(&mut self, position: TypePosition) -> bool {
         self.types[position.parent].first_done.get_or_insert(position.alternative);
         let alternative = self.alternative(position);
-        alternative.open = alternative.open.saturating_sub(1);
+        alternative.open_count = alternative.open_count.saturating_sub(1);
         !std::mem::replace(&mut alternative.is_done, true)
     }
 
     /// Updates all distances. Returns whether every alternative was read.
-    pub(super) fn measure(&mut self) -> bool {
+    pub(super) fn update_distances(&mut self) -> bool {
         for node in &mut self.types {
-            let all_done = node.alternatives.iter().all(|one| one.is_done);
+            let all_done = node.alternatives.iter().all(|alternative| alternative.is_done);
             node.distance = if all_done { usize::MAX } else { 0 };
         }
         let mut changed = true;
         while std::mem::take(&mut changed) {
-            for at in 0..self.types.len() {
-                let near = self.types[at].alternatives.iter().map(|one| self.distance(one)).min();
-                let near = near.unwrap_or(usize::MAX);
-                if near < self.types[at].distance {
-                    self.types[at].distance = near;
+            for index in 0..self.types.len() {
+                let nearest = self.types[index]
+                    .alternatives
+                    .iter()
+                    .map(|alternative| self.distance(alternative))
+                    .min();
+                let nearest = nearest.unwrap_or(usize::MAX);
+                if nearest < self.types[index].distance {
+                    self.types[index].distance = nearest;
                     changed = true;
                 }
             }
@@ -144,7 +155,7 @@ impl TypeGraph {
         self.types[0].distance == usize::MAX
     }
 
-    fn distance(&self, alternative: &TypeForm) -> usize {
+    fn distance(&self, alternative: &Alternative) -> usize {
         let children = alternative.children.iter();
         let distances = children.map(|child| self.types[*child].distance.saturating_add(1));
         distances.min().unwrap_or(usize::MAX)
@@ -154,12 +165,14 @@ impl TypeGraph {
     /// alternative, else the variant that was completed first.
     pub(super) fn next_variant(&self, number: usize) -> Option<usize> {
         let node = &self.types[number];
-        let all = &node.alternatives;
-        let unread = all.iter().position(|one| !one.is_done && one.open == 0);
-        let is_inside_itself = all.iter().any(|one| one.open > 0);
-        let nearest = (0..all.len()).min_by_key(|at| self.distance(&all[*at]));
+        let variants = &node.alternatives;
+        let unread = variants
+            .iter()
+            .position(|alternative| !alternative.is_done && alternative.open_count == 0);
+        let is_recursive = variants.iter().any(|alternative| alternative.open_count > 0);
+        let nearest = (0..variants.len()).min_by_key(|index| self.distance(&variants[*index]));
         let nearest =
-            nearest.filter(|at| !is_inside_itself && self.distance(&all[*at]) < usize::MAX);
+            nearest.filter(|index| !is_recursive && self.distance(&variants[*index]) < usize::MAX);
         unread.or(nearest).or(node.first_done)
     }
 
@@ -180,10 +193,14 @@ impl TypeGraph {
 
     /// Returns the hash of all types, starting at the root.
     pub(super) fn hash(&self) -> Result<u64, String> {
-        let mut walk =
-            TypeGraphHasher { graph: self, above: Vec::new(), hashes: BTreeMap::new(), steps: 0 };
-        let (hash, _) = walk.hash(0);
-        if walk.steps > MAX_STEPS { Err("type has too many fields".to_owned()) } else { Ok(hash) }
+        let mut hasher = TypeGraphHasher {
+            graph: self,
+            ancestors: Vec::new(),
+            hashes: BTreeMap::new(),
+            steps: 0,
+        };
+        let (hash, _) = hasher.hash(0);
+        if hasher.steps > MAX_STEPS { Err("type has too many fields".to_owned()) } else { Ok(hash) }
     }
 }
 
@@ -191,23 +208,23 @@ impl TypeGraph {
 struct TypeGraphHasher<'g> {
     graph: &'g TypeGraph,
     /// The types that enclose the current one, the outermost first.
-    above: Vec<usize>,
+    ancestors: Vec<usize>,
     /// The hashes of types that do not refer to enclosing types.
     hashes: BTreeMap<usize, u64>,
     steps: usize,
 }
 
 impl TypeGraphHasher<'_> {
-    /// Returns the hash of a type, and the index in `above` of the outermost type that it refers
-    /// to; `usize::MAX` for none.
+    /// Returns the hash of a type, and the index in `ancestors` of the outermost type that it
+    /// refers to; `usize::MAX` for none.
     fn hash(&mut self, number: usize) -> (u64, usize) {
         self.steps += 1;
         if let Some(hash) = self.hashes.get(&number) {
             return (*hash, usize::MAX);
         }
-        if let Some(at) = self.above.iter().rposition(|other| *other == number) {
-            let levels = (self.above.len() - at) as u64;
-            return (fnv1a(fnv1a_text(FNV_OFFSET, "back"), &levels.to_le_bytes()), at);
+        if let Some(index) = self.ancestors.iter().rposition(|other| *other == number) {
+            let levels = (self.ancestors.len() - index) as u64;
+            return (fnv1a(fnv1a_text(FNV_OFFSET, "back"), &levels.to_le_bytes()), index);
         }
         if self.steps > MAX_STEPS {
             return (0, 0);
@@ -216,18 +233,18 @@ impl TypeGraphHasher<'_> {
         let mut hash = fnv1a(FNV_OFFSET, &[node.kind as u8]);
         hash = node.names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
         let mut outermost = usize::MAX;
-        self.above.push(number);
-        for TypeForm { form, names, children, .. } in &node.alternatives {
-            hash = fnv1a(fnv1a_text(hash, form), &(children.len() as u64).to_le_bytes());
+        self.ancestors.push(number);
+        for Alternative { variant_kind, names, children, .. } in &node.alternatives {
+            hash = fnv1a(fnv1a_text(hash, variant_kind), &(children.len() as u64).to_le_bytes());
             hash = names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
             for child in children {
-                let (inner, again) = self.hash(*child);
-                hash = fnv1a(hash, &inner.to_le_bytes());
-                outermost = outermost.min(again);
+                let (child_hash, back_reference) = self.hash(*child);
+                hash = fnv1a(hash, &child_hash.to_le_bytes());
+                outermost = outermost.min(back_reference);
             }
         }
-        self.above.pop();
-        if outermost >= self.above.len() {
+        self.ancestors.pop();
+        if outermost >= self.ancestors.len() {
             self.hashes.insert(number, hash);
             outermost = usize::MAX;
         }

@@ -6,7 +6,7 @@ use crate::cbor::take_array;
 use crate::read::ReadError;
 
 /// The continuation bit of each byte.
-const CONTINUES: u64 = 0x8080_8080_8080_8080;
+const CONTINUATION_BITS: u64 = 0x8080_8080_8080_8080;
 /// The number of bits that eight bytes encode.
 const WORD_BITS: u32 = 56;
 
@@ -42,11 +42,11 @@ pub(crate) fn encode(number: u64, out: &mut [u8; MAX_LENGTH]) -> usize {
     // The loop is unrolled. Its branches let the CPU predict where the next value starts.
     for length in 3..9 {
         if number < 1 << (7 * length) {
-            *word = (groups | (CONTINUES >> (72 - 8 * length))).to_le_bytes();
+            *word = (groups | (CONTINUATION_BITS >> (72 - 8 * length))).to_le_bytes();
             return length;
         }
     }
-    *word = (groups | CONTINUES).to_le_bytes();
+    *word = (groups | CONTINUATION_BITS).to_le_bytes();
     *ninth = (number >> WORD_BITS) as u8;
     *tenth = 1;
     9 + (number >> 63) as usize
@@ -63,12 +63,12 @@ pub(crate) fn try_take<const BITS: usize>(bytes: &mut &[u8]) -> Option<u64> {
     let window: &[u8; MAX_LENGTH] = bytes.first_chunk()?;
     let last = BITS / 7;
     let mut number = u64::from(window[0]);
-    for at in 1..last + 1 {
-        let byte = u64::from(*window.get(at)?);
+    for index in 1..last + 1 {
+        let byte = u64::from(*window.get(index)?);
         // Subtracting one clears the continuation bit of the previous byte.
-        number = number.wrapping_add(byte.wrapping_sub(1) << (7 * at));
-        if byte < if at == last { 1 << (BITS % 7) } else { 0x80 } {
-            *bytes = bytes.get(at + 1..)?;
+        number = number.wrapping_add(byte.wrapping_sub(1) << (7 * index));
+        if byte < if index == last { 1 << (BITS % 7) } else { 0x80 } {
+            *bytes = bytes.get(index + 1..)?;
             return Some(number);
         }
     }

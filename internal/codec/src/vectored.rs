@@ -10,12 +10,12 @@ use bytes::Bytes;
 use crate::wire::encode_to_bytes;
 
 /// The minimum length of a byte string that is not copied.
-const MIN_SHARED: usize = 16 << 10;
+const MIN_SHARED_BYTES: usize = 16 << 10;
 
 thread_local! {
     /// The address of the buffer of the innermost `encode_vectored`. A `Serialize` impl may encode
     /// values into other buffers, which must be complete.
-    static BUFFER: Cell<usize> = const { Cell::new(0) };
+    static BUFFER_ADDRESS: Cell<usize> = const { Cell::new(0) };
     /// The omitted byte strings, each with its offset in the buffer.
     static OMITTED: RefCell<Vec<(usize, Bytes)>> = const { RefCell::new(Vec::new()) };
 }
@@ -74,7 +74,9 @@ pub fn encode_vectored<E>(
 #[inline]
 pub(crate) fn try_share(bytes: &Bytes, out: &Vec<u8>) -> bool {
     let record = |omitted: &RefCell<Vec<_>>| omitted.borrow_mut().push((out.len(), bytes.clone()));
-    bytes.len() >= MIN_SHARED && BUFFER.get() == address(out) && OMITTED.try_with(record).is_ok()
+    bytes.len() >= MIN_SHARED_BYTES
+        && BUFFER_ADDRESS.get() == address(out)
+        && OMITTED.try_with(record).is_ok()
 }
 
 fn address(buffer: &Vec<u8>) -> usize {
@@ -90,7 +92,7 @@ struct Scope<'a> {
 impl<'a> Scope<'a> {
     #[inline]
     fn enter(buffer: &Vec<u8>, omitted: &'a mut Vec<(usize, Bytes)>) -> Self {
-        let mut scope = Self { outer_buffer: BUFFER.replace(address(buffer)), omitted };
+        let mut scope = Self { outer_buffer: BUFFER_ADDRESS.replace(address(buffer)), omitted };
         scope.swap();
         scope
     }
@@ -105,7 +107,7 @@ impl<'a> Scope<'a> {
 impl Drop for Scope<'_> {
     #[inline]
     fn drop(&mut self) {
-        BUFFER.set(self.outer_buffer);
+        BUFFER_ADDRESS.set(self.outer_buffer);
         self.swap();
     }
 }
@@ -118,7 +120,7 @@ mod tests {
 
     #[test]
     fn large_bytes_are_shared_and_the_encoding_is_unchanged() {
-        let (large, short) = (Bytes::from(vec![1; MIN_SHARED]), Bytes::from(vec![2; 9]));
+        let (large, short) = (Bytes::from(vec![1; MIN_SHARED_BYTES]), Bytes::from(vec![2; 9]));
         for format in [Format::Postcard, Format::Cbor] {
             let write = |out: &mut Vec<u8>| {
                 encode(&large, format, out)?;
@@ -134,16 +136,16 @@ mod tests {
 
     #[test]
     fn nested_and_failed_encodings_do_not_affect_each_other() {
-        let large = Bytes::from(vec![1; MIN_SHARED]);
+        let large = Bytes::from(vec![1; MIN_SHARED_BYTES]);
         let write = |out: &mut Vec<u8>| encode(&large, Format::Postcard, out);
-        let whole = encode_to_bytes(write).unwrap();
+        let contiguous = encode_to_bytes(write).unwrap();
         let outer = encode_vectored(|out| {
             write(out)?;
-            assert_eq!(encode_to_bytes(write)?, whole);
-            assert_eq!(encode_vectored(write)?.join(), whole);
+            assert_eq!(encode_to_bytes(write)?, contiguous);
+            assert_eq!(encode_vectored(write)?.join(), contiguous);
             assert!(encode_vectored(|out| write(out).ok().and(None).ok_or(())).is_err());
             write(out)
         });
-        assert_eq!(outer.unwrap().join(), whole.repeat(2));
+        assert_eq!(outer.unwrap().join(), contiguous.repeat(2));
     }
 }

@@ -102,24 +102,24 @@ impl From<WriteError> for Unencodable {
 
 impl From<ReadError> for Malformed {
     fn from(error: ReadError) -> Self {
-        Self { is_other_type: error.is_other_type(), ..Self::of(error) }
+        Self { is_other_type: error.is_type_mismatch(), ..Self::of(error) }
     }
 }
 
 /// Output up to this length is copied out of the thread's buffer. Longer output takes the buffer
 /// with it, provided that it fills half of the buffer.
-const MAX_COPIED: usize = 4096;
+const MAX_COPIED_BYTES: usize = 4096;
 /// The maximum capacity of the buffer that a thread keeps.
-const MAX_KEPT: usize = 256 << 10;
+const MAX_RETAINED_CAPACITY: usize = 256 << 10;
 /// The number of long outputs whose buffers a thread reuses once they are dropped. The allocator
 /// tends to return such buffers to the OS, so each new one costs page faults.
-const MAX_LENT: usize = 8;
+const MAX_POOLED_BUFFERS: usize = 8;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     /// The capacity of the next buffer. A long value is usually followed by a similar one.
     static NEXT_CAPACITY: Cell<usize> = const { Cell::new(0) };
-    static LENT: RefCell<Vec<Bytes>> = const { RefCell::new(Vec::new()) };
+    static POOL: RefCell<Vec<Bytes>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Returns the bytes that `write` appends to an empty buffer. The thread reuses the buffer, so that
@@ -128,7 +128,7 @@ thread_local! {
 pub fn encode_to_bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<Bytes, E> {
     let mut buffer = take_buffer();
     if let Err(error) = write(&mut buffer) {
-        keep_buffer(buffer);
+        recycle_buffer(buffer);
         return Err(error);
     }
     Ok(finish_buffer(buffer))
@@ -142,27 +142,27 @@ fn take_buffer() -> Vec<u8> {
 }
 
 fn next_buffer() -> Vec<u8> {
-    let returned = LENT.try_with(|lent| {
-        let mut lent = lent.borrow_mut();
-        lent.iter().rposition(Bytes::is_unique).map(|at| lent.remove(at))
+    let reclaimed = POOL.try_with(|pool| {
+        let mut pool = pool.borrow_mut();
+        pool.iter().rposition(Bytes::is_unique).map(|index| pool.remove(index))
     });
-    let mut buffer = returned.ok().flatten().map(Vec::from).unwrap_or_default();
+    let mut buffer = reclaimed.ok().flatten().map(Vec::from).unwrap_or_default();
     buffer.clear();
     buffer.reserve_exact(NEXT_CAPACITY.take());
     buffer
 }
 
-fn lend(buffer: Vec<u8>) -> Bytes {
-    let is_kept = buffer.capacity() <= MAX_KEPT;
+fn freeze_and_pool(buffer: Vec<u8>) -> Bytes {
+    let is_poolable = buffer.capacity() <= MAX_RETAINED_CAPACITY;
     let bytes = Bytes::from(buffer);
-    if is_kept {
+    if is_poolable {
         // This fails only while the thread is being destroyed.
-        let _ = LENT.try_with(|lent| {
-            let mut lent = lent.borrow_mut();
-            if lent.len() == MAX_LENT {
-                lent.remove(0);
+        let _ = POOL.try_with(|pool| {
+            let mut pool = pool.borrow_mut();
+            if pool.len() == MAX_POOLED_BUFFERS {
+                pool.remove(0);
             }
-            lent.push(bytes.clone());
+            pool.push(bytes.clone());
         });
     }
     bytes
@@ -171,22 +171,26 @@ fn lend(buffer: Vec<u8>) -> Bytes {
 #[inline]
 fn finish_buffer(buffer: Vec<u8>) -> Bytes {
     let length = buffer.len();
-    if length > MAX_COPIED && length >= buffer.capacity() / 2 {
+    if length > MAX_COPIED_BYTES && length >= buffer.capacity() / 2 {
         let capacity = length + length / 8;
-        NEXT_CAPACITY.set(if capacity <= MAX_KEPT { capacity } else { MAX_COPIED });
-        return lend(buffer);
+        NEXT_CAPACITY.set(if capacity <= MAX_RETAINED_CAPACITY {
+            capacity
+        } else {
+            MAX_COPIED_BYTES
+        });
+        return freeze_and_pool(buffer);
     }
     let bytes = Bytes::copy_from_slice(&buffer);
-    keep_buffer(buffer);
+    recycle_buffer(buffer);
     bytes
 }
 
 #[inline]
-fn keep_buffer(mut buffer: Vec<u8>) {
-    if buffer.capacity() <= MAX_KEPT {
+fn recycle_buffer(mut buffer: Vec<u8>) {
+    if buffer.capacity() <= MAX_RETAINED_CAPACITY {
         buffer.clear();
         // This fails only while the thread is being destroyed.
-        let _ = BUFFER.try_with(|kept| kept.set(buffer));
+        let _ = BUFFER.try_with(|slot| slot.set(buffer));
     }
 }
 
@@ -207,13 +211,13 @@ fn as_byte_string<T: 'static>(value: &T) -> Option<&[u8]> {
 /// long and can share the memory of the body.
 fn from_byte_string<T: 'static>(bytes: &[u8]) -> Option<T> {
     let mut value: Option<T> = None;
-    let place: &mut dyn Any = &mut value;
-    if let Some(place) = place.downcast_mut::<Option<Vec<u8>>>() {
-        *place = Some(bytes.to_vec());
-    } else if let Some(place) = place.downcast_mut::<Option<Bytes>>() {
-        *place = Some(shared_body::share_or_copy(bytes));
-    } else if let Some(place) = place.downcast_mut::<Option<Box<[u8]>>>() {
-        *place = Some(bytes.into());
+    let slot: &mut dyn Any = &mut value;
+    if let Some(slot) = slot.downcast_mut::<Option<Vec<u8>>>() {
+        *slot = Some(bytes.to_vec());
+    } else if let Some(slot) = slot.downcast_mut::<Option<Bytes>>() {
+        *slot = Some(shared_body::share_or_copy(bytes));
+    } else if let Some(slot) = slot.downcast_mut::<Option<Box<[u8]>>>() {
+        *slot = Some(bytes.into());
     }
     value
 }
@@ -239,8 +243,8 @@ pub fn encode<T: Serialize + 'static>(
         }
         return Ok(());
     }
-    let before = out.len();
-    Ok(write(value, format, out).inspect_err(|_| out.truncate(before))?)
+    let start = out.len();
+    Ok(write(value, format, out).inspect_err(|_| out.truncate(start))?)
 }
 
 /// Appends the length prefix of a byte string.
@@ -290,7 +294,7 @@ pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
 }
 
 /// Returns the encoding of the variant of a `Result`, without its content.
-fn variant(is_ok: bool, format: Format) -> &'static [u8] {
+fn result_tag(is_ok: bool, format: Format) -> &'static [u8] {
     match (format, is_ok) {
         (Format::Postcard, true) => &[0],
         (Format::Postcard, false) => &[1],
@@ -309,9 +313,9 @@ pub fn encode_result<T: Wire, E: Wire>(
         Ok(value) => value,
         Err(error) => return encode_error(error, format, out),
     };
-    let before = out.len();
-    out.extend_from_slice(variant(true, format));
-    encode(value, format, out).inspect_err(|_| out.truncate(before))
+    let start = out.len();
+    out.extend_from_slice(result_tag(true, format));
+    encode(value, format, out).inspect_err(|_| out.truncate(start))
 }
 
 /// Encodes the `Err` of a `Result`.
@@ -320,17 +324,17 @@ pub fn encode_error<E: Wire>(
     format: Format,
     out: &mut Vec<u8>,
 ) -> Result<(), Unencodable> {
-    let before = out.len();
-    out.extend_from_slice(variant(false, format));
-    encode(error, format, out).inspect_err(|_| out.truncate(before))
+    let start = out.len();
+    out.extend_from_slice(result_tag(false, format));
+    encode(error, format, out).inspect_err(|_| out.truncate(start))
 }
 
 /// Returns samples of `Result`s with these contents.
 pub fn result_samples(values: Vec<Vec<u8>>, errors: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let within = |samples: Vec<Vec<u8>>, is_ok| {
-        samples.into_iter().map(move |sample| [variant(is_ok, Format::Cbor), &sample].concat())
+    let wrap = |samples: Vec<Vec<u8>>, is_ok| {
+        samples.into_iter().map(move |sample| [result_tag(is_ok, Format::Cbor), &sample].concat())
     };
-    within(values, true).chain(within(errors, false)).collect()
+    wrap(values, true).chain(wrap(errors, false)).collect()
 }
 
 /// Decodes a `Result` that takes up all of `bytes`.
@@ -346,10 +350,10 @@ pub fn decode_result<T: Wire, E: Wire>(
 
 /// Returns the encoded content of a `Result`.
 pub fn split_result(bytes: &[u8], format: Format) -> Result<Result<&[u8], &[u8]>, Malformed> {
-    if let Some(value) = bytes.strip_prefix(variant(true, format)) {
+    if let Some(value) = bytes.strip_prefix(result_tag(true, format)) {
         return Ok(Ok(value));
     }
-    match bytes.strip_prefix(variant(false, format)) {
+    match bytes.strip_prefix(result_tag(false, format)) {
         Some(error) => Ok(Err(error)),
         None => Err(Malformed::of("invalid `Result`: expected `Ok` or `Err`")),
     }
@@ -360,15 +364,15 @@ pub fn split_result(bytes: &[u8], format: Format) -> Result<Result<&[u8], &[u8]>
 pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Unencodable> {
     // The JSON writer has no depth limit, and writes `null` for NaN and infinite numbers. Therefore
     // the value is checked in CBOR first.
-    let mut named = Vec::new();
-    write(value, Format::Cbor, &mut named)?;
-    if cbor::has_non_finite(&named) {
+    let mut as_cbor = Vec::new();
+    write(value, Format::Cbor, &mut as_cbor)?;
+    if cbor::has_non_finite(&as_cbor) {
         // Gateways of all releases match this message, so it must not change.
         return Err(Unencodable::new("JSON has no form for NaN and infinite numbers"));
     }
-    let before = out.len();
+    let start = out.len();
     serde_json::to_writer(&mut *out, value).map_err(|error| {
-        out.truncate(before);
+        out.truncate(start);
         Unencodable::new(error)
     })
 }
@@ -380,20 +384,23 @@ mod tests {
     #[test]
     fn buffer_of_a_long_output_is_reused_only_after_it_is_dropped() {
         let long = |byte| {
-            let write = |out: &mut Vec<u8>| std::io::Write::write_all(out, &[byte; 2 * MAX_COPIED]);
+            let write =
+                |out: &mut Vec<u8>| std::io::Write::write_all(out, &[byte; 2 * MAX_COPIED_BYTES]);
             encode_to_bytes(write).unwrap()
         };
         let mut outputs = Vec::from_iter((0..20).map(long));
-        assert_eq!(LENT.with_borrow(Vec::len), MAX_LENT);
+        assert_eq!(POOL.with_borrow(Vec::len), MAX_POOLED_BUFFERS);
         let address = outputs.pop().unwrap().as_ptr();
         outputs.push(long(19));
         assert_eq!(outputs[19].as_ptr(), address);
-        assert!(outputs.iter().zip(0..).all(|(bytes, byte)| bytes[..] == [byte; 2 * MAX_COPIED]));
+        assert!(
+            outputs.iter().zip(0..).all(|(bytes, byte)| bytes[..] == [byte; 2 * MAX_COPIED_BYTES])
+        );
     }
 
     #[test]
     fn encode_to_bytes_keeps_nested_calls_apart() {
-        for size in [0, 1, MAX_COPIED, MAX_COPIED + 1] {
+        for size in [0, 1, MAX_COPIED_BYTES, MAX_COPIED_BYTES + 1] {
             let outer: Result<_, ()> = encode_to_bytes(|out| {
                 out.extend(vec![1; size]);
                 let inner = encode_to_bytes(|out| {
@@ -407,17 +414,17 @@ mod tests {
             assert_eq!(outer[..size], vec![1; size]);
             assert_eq!(outer[size..], [2; 3]);
         }
-        let refused: Result<_, ()> = encode_to_bytes(|out| {
+        let failed: Result<_, ()> = encode_to_bytes(|out| {
             out.push(9);
             Err(())
         });
-        assert_eq!(refused, Err(()));
+        assert_eq!(failed, Err(()));
         assert_eq!(encode_to_bytes(|_| Ok::<(), ()>(())), Ok(Bytes::new()));
     }
 
     #[test]
     fn short_output_does_not_retain_the_capacity_of_a_long_one() {
-        for size in [100_000, 10, 5000, 100_000, 2 * MAX_KEPT, 5000] {
+        for size in [100_000, 10, 5000, 100_000, 2 * MAX_RETAINED_CAPACITY, 5000] {
             let bytes = encode_to_bytes(|out| {
                 out.resize(size, 7);
                 Ok::<(), ()>(())

@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::definitions::{SchemaDefinitions, gap, referred, with_gap};
+use crate::definitions::{SchemaDefinitions, gap, referenced_name, with_gap};
 use crate::sample::TEXT;
 use crate::strings::has_format;
 
@@ -23,7 +23,7 @@ struct Mismatch {
     /// The path to the subschema, innermost step first.
     steps: Vec<String>,
     /// Whether the value itself has the wrong kind, as opposed to a mismatch in a nested value.
-    is_other_kind: bool,
+    is_kind_mismatch: bool,
     repair: Repair,
 }
 
@@ -38,145 +38,151 @@ enum Repair {
 }
 
 impl Repair {
-    fn apply(self, schema: &mut Value, why: &str) {
+    fn apply(self, schema: &mut Value, reason: &str) {
         match (self, schema.as_object_mut()) {
-            (Self::Remove(all), Some(keywords)) => keywords.retain(|it, _| !all.contains(&&**it)),
+            (Self::Remove(members), Some(keywords)) => {
+                keywords.retain(|it, _| !members.contains(&&**it))
+            }
             (Self::MakeOptional(name), Some(keywords)) => {
                 if let Some(Value::Array(required)) = keywords.get_mut("required") {
                     required.retain(|it| *it != name);
                 }
             }
-            _ => *schema = gap(why),
+            _ => *schema = gap(reason),
         }
-        *schema = with_gap(schema.take(), why);
+        *schema = with_gap(schema.take(), reason);
     }
 }
 
 impl Mismatch {
-    fn here(repair: Repair) -> Self {
-        let is_other_kind = !matches!(repair, Repair::Remove(_));
-        Self { definition: None, steps: Vec::new(), is_other_kind, repair }
+    fn new(repair: Repair) -> Self {
+        let is_kind_mismatch = !matches!(repair, Repair::Remove(_));
+        Self { definition: None, steps: Vec::new(), is_kind_mismatch, repair }
     }
 
-    fn below(mut self, steps: &[&str]) -> Self {
+    fn nested_in(mut self, steps: &[&str]) -> Self {
         if self.definition.is_none() {
             self.steps.extend(steps.iter().rev().map(|step| (*step).to_owned()));
         }
-        Self { is_other_kind: false, ..self }
+        Self { is_kind_mismatch: false, ..self }
     }
 }
 
 /// Loosens the subschemas that the value does not match.
 pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, value: &Value) {
-    let why = "the type serializes differently than it deserializes";
+    let reason = "the type serializes differently than it deserializes";
     for _ in 0..MAX_REPAIRS {
-        let mut check = Check { definitions, steps: 0 };
-        let Err(misfit) = check.fit(schema, value, 0) else { return };
-        let whole = match &misfit.definition {
+        let mut validator = Validator { definitions, steps: 0 };
+        let Err(mismatch) = validator.validate(schema, value, 0) else { return };
+        let root = match &mismatch.definition {
             Some(name) => definitions.0.get_mut(name),
             None => Some(&mut *schema),
         };
-        let part = misfit.steps.iter().rev().fold(whole, |part, step| match part? {
-            Value::Array(all) => all.get_mut(step.parse::<usize>().ok()?),
-            other => other.get_mut(step),
-        });
-        let Some(part) = part else { break };
-        misfit.repair.apply(part, why);
+        let subschema =
+            mismatch.steps.iter().rev().fold(root, |subschema, step| match subschema? {
+                Value::Array(members) => members.get_mut(step.parse::<usize>().ok()?),
+                other => other.get_mut(step),
+            });
+        let Some(subschema) = subschema else { break };
+        mismatch.repair.apply(subschema, reason);
     }
-    *schema = gap(why);
+    *schema = gap(reason);
 }
 
-pub(super) struct Check<'d> {
+pub(super) struct Validator<'d> {
     definitions: &'d SchemaDefinitions,
     steps: usize,
 }
 
-impl Check<'_> {
-    pub(super) fn fits(definitions: &SchemaDefinitions, schema: &Value, value: &Value) -> bool {
-        Check { definitions, steps: 0 }.fit(schema, value, 0).is_ok()
+impl Validator<'_> {
+    pub(super) fn is_valid(definitions: &SchemaDefinitions, schema: &Value, value: &Value) -> bool {
+        Validator { definitions, steps: 0 }.validate(schema, value, 0).is_ok()
     }
 
-    fn fit(&mut self, schema: &Value, value: &Value, depth: usize) -> Result<(), Mismatch> {
+    fn validate(&mut self, schema: &Value, value: &Value, depth: usize) -> Result<(), Mismatch> {
         self.steps += 1;
         if self.steps > MAX_STEPS || depth > MAX_DEPTH {
             return Ok(());
         }
         if let Some((name, schema)) =
-            referred(schema).and_then(|it| Some((it, self.definitions.get(it)?)))
+            referenced_name(schema).and_then(|it| Some((it, self.definitions.get(it)?)))
         {
-            return self.fit(schema, value, depth + 1).map_err(|mut misfit| {
-                misfit.definition.get_or_insert_with(|| name.to_owned());
-                misfit
+            return self.validate(schema, value, depth + 1).map_err(|mut mismatch| {
+                mismatch.definition.get_or_insert_with(|| name.to_owned());
+                mismatch
             });
         }
-        if !is_of_kind(schema, value) {
+        if !matches_kind(schema, value) {
             let repair = missing_field(schema, value).map_or(Repair::Replace, Repair::MakeOptional);
-            let is_other_kind = !has_matching_tag(schema, value);
-            return Err(Mismatch { is_other_kind, ..Mismatch::here(repair) });
+            let is_kind_mismatch = !has_matching_tag(schema, value);
+            return Err(Mismatch { is_kind_mismatch, ..Mismatch::new(repair) });
         }
-        if let Some(keywords) = violated(schema, value) {
-            return Err(Mismatch::here(Repair::Remove(keywords)));
+        if let Some(keywords) = violated_keywords(schema, value) {
+            return Err(Mismatch::new(Repair::Remove(keywords)));
         }
         for keyword in ["anyOf", "oneOf"] {
-            if let Some(Value::Array(all)) = schema.get(keyword) {
-                self.fit_one(keyword, all, value, depth + 1)?;
+            if let Some(Value::Array(members)) = schema.get(keyword) {
+                self.validate_union(keyword, members, value, depth + 1)?;
             }
         }
         let definitions = self.definitions;
         // Checks the subschema at this path, if there is one.
-        let mut fit = |steps: &[&str], part: Option<&Value>, value| match part {
-            Some(part) => self.fit(part, value, depth + 1).map_err(|misfit| misfit.below(steps)),
+        let mut validate = |steps: &[&str], subschema: Option<&Value>, value| match subschema {
+            Some(subschema) => self
+                .validate(subschema, value, depth + 1)
+                .map_err(|mismatch| mismatch.nested_in(steps)),
             None => Ok(()),
         };
         match value {
-            Value::Array(items) => items.iter().enumerate().try_for_each(|(at, item)| match schema
-                .get("prefixItems")
-                .and_then(|all| all.get(at))
-            {
-                None => fit(&["items"], schema.get("items"), item),
-                own => fit(&["prefixItems", &at.to_string()], own, item),
+            Value::Array(items) => items.iter().enumerate().try_for_each(|(index, item)| {
+                match schema.get("prefixItems").and_then(|members| members.get(index)) {
+                    None => validate(&["items"], schema.get("items"), item),
+                    specific => validate(&["prefixItems", &index.to_string()], specific, item),
+                }
             }),
             Value::Object(entries) => {
                 // The keys of a map can have another form too.
                 if let Some(names) = schema.get("propertyNames")
                     && !entries.keys().all(|key| {
-                        is_key_of(names, key)
-                            && Self::fits(definitions, names, &key.as_str().into())
+                        matches_key_pattern(names, key)
+                            && Self::is_valid(definitions, names, &key.as_str().into())
                     })
                 {
-                    return Err(Mismatch::here(Repair::Remove(&["propertyNames"])));
+                    return Err(Mismatch::new(Repair::Remove(&["propertyNames"])));
                 }
                 entries.iter().try_for_each(|(name, value)| match property(schema, name) {
-                    None => {
-                        fit(&["additionalProperties"], schema.get("additionalProperties"), value)
-                    }
-                    own => fit(&["properties", name], own, value),
+                    None => validate(
+                        &["additionalProperties"],
+                        schema.get("additionalProperties"),
+                        value,
+                    ),
+                    specific => validate(&["properties", name], specific, value),
                 })
             }
             _ => Ok(()),
         }
     }
 
-    fn fit_one(
+    fn validate_union(
         &mut self,
         keyword: &str,
-        all: &[Value],
+        members: &[Value],
         value: &Value,
         depth: usize,
     ) -> Result<(), Mismatch> {
         let is_null = |schema: &Value| schema.get("type").is_some_and(|kind| kind == "null");
-        let is_option = !value.is_null() && matches!(all, [_, last] if is_null(last));
+        let is_option = !value.is_null() && matches!(members, [_, last] if is_null(last));
         let mut nearest = None;
-        for (at, schema) in all.iter().enumerate() {
-            match self.fit(schema, value, depth) {
+        for (index, schema) in members.iter().enumerate() {
+            match self.validate(schema, value, depth) {
                 Ok(()) => return Ok(()),
-                Err(misfit) if misfit.is_other_kind && !(is_option && at == 0) => {}
-                Err(misfit) => {
-                    nearest = nearest.or(Some(misfit.below(&[keyword, &at.to_string()])))
+                Err(mismatch) if mismatch.is_kind_mismatch && !(is_option && index == 0) => {}
+                Err(mismatch) => {
+                    nearest = nearest.or(Some(mismatch.nested_in(&[keyword, &index.to_string()])))
                 }
             }
         }
-        Err(nearest.unwrap_or_else(|| Mismatch::here(Repair::Replace)))
+        Err(nearest.unwrap_or_else(|| Mismatch::new(Repair::Replace)))
     }
 }
 
@@ -199,7 +205,7 @@ fn missing_field(schema: &Value, value: &Value) -> Option<String> {
 }
 
 /// Whether a key matches the pattern that inference gives to numeric keys, if `names` has one.
-fn is_key_of(names: &Value, key: &str) -> bool {
+fn matches_key_pattern(names: &Value, key: &str) -> bool {
     let pattern = names.get("pattern").and_then(Value::as_str);
     !pattern.is_some_and(|it| it.starts_with("^(0|")) || key.parse::<i128>().is_ok()
 }
@@ -208,23 +214,22 @@ fn is_key_of(names: &Value, key: &str) -> bool {
 ///
 /// A value that merely echoes an unconstrained sample violates none, because serde does not enforce
 /// the constraints that a derived schema declares.
-fn violated(schema: &Value, value: &Value) -> Option<&'static [&'static str]> {
+fn violated_keywords(schema: &Value, value: &Value) -> Option<&'static [&'static str]> {
     let number = |keyword| schema.get(keyword).and_then(Value::as_f64);
     match value {
         Value::String(text) if !["", TEXT].contains(&text.as_str()) => {
             let format = schema.get("format").and_then(Value::as_str);
-            let is_long =
-                number("maxLength").is_some_and(|most| text.chars().count() as f64 > most);
+            let is_long = number("maxLength").is_some_and(|max| text.chars().count() as f64 > max);
             (is_long || format.is_some_and(|format| !has_format(format, text))).then_some(&[
                 "format",
                 "maxLength",
                 "examples",
             ])
         }
-        Value::Number(given) => {
-            let given = given.as_f64().filter(|given| given.abs() > 1.5)?;
-            let is_outside = number("minimum").is_some_and(|least| given < least)
-                || number("maximum").is_some_and(|most| given > most);
+        Value::Number(actual) => {
+            let actual = actual.as_f64().filter(|actual| actual.abs() > 1.5)?;
+            let is_outside = number("minimum").is_some_and(|min| actual < min)
+                || number("maximum").is_some_and(|max| actual > max);
             is_outside.then_some(&["format", "minimum", "maximum", "examples"])
         }
         Value::Array(items) => {
@@ -236,7 +241,7 @@ fn violated(schema: &Value, value: &Value) -> Option<&'static [&'static str]> {
 }
 
 /// Whether the value has the type, the tag and the fields of the schema.
-pub(super) fn is_of_kind(schema: &Value, value: &Value) -> bool {
+pub(super) fn matches_kind(schema: &Value, value: &Value) -> bool {
     let has_type = match schema.get("type").and_then(Value::as_str) {
         Some("null") => value.is_null(),
         Some("boolean") => value.is_boolean(),
@@ -249,15 +254,18 @@ pub(super) fn is_of_kind(schema: &Value, value: &Value) -> bool {
     };
     let list = |keyword| schema.get(keyword).and_then(Value::as_array);
     let is_closed = schema.get("additionalProperties") == Some(&Value::Bool(false));
-    let fits = |(name, value): (&String, &Value)| match property(schema, name) {
-        Some(own) => own.get("const").is_none_or(|tag| tag == value),
+    let is_valid = |(name, value): (&String, &Value)| match property(schema, name) {
+        Some(specific) => specific.get("const").is_none_or(|tag| tag == value),
         None => !is_closed,
     };
     let has_fields = value.as_object().is_none_or(|entries| {
         let mut required = list("required").into_iter().flatten().filter_map(Value::as_str);
-        required.all(|name| entries.contains_key(name)) && entries.iter().all(fits)
+        required.all(|name| entries.contains_key(name)) && entries.iter().all(is_valid)
     });
     let has_length =
         (list("prefixItems").zip(value.as_array())).is_none_or(|(a, b)| a.len() <= b.len());
-    has_type && has_fields && has_length && list("enum").is_none_or(|all| all.contains(value))
+    has_type
+        && has_fields
+        && has_length
+        && list("enum").is_none_or(|members| members.contains(value))
 }

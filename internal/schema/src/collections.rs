@@ -3,16 +3,16 @@
 use serde_json::{Map, Value, json};
 
 use crate::definitions::{gap, with_gap};
+use crate::expected_type::{ExpectedType, Kind, pascal_case};
 use crate::explorer::{Explorer, Inferred, MAX_SAMPLES};
 use crate::notes::{Note, kinds};
-use crate::place::{Place, Step};
+use crate::position::{Position, Step};
 use crate::sample::{Sample, UNKNOWN};
-use crate::wanted::{ExpectedType, Kind, pascal_case};
 
 /// The maximum number of tuple elements that are described.
 const MAX_ELEMENTS: usize = 128;
 /// Longer homogeneous tuples are described like lists.
-const MAX_LISTED: usize = 4;
+const MAX_PREFIX_ITEMS: usize = 4;
 /// The maximum total number of fields or elements across the samples of one struct or tuple.
 const MAX_PARTS: usize = 2048;
 
@@ -30,41 +30,45 @@ pub(super) fn combinations<'f>(
 }
 
 impl Explorer<'_, '_> {
-    pub(super) fn list(&mut self, place: &Place) -> Inferred {
-        let item = self.part(place, Step::Item, "");
+    pub(super) fn list(&mut self, position: &Position) -> Inferred {
+        let item = self.explore_child(position, Step::Item, "");
         let lengths = [0, 1, 2, 3].into_iter();
         let mut lists =
-            lengths.map(|length| Sample::list(item.least.iter().cycle().take(length).cloned()));
-        let least = self.first_accepted(place, &mut lists);
+            lengths.map(|length| Sample::list(item.minimal.iter().cycle().take(length).cloned()));
+        let minimal = self.first_accepted(position, &mut lists);
         let lists = item.samples.iter().map(|item| Sample::list([item.clone()]));
-        let samples = lists.chain(least.clone()).collect();
+        let samples = lists.chain(minimal.clone()).collect();
         Inferred {
             schema: object([("type", "array".into()), ("items", item.schema)]),
-            least,
+            minimal,
             samples,
         }
     }
 
-    pub(super) fn tuple(&mut self, place: &Place, length: Option<usize>) -> Inferred {
+    pub(super) fn tuple(&mut self, position: &Position, length: Option<usize>) -> Inferred {
         let mut parts = Vec::new();
-        let mut before = Vec::new();
+        let mut preceding = Vec::new();
         let is_complete = loop {
             let is_complete = match length {
                 Some(length) => parts.len() == length,
-                None => !parts.is_empty() && self.accepts(place, &Sample::list(before.clone())),
+                None => {
+                    !parts.is_empty() && self.accepts(position, &Sample::list(preceding.clone()))
+                }
             };
-            if is_complete || before.len() < parts.len() || parts.len() == MAX_ELEMENTS {
+            if is_complete || preceding.len() < parts.len() || parts.len() == MAX_ELEMENTS {
                 break is_complete;
             }
-            let part = self.part(place, Step::Element(before.clone()), "");
-            before.extend(part.least.clone());
+            let part = self.explore_child(position, Step::Element(preceding.clone()), "");
+            preceding.extend(part.minimal.clone());
             parts.push(part);
         };
         let items: Vec<_> = parts.iter().map(|part| part.schema.clone()).collect();
         let count = Value::from(items.len());
         let items = match items.first() {
             None => ("items", json!({})),
-            Some(first) if items.len() > MAX_LISTED && items.iter().all(|item| item == first) => {
+            Some(first)
+                if items.len() > MAX_PREFIX_ITEMS && items.iter().all(|item| item == first) =>
+            {
                 ("items", first.clone())
             }
             Some(_) => ("prefixItems", items.into()),
@@ -78,37 +82,38 @@ impl Explorer<'_, '_> {
         }
         let bounds = [("minItems", count.clone()), ("maxItems", count)];
         let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
-        let least = self.first_accepted(place, &mut [Sample::list(before)].into_iter());
+        let minimal = self.first_accepted(position, &mut [Sample::list(preceding)].into_iter());
         let parts: Vec<_> = parts.iter().collect();
         let samples = combinations(&parts).map(|row| Sample::list(row.flatten())).collect();
-        Inferred { schema, least, samples }
+        Inferred { schema, minimal, samples }
     }
 
-    pub(super) fn map(&mut self, place: &Place) -> Inferred {
-        let (keys, probed) = self.probe(place.child(Step::Key, "key"));
-        if matches!(probed.notes.first(), Some(Note::Asked(it)) if it.kind == Kind::Identifier) {
-            return self.object(place, None, 1);
+    pub(super) fn map(&mut self, position: &Position) -> Inferred {
+        let (keys, probed) = self.probe(position.child(Step::Key, "key"));
+        if matches!(probed.notes.first(), Some(Note::Requested(it)) if it.kind == Kind::Identifier)
+        {
+            return self.object(position, None, 1);
         }
         let key = self.explore(keys, &probed);
-        let value = match key.least.clone() {
-            Some(key) => self.part(place, Step::Value(Vec::new(), key), ""),
+        let value = match key.minimal.clone() {
+            Some(key) => self.explore_child(position, Step::Value(Vec::new(), key), ""),
             None => Inferred::gap("the map's key type rejects all sample values"),
         };
-        let entry = |value: &Sample| Some(Sample::map([(key.least.clone()?, value.clone())]));
-        let maps = [Some(Sample::map([])), value.least.as_ref().and_then(entry)];
-        let least = self.first_accepted(place, &mut maps.into_iter().flatten());
-        let samples = value.samples.iter().filter_map(entry).chain(least.clone()).collect();
+        let entry = |value: &Sample| Some(Sample::map([(key.minimal.clone()?, value.clone())]));
+        let maps = [Some(Sample::map([])), value.minimal.as_ref().and_then(entry)];
+        let minimal = self.first_accepted(position, &mut maps.into_iter().flatten());
+        let samples = value.samples.iter().filter_map(entry).chain(minimal.clone()).collect();
         let keywords = [("type", "object".into()), ("additionalProperties", value.schema)];
         let key_type = key.schema.get("type").and_then(Value::as_str);
         let has_parsed_keys = matches!(key_type, Some("integer" | "boolean"));
-        let names = match (key_type, &key.least) {
+        let names = match (key_type, &key.minimal) {
             (Some("integer"), _) if key.schema.get("minimum") == Some(&json!(0)) => {
                 Some(json!({ "pattern": "^(0|[1-9][0-9]*)$" }))
             }
             (Some("integer"), _) => Some(json!({ "pattern": "^(0|-?[1-9][0-9]*)$" })),
             (Some("boolean"), _) => Some(json!({ "enum": ["true", "false"] })),
             (_, Some(Sample::List(_) | Sample::Map(_))) => {
-                return Inferred::new(gap("JSON cannot represent the keys of this map"), least);
+                return Inferred::new(gap("JSON cannot represent the keys of this map"), minimal);
             }
             (_, Some(Sample::Text(_))) if key.schema != json!({ "type": "string" }) => {
                 Some(key.schema)
@@ -117,83 +122,96 @@ impl Explorer<'_, '_> {
         };
         let names = names.map(|names| ("propertyNames", names));
         let mut schema = object(keywords.into_iter().chain(names));
-        if has_parsed_keys && !matches!(probed.notes.first(), Some(Note::Asked(_))) {
-            let why = "serde cannot deserialize numeric or boolean keys inside `flatten`, `tag` or \
+        if has_parsed_keys && !matches!(probed.notes.first(), Some(Note::Requested(_))) {
+            let reason = "serde cannot deserialize numeric or boolean keys inside `flatten`, `tag` or \
                        `untagged`, so an argument's map must be empty";
-            schema = with_gap(schema, why);
-        } else if least.is_none() && key.least.is_some() {
+            schema = with_gap(schema, reason);
+        } else if minimal.is_none() && key.minimal.is_some() {
             schema = with_gap(schema, "which objects the type accepts");
         }
-        Inferred { schema, least, samples }
+        Inferred { schema, minimal, samples }
     }
 
-    /// Discovers the variant names at `place` by offering an unknown variant and reading the
+    /// Discovers the variant names at `position` by offering an unknown variant and reading the
     /// errors.
-    pub(super) fn variants(&mut self, place: &Place) -> Vec<&'static str> {
-        let mut all = Vec::new();
-        for note in self.offer(place, Sample::text(UNKNOWN)).notes {
+    pub(super) fn variants(&mut self, position: &Position) -> Vec<&'static str> {
+        let mut collected = Vec::new();
+        for note in self.offer(position, Sample::text(UNKNOWN)).notes {
             if let Note::Variants(variants) = note {
-                let new: Vec<_> = variants.iter().filter(|name| !all.contains(*name)).collect();
-                all.extend(new);
+                let new: Vec<_> =
+                    variants.iter().filter(|name| !collected.contains(*name)).collect();
+                collected.extend(new);
             }
         }
-        all
+        collected
     }
 
     pub(super) fn enumeration(
         &mut self,
-        place: &Place,
-        listed: Option<&[&'static str]>,
+        position: &Position,
+        declared_variants: Option<&[&'static str]>,
     ) -> Inferred {
-        if let Some(variants) = listed {
-            let takes_others = self.accepts(place, &Sample::text(UNKNOWN));
-            return self.enum_with(place, variants, takes_others);
+        if let Some(variants) = declared_variants {
+            let accepts_unknown = self.accepts(position, &Sample::text(UNKNOWN));
+            return self.enum_from_variants(position, variants, accepts_unknown);
         }
-        let variants = self.variants(place);
+        let variants = self.variants(position);
         if variants.is_empty() {
-            let least = self.first_accepted(place, &mut [Sample::text(UNKNOWN)].into_iter());
+            let minimal = self.first_accepted(position, &mut [Sample::text(UNKNOWN)].into_iter());
             let schema = json!({ "anyOf": [{ "type": "string" }, { "type": "object" }] });
-            return Inferred::new(with_gap(schema, "the variants of an enum with `other`"), least);
+            return Inferred::new(
+                with_gap(schema, "the variants of an enum with `other`"),
+                minimal,
+            );
         }
         // serde's buffer does not forward the name of an enum.
-        let has_content = !variants.iter().all(|name| self.is_unit(place, name));
-        let mut wanted = ExpectedType::plain(Kind::Enum(None));
+        let has_content = !variants.iter().all(|name| self.is_unit(position, name));
+        let mut expected = ExpectedType::plain(Kind::Enum(None));
         if has_content {
-            wanted.name =
-                Some(place.name.clone()).filter(|it| !it.is_empty()).unwrap_or("Value".into());
-            wanted.identity = format!("enum {variants:?}");
+            expected.name =
+                Some(position.name.clone()).filter(|it| !it.is_empty()).unwrap_or("Value".into());
+            expected.identity = format!("enum {variants:?}");
         }
-        self.once(place, &wanted, &mut |explorer, place| {
-            explorer.enum_with(place, &variants, false)
+        self.explore_memoized(position, &expected, &mut |explorer, position| {
+            explorer.enum_from_variants(position, &variants, false)
         })
     }
 
     /// Whether a variant is a unit variant.
-    fn is_unit(&mut self, place: &Place, name: &str) -> bool {
-        let is_accepted = self.accepts(place, &Sample::text(name));
-        if !is_accepted || !self.accepts(place, &Sample::text(UNKNOWN)) {
+    fn is_unit(&mut self, position: &Position, name: &str) -> bool {
+        let is_accepted = self.accepts(position, &Sample::text(name));
+        if !is_accepted || !self.accepts(position, &Sample::text(UNKNOWN)) {
             return is_accepted;
         }
         // The name may have matched a catch-all `untagged` string variant instead.
-        let (_, content) = self.probe(place.child(Step::Value(Vec::new(), Sample::text(name)), ""));
+        let (_, content) =
+            self.probe(position.child(Step::Value(Vec::new(), Sample::text(name)), ""));
         kinds(&content).contains(&Kind::Null)
     }
 
-    fn enum_with(&mut self, place: &Place, variants: &[&str], takes_others: bool) -> Inferred {
+    fn enum_from_variants(
+        &mut self,
+        position: &Position,
+        variants: &[&str],
+        accepts_unknown: bool,
+    ) -> Inferred {
         let (units, others): (Vec<&str>, Vec<&str>) =
-            variants.iter().partition(|name| self.is_unit(place, name));
-        let mut all = Vec::new();
+            variants.iter().partition(|name| self.is_unit(position, name));
+        let mut collected = Vec::new();
         if !units.is_empty() {
-            let keyword = if takes_others { "examples" } else { "enum" };
+            let keyword = if accepts_unknown { "examples" } else { "enum" };
             let samples: Vec<_> = units.iter().map(|name| Sample::text(name)).collect();
             let schema = json!({ "type": "string", keyword: units });
-            all.push(Inferred { schema, least: samples.first().cloned(), samples });
+            collected.push(Inferred { schema, minimal: samples.first().cloned(), samples });
         }
         for name in others {
-            let content = self.part(place, Step::Value(Vec::new(), Sample::text(name)), name);
-            let within = |content: &Sample| Sample::map([(Sample::text(name), content.clone())]);
-            let least = self.first_accepted(place, &mut content.least.iter().map(within));
-            let samples = content.samples.iter().map(within).collect();
+            let content =
+                self.explore_child(position, Step::Value(Vec::new(), Sample::text(name)), name);
+            let wrap_in_variant =
+                |content: &Sample| Sample::map([(Sample::text(name), content.clone())]);
+            let minimal =
+                self.first_accepted(position, &mut content.minimal.iter().map(wrap_in_variant));
+            let samples = content.samples.iter().map(wrap_in_variant).collect();
             let schema = object([
                 ("type", "object".into()),
                 ("properties", object([(name, content.schema)])),
@@ -201,18 +219,18 @@ impl Explorer<'_, '_> {
                 ("additionalProperties", false.into()),
             ]);
             let schema =
-                self.define(&pascal_case(&format!("{} {name} Variant", place.name)), schema);
-            all.push(Inferred { schema, least, samples });
+                self.define(&pascal_case(&format!("{} {name} Variant", position.name)), schema);
+            collected.push(Inferred { schema, minimal, samples });
         }
-        Inferred::union("oneOf", all)
+        Inferred::union("oneOf", collected)
     }
 }
 
 /// An object with these entries. Unlike `json!`, it does not copy them.
 pub(super) fn object<'k>(entries: impl IntoIterator<Item = (&'k str, Value)>) -> Value {
-    let mut all = Map::new();
+    let mut collected = Map::new();
     for (key, value) in entries {
-        all.insert(key.to_owned(), value);
+        collected.insert(key.to_owned(), value);
     }
-    all.into()
+    collected.into()
 }

@@ -55,11 +55,12 @@ impl SchemaDefinitions {
     /// Returns `schema` with the definitions it references in `$defs`, ready for use by a
     /// validator.
     pub fn standalone(&self, schema: &Value) -> Value {
-        let needed = self.needed(schema).map(|(name, schema)| (name.to_owned(), schema.clone()));
-        let needed = needed.collect::<Map<_, _>>();
+        let reachable =
+            self.reachable(schema).map(|(name, schema)| (name.to_owned(), schema.clone()));
+        let reachable = reachable.collect::<Map<_, _>>();
         let mut schema = schema.clone();
-        if let Some(keywords) = schema.as_object_mut().filter(|_| !needed.is_empty()) {
-            keywords.insert(DEFINITIONS.to_owned(), needed.into());
+        if let Some(keywords) = schema.as_object_mut().filter(|_| !reachable.is_empty()) {
+            keywords.insert(DEFINITIONS.to_owned(), reachable.into());
         }
         schema
     }
@@ -69,13 +70,13 @@ impl SchemaDefinitions {
     /// Equal definitions are deduplicated. On a name collision between different types, the new
     /// type gets a numeric suffix, as in `Order2`.
     pub fn add(&mut self, mut standalone: Value) -> Value {
-        self.take_from(Self::split_off(&mut standalone), standalone)
+        self.merge(Self::split_off(&mut standalone), standalone)
     }
 
     /// Removes the `$defs` of a schema.
     pub(super) fn split_off(standalone: &mut Value) -> Self {
         match standalone.as_object_mut().and_then(|it| it.remove(DEFINITIONS)) {
-            Some(Value::Object(all)) => Self(all.into_iter().collect()),
+            Some(Value::Object(members)) => Self(members.into_iter().collect()),
             _ => Self::default(),
         }
     }
@@ -84,37 +85,39 @@ impl SchemaDefinitions {
     pub(super) fn resolves(&self, schema: &Value) -> bool {
         let mut resolves = true;
         for schema in self.0.values().chain([schema]) {
-            each_object(schema, &mut |keywords| {
+            for_each_object(schema, &mut |keywords| {
                 let target = keywords.get(REFERENCE).filter(|it| it.is_string());
-                resolves &=
-                    target.is_none_or(|it| name_in(it).and_then(|it| self.get(it)).is_some());
+                resolves &= target
+                    .is_none_or(|it| reference_target(it).and_then(|it| self.get(it)).is_some());
             });
         }
         resolves
     }
 
     /// Like `add`, for definitions whose keys may have a `#` suffix after the name.
-    pub(super) fn take_from(&mut self, mut others: Self, mut schema: Value) -> Value {
+    pub(super) fn merge(&mut self, mut others: Self, mut schema: Value) -> Value {
         // `names` maps each key in `others` to its name in `self`; `added` maps new names to keys.
         let mut names = BTreeMap::new();
         let mut added = BTreeMap::<String, String>::new();
-        let mut numbers = BTreeMap::new();
-        let mut same_there = BTreeSet::new();
-        let mut same_here = BTreeSet::new();
-        for (key, _) in others.needed(&schema) {
+        let mut last_suffixes = BTreeMap::new();
+        let mut equal_to_added = BTreeSet::new();
+        let mut equal_to_existing = BTreeSet::new();
+        for (key, _) in others.reachable(&schema) {
             let stem = key.split('#').next().unwrap_or(key);
             // If very many types share a name, compare only the most recent ones.
-            let last: &mut usize = numbers.entry(stem).or_default();
+            let last: &mut usize = last_suffixes.entry(stem).or_default();
             for number in last.saturating_sub(MAX_SAME_NAME_COMPARISONS).max(1).. {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
-                let fits = match added.get(&name) {
-                    Some(earlier) => is_same((&others, key), (&others, earlier), &mut same_there),
+                let is_usable = match added.get(&name) {
+                    Some(earlier) => {
+                        is_same((&others, key), (&others, earlier), &mut equal_to_added)
+                    }
                     None if self.0.contains_key(&name) => {
-                        is_same((&others, key), (self, &name), &mut same_here)
+                        is_same((&others, key), (self, &name), &mut equal_to_existing)
                     }
                     None => added.insert(name.clone(), key.to_owned()).is_none(),
                 };
-                if fits {
+                if is_usable {
                     *last = number.max(*last);
                     names.insert(key.to_owned(), name);
                     break;
@@ -127,9 +130,10 @@ impl SchemaDefinitions {
             self.0.insert(name, definition);
         }
         for (key, name) in &names {
-            if let (Some(Value::Object(kept)), Some(same)) = (self.0.get_mut(name), others.get(key))
+            if let (Some(Value::Object(existing)), Some(same)) =
+                (self.0.get_mut(name), others.get(key))
             {
-                merge_annotations(kept, same);
+                merge_annotations(existing, same);
             }
         }
         rename(&mut schema, &names);
@@ -137,18 +141,21 @@ impl SchemaDefinitions {
     }
 
     /// The definitions that a schema references transitively, breadth first.
-    fn needed<'d>(&'d self, schema: &'d Value) -> impl Iterator<Item = (&'d str, &'d Value)> {
-        let mut needed = vec![("", schema)];
+    fn reachable<'d>(&'d self, schema: &'d Value) -> impl Iterator<Item = (&'d str, &'d Value)> {
+        let mut reachable = vec![("", schema)];
         let mut seen = BTreeSet::new();
-        let mut at = 0;
-        while let Some(&(_, schema)) = needed.get(at) {
-            each_object(schema, &mut |keywords| {
-                let name = keywords.get(REFERENCE).and_then(name_in).filter(|it| seen.insert(*it));
-                needed.extend(name.and_then(|name| Some((name, self.get(name)?))));
+        let mut index = 0;
+        while let Some(&(_, schema)) = reachable.get(index) {
+            for_each_object(schema, &mut |keywords| {
+                let name = keywords
+                    .get(REFERENCE)
+                    .and_then(reference_target)
+                    .filter(|it| seen.insert(*it));
+                reachable.extend(name.and_then(|name| Some((name, self.get(name)?))));
             });
-            at += 1;
+            index += 1;
         }
-        needed.into_iter().skip(1)
+        reachable.into_iter().skip(1)
     }
 
     /// Lists the gaps in a schema and its definitions, each labelled with its definition's name, or
@@ -156,8 +163,8 @@ impl SchemaDefinitions {
     #[doc(hidden)]
     pub fn gaps(&self, name: &str, schema: &Value) -> Vec<String> {
         let mut gaps = Vec::new();
-        for (name, schema) in [(name, schema)].into_iter().chain(self.needed(schema)) {
-            each_object(schema, &mut |keywords| {
+        for (name, schema) in [(name, schema)].into_iter().chain(self.reachable(schema)) {
+            for_each_object(schema, &mut |keywords| {
                 let text = keywords.get("description").and_then(Value::as_str);
                 gaps.extend(
                     text.and_then(|it| it.strip_prefix(GAP)).map(|it| format!("{name}: {it}")),
@@ -169,17 +176,17 @@ impl SchemaDefinitions {
 }
 
 /// Keeps what is true of both of two definitions that are merged.
-fn merge_annotations(kept: &mut Map<String, Value>, same: &Value) {
-    if kept.get(SERIALIZED) != same.get(SERIALIZED) {
-        kept.remove(SERIALIZED);
+fn merge_annotations(existing: &mut Map<String, Value>, same: &Value) {
+    if existing.get(SERIALIZED) != same.get(SERIALIZED) {
+        existing.remove(SERIALIZED);
     }
     if let Some(aliases) = same.get(ALIASES) {
-        kept.entry(ALIASES).or_insert_with(|| aliases.clone());
+        existing.entry(ALIASES).or_insert_with(|| aliases.clone());
     }
 }
 
 /// The keywords that tell two types apart.
-fn compared(keywords: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
+fn significant_keywords(keywords: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     let is_annotation =
         |key: &str, value: &Value| [ALIASES, SERIALIZED].contains(&key) && value.is_array();
     keywords.iter().filter(move |(key, value)| !is_annotation(key, value))
@@ -195,12 +202,12 @@ fn with_keyword(keyword: &str, value: Value) -> Value {
 /// The maximum number of same-named types that a new type is compared with.
 const MAX_SAME_NAME_COMPARISONS: usize = 64;
 
-fn each_object<'v>(value: &'v Value, see: &mut dyn FnMut(&'v Map<String, Value>)) {
+fn for_each_object<'v>(value: &'v Value, visit: &mut dyn FnMut(&'v Map<String, Value>)) {
     match value {
-        Value::Array(items) => items.iter().for_each(|item| each_object(item, see)),
+        Value::Array(items) => items.iter().for_each(|item| for_each_object(item, visit)),
         Value::Object(entries) => {
-            see(entries);
-            entries.values().for_each(|value| each_object(value, see));
+            visit(entries);
+            entries.values().for_each(|value| for_each_object(value, visit));
         }
         _ => {}
     }
@@ -211,7 +218,10 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
         Value::Array(items) => items.iter_mut().for_each(|item| rename(item, names)),
         Value::Object(entries) => {
             for (key, value) in entries {
-                match name_in(value).filter(|_| key == REFERENCE).and_then(|it| names.get(it)) {
+                match reference_target(value)
+                    .filter(|_| key == REFERENCE)
+                    .and_then(|it| names.get(it))
+                {
                     Some(name) => *value = format!("{PREFIX}{name}").into(),
                     None => rename(value, names),
                 }
@@ -229,27 +239,27 @@ fn is_same(
     same: &mut BTreeSet<(String, String)>,
 ) -> bool {
     let mut seen = BTreeSet::from([(left_name, right_name)]);
-    let mut open = vec![(left.get(left_name), right.get(right_name))];
-    while let Some(pair) = open.pop() {
+    let mut stack = vec![(left.get(left_name), right.get(right_name))];
+    while let Some(pair) = stack.pop() {
         match pair {
             (Some(Value::Array(a)), Some(Value::Array(b))) if a.len() == b.len() => {
-                open.extend(a.iter().map(Some).zip(b.iter().map(Some)));
+                stack.extend(a.iter().map(Some).zip(b.iter().map(Some)));
             }
             (Some(Value::Object(a)), Some(Value::Object(b)))
-                if compared(a).count() == compared(b).count() =>
+                if significant_keywords(a).count() == significant_keywords(b).count() =>
             {
-                for (key, value) in compared(a) {
-                    match name_in(value)
-                        .zip(b.get(key).and_then(name_in))
+                for (key, value) in significant_keywords(a) {
+                    match reference_target(value)
+                        .zip(b.get(key).and_then(reference_target))
                         .filter(|_| key == REFERENCE)
                     {
                         Some((a, b))
                             if !same.contains(&(a.into(), b.into())) && seen.insert((a, b)) =>
                         {
-                            open.push((left.get(a), right.get(b)))
+                            stack.push((left.get(a), right.get(b)))
                         }
                         Some(_) => {}
-                        None => open.push((Some(value), b.get(key))),
+                        None => stack.push((Some(value), b.get(key))),
                     }
                 }
             }
@@ -261,13 +271,13 @@ fn is_same(
     true
 }
 
-fn name_in(reference: &Value) -> Option<&str> {
+fn reference_target(reference: &Value) -> Option<&str> {
     reference.as_str()?.strip_prefix(PREFIX)
 }
 
 /// The name of the definition to which a schema refers.
-pub(super) fn referred(schema: &Value) -> Option<&str> {
-    name_in(schema.get(REFERENCE)?)
+pub(super) fn referenced_name(schema: &Value) -> Option<&str> {
+    reference_target(schema.get(REFERENCE)?)
 }
 
 pub(super) fn reference(name: &str) -> Value {
@@ -277,45 +287,45 @@ pub(super) fn reference(name: &str) -> Value {
 /// Whether a value is a schema without references.
 pub(super) fn is_self_contained(schema: &Value) -> bool {
     let mut has_reference = false;
-    each_object(schema, &mut |keywords| has_reference |= keywords.contains_key(REFERENCE));
+    for_each_object(schema, &mut |keywords| has_reference |= keywords.contains_key(REFERENCE));
     schema.is_object() && !has_reference
 }
 
 /// A schema that accepts every value, annotated with the reason.
-pub(super) fn gap(why: &str) -> Value {
-    with_gap(Map::new().into(), why)
+pub(super) fn gap(reason: &str) -> Value {
+    with_gap(Map::new().into(), reason)
 }
 
 pub(super) fn is_gap(schema: &Value) -> bool {
     schema.get("description").and_then(Value::as_str).is_some_and(|text| text.starts_with(GAP))
 }
 
-pub(super) fn with_gap(mut schema: Value, why: &str) -> Value {
+pub(super) fn with_gap(mut schema: Value, reason: &str) -> Value {
     if let Some(keywords) = schema.as_object_mut() {
-        keywords.insert("description".to_owned(), format!("{GAP}{why}").into());
+        keywords.insert("description".to_owned(), format!("{GAP}{reason}").into());
     }
     schema
 }
 
 /// The union of schemas, with the keyword `anyOf` or `oneOf`.
 pub fn any_of(keyword: &str, schemas: impl Iterator<Item = Value>) -> Value {
-    let mut all = Vec::new();
+    let mut members = Vec::new();
     for mut schema in schemas {
         let inner = match schema.as_object_mut() {
             Some(keywords) if keywords.is_empty() => return schema,
             Some(keywords) if keywords.len() == 1 => keywords.get_mut(keyword).map(Value::take),
             _ => None,
         };
-        for one in if let Some(Value::Array(inner)) = inner { inner } else { vec![schema] } {
-            if !all.contains(&one) {
-                all.push(one);
+        for member in if let Some(Value::Array(inner)) = inner { inner } else { vec![schema] } {
+            if !members.contains(&member) {
+                members.push(member);
             }
         }
     }
-    match all.len() {
+    match members.len() {
         // An enum without variants has no value.
         0 => with_keyword("not", Map::new().into()),
-        1 => all.pop().unwrap_or_default(),
-        _ => with_keyword(keyword, all.into()),
+        1 => members.pop().unwrap_or_default(),
+        _ => with_keyword(keyword, members.into()),
     }
 }

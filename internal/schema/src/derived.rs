@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::definitions::SchemaDefinitions;
-use crate::written::list_serialized;
+use crate::serialized::list_serialized;
 
 /// The keywords that describe a value without constraining it.
 const ANNOTATIONS: [&str; 7] =
@@ -16,44 +16,52 @@ pub type DeriveFn = fn(bool) -> Value;
 
 /// Runs a derive. Returns `None` if it panics, has a dangling reference, or names no type: a derive
 /// adds nothing to what inference knows of numbers, strings and their collections.
-pub(super) fn derive(derive: DeriveFn, is_written: bool) -> Option<(Value, SchemaDefinitions)> {
-    let run = |is_written| {
-        let mut schema = std::panic::catch_unwind(|| derive(is_written)).ok()?;
+pub(super) fn derive(derive: DeriveFn, is_serializing: bool) -> Option<(Value, SchemaDefinitions)> {
+    let run = |is_serializing| {
+        let mut schema = std::panic::catch_unwind(|| derive(is_serializing)).ok()?;
         normalize(&mut schema);
         let definitions = SchemaDefinitions::split_off(&mut schema);
         (!definitions.0.is_empty() && definitions.resolves(&schema))
             .then_some((schema, definitions))
     };
-    let (schema, mut definitions) = run(is_written)?;
-    if is_written && let Some((_, read)) = run(false) {
-        for (name, written) in &mut definitions.0 {
-            let Some(read) = read.get(name) else { continue };
-            let always = written.get("required").and_then(Value::as_array).cloned();
-            require_like(written, read);
-            list_serialized(written, &|field| always.iter().flatten().any(|it| it == field));
+    let (schema, mut definitions) = run(is_serializing)?;
+    if is_serializing && let Some((_, inputs)) = run(false) {
+        for (name, output_schema) in &mut definitions.0 {
+            let Some(input_schema) = inputs.get(name) else { continue };
+            let output_required = output_schema.get("required").and_then(Value::as_array).cloned();
+            intersect_required(output_schema, input_schema);
+            list_serialized(output_schema, &|field| {
+                output_required.iter().flatten().any(|it| it == field)
+            });
         }
     }
     Some((schema, definitions))
 }
 
-/// Makes the fields optional that `read` does not require, so that one definition serves both
-/// directions.
-fn require_like(written: &mut Value, read: &Value) {
-    match written {
-        Value::Array(all) => {
-            let pairs = all.iter_mut().zip(read.as_array().into_iter().flatten());
-            pairs.for_each(|(written, read)| require_like(written, read));
+/// Makes the fields optional that `input_schema` does not require, so that one definition serves
+/// both directions.
+fn intersect_required(output_schema: &mut Value, input_schema: &Value) {
+    match output_schema {
+        Value::Array(members) => {
+            let pairs = members.iter_mut().zip(input_schema.as_array().into_iter().flatten());
+            pairs.for_each(|(output_schema, input_schema)| {
+                intersect_required(output_schema, input_schema)
+            });
         }
         Value::Object(keywords) => {
             if let Some(Value::Array(required)) = keywords.get_mut("required") {
-                let also = read.get("required").and_then(Value::as_array);
-                required.retain(|name| also.is_some_and(|also| also.contains(name)));
+                let input_required = input_schema.get("required").and_then(Value::as_array);
+                required.retain(|name| {
+                    input_required.is_some_and(|input_required| input_required.contains(name))
+                });
                 if required.is_empty() {
                     keywords.remove("required");
                 }
             }
-            for (keyword, written) in keywords {
-                read.get(keyword).inspect(|read| require_like(written, read));
+            for (keyword, output_schema) in keywords {
+                input_schema
+                    .get(keyword)
+                    .inspect(|input_schema| intersect_required(output_schema, input_schema));
             }
         }
         _ => {}
@@ -68,12 +76,14 @@ fn normalize(schema: &mut Value) {
     for (keyword, value) in keywords.iter_mut() {
         match (keyword.as_str(), value) {
             ("additionalProperties" | "unevaluatedProperties", Value::Bool(_)) => {}
-            ("items" | "additionalProperties" | "unevaluatedProperties", one) => normalize(one),
-            ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(all)) => {
-                all.iter_mut().for_each(normalize);
+            ("items" | "additionalProperties" | "unevaluatedProperties", subschema) => {
+                normalize(subschema)
             }
-            ("properties" | "patternProperties" | "$defs", Value::Object(all)) => {
-                all.values_mut().for_each(normalize);
+            ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(members)) => {
+                members.iter_mut().for_each(normalize);
+            }
+            ("properties" | "patternProperties" | "$defs", Value::Object(members)) => {
+                members.values_mut().for_each(normalize);
             }
             _ => {}
         }
@@ -119,7 +129,7 @@ fn merge_unit_variants(keywords: &mut Map<String, Value>) {
                     docs += &format!("\n- `{name}`: {text}");
                 }
             }
-            (_, Some(Value::Array(all))) => names.extend(all.iter().cloned()),
+            (_, Some(Value::Array(members))) => names.extend(members.iter().cloned()),
             _ => return true,
         }
         false
@@ -134,7 +144,8 @@ fn merge_unit_variants(keywords: &mut Map<String, Value>) {
         variants.insert(0, json!({ "type": "string", "enum": names }));
     }
     if !docs.is_empty() {
-        let own = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
-        keywords.insert("description".to_owned(), format!("{own}\n{docs}").trim_start().into());
+        let description = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
+        keywords
+            .insert("description".to_owned(), format!("{description}\n{docs}").trim_start().into());
     }
 }

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::definitions::{any_of, gap, reference, with_gap};
+use crate::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind, pascal_case, scalar_schema};
 use crate::notes::{Note, Observations};
-use crate::place::{Place, ReadValue, Step};
+use crate::position::{Position, ReadValue, Step};
 use crate::sample::Sample;
-use crate::wanted::{ADJACENT, ExpectedType, Kind, pascal_case, schema_of};
 
 /// The maximum number of values read in one traversal of a type.
 const MAX_STEPS: usize = 1_000_000;
 /// The maximum nesting depth that is described.
 const MAX_LEVELS: usize = 48;
 /// The number of fields whose types are compared to distinguish two structs with the same name.
-const MAX_COMPARED: i64 = 64;
+const MAX_COMPARED_FIELDS: i64 = 64;
 /// The maximum number of samples kept per type.
 pub(super) const MAX_SAMPLES: usize = 256;
 
@@ -24,50 +24,55 @@ pub(super) const MAX_SAMPLES: usize = 256;
 pub(super) struct Inferred {
     pub(super) schema: Value,
     /// A minimal value that the type accepted.
-    pub(super) least: Option<Sample>,
+    pub(super) minimal: Option<Sample>,
     /// Values that the type may accept, which together cover all its fields and variants.
     pub(super) samples: Vec<Sample>,
 }
 
 impl Inferred {
-    pub(super) fn new(schema: Value, least: Option<Sample>) -> Self {
-        Self { schema, samples: least.iter().cloned().collect(), least }
+    pub(super) fn new(schema: Value, minimal: Option<Sample>) -> Self {
+        Self { schema, samples: minimal.iter().cloned().collect(), minimal }
     }
 
     /// A type that has accepted these samples, of which the first is minimal.
     pub(super) fn accepting(schema: Value, samples: Vec<Sample>) -> Self {
-        Self { schema, least: samples.first().cloned(), samples }
+        Self { schema, minimal: samples.first().cloned(), samples }
     }
 
-    pub(super) fn gap(why: &str) -> Self {
-        Self::new(gap(why), None)
+    pub(super) fn gap(reason: &str) -> Self {
+        Self::new(gap(reason), None)
     }
 
     /// The union of these types. `keyword` is `anyOf`, or `oneOf` if the types are disjoint.
-    pub(super) fn union(keyword: &str, all: Vec<Self>) -> Self {
-        let least = all.iter().find_map(|one| one.least.clone());
+    pub(super) fn union(keyword: &str, types: Vec<Self>) -> Self {
+        let minimal = types.iter().find_map(|member| member.minimal.clone());
         // Round-robin, so that each type is represented before the limit is reached.
-        let turn = |at| all.iter().filter_map(move |one| one.samples.get(at).cloned());
-        let turns = all.iter().map(|one| one.samples.len()).max().unwrap_or(0);
-        let samples = (0..turns).flat_map(turn).take(MAX_SAMPLES).collect();
-        Self { schema: any_of(keyword, all.into_iter().map(|one| one.schema)), least, samples }
+        let samples_at =
+            |index| types.iter().filter_map(move |member| member.samples.get(index).cloned());
+        let rounds = types.iter().map(|member| member.samples.len()).max().unwrap_or(0);
+        let samples = (0..rounds).flat_map(samples_at).take(MAX_SAMPLES).collect();
+        Self {
+            schema: any_of(keyword, types.into_iter().map(|member| member.schema)),
+            minimal,
+            samples,
+        }
     }
 
     pub(super) fn or_null(self) -> Self {
         let null = Self::new(json!({ "type": "null" }), Some(Sample::Null));
-        Self { least: Some(Sample::Null), ..Self::union("anyOf", vec![self, null]) }
+        Self { minimal: Some(Sample::Null), ..Self::union("anyOf", vec![self, null]) }
     }
 }
 
 /// State carried over from one traversal to the next.
 #[derive(Default)]
-pub(super) struct Learned {
+pub(super) struct TraversalMemo {
     /// A minimal value for each type identity, used as the base case where a type recurses.
-    pub(super) least: BTreeMap<String, Sample>,
+    pub(super) minimal: BTreeMap<String, Sample>,
     /// The keys of each object that the type has serialized.
-    pub(super) written: BTreeSet<BTreeSet<String>>,
+    pub(super) serialized_keys: BTreeSet<BTreeSet<String>>,
     /// Fields that the type reported as missing from samples that were assumed complete.
-    pub(super) missed: BTreeSet<&'static str>,
+    pub(super) missing_fields: BTreeSet<&'static str>,
 }
 
 /// A type whose parts are being explored.
@@ -81,128 +86,146 @@ struct OpenType {
 
 pub(super) struct Explorer<'e, 'r> {
     read: &'e mut ReadValue<'r>,
-    pub(super) learned: &'e mut Learned,
+    pub(super) memo: &'e mut TraversalMemo,
     /// Keyed like `Order#3`, because two types may share a name.
     pub(super) definitions: BTreeMap<String, Value>,
     /// The recursive types that were re-entered before a valid value was known for them.
-    pub(super) lacking: BTreeSet<String>,
+    pub(super) without_base_case: BTreeSet<String>,
     /// Whether any object type did not report its field names to the deserializer.
-    pub(super) has_unlisted: bool,
-    open: Vec<OpenType>,
-    done: BTreeMap<String, Inferred>,
-    keys: usize,
+    pub(super) has_unlisted_fields: bool,
+    stack: Vec<OpenType>,
+    visited: BTreeMap<String, Inferred>,
+    key_count: usize,
     cycles: usize,
     steps: usize,
 }
 
 impl<'e, 'r> Explorer<'e, 'r> {
-    pub(super) fn new(read: &'e mut ReadValue<'r>, learned: &'e mut Learned) -> Self {
-        let (definitions, lacking, open, done) = Default::default();
-        let (has_unlisted, keys, cycles, steps) = Default::default();
-        Self { read, learned, definitions, lacking, has_unlisted, open, done, keys, cycles, steps }
+    pub(super) fn new(read: &'e mut ReadValue<'r>, memo: &'e mut TraversalMemo) -> Self {
+        Self {
+            read,
+            memo,
+            definitions: BTreeMap::new(),
+            without_base_case: BTreeSet::new(),
+            has_unlisted_fields: false,
+            stack: Vec::new(),
+            visited: BTreeMap::new(),
+            key_count: 0,
+            cycles: 0,
+            steps: 0,
+        }
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
         self.steps >= MAX_STEPS
     }
 
-    /// Offers a sample to the type at `place`. Once the step budget is exhausted, no sample is
+    /// Offers a sample to the type at `position`. Once the step budget is exhausted, no sample is
     /// accepted.
-    pub(super) fn offer(&mut self, place: &Place, sample: Sample) -> Observations {
+    pub(super) fn offer(&mut self, position: &Position, sample: Sample) -> Observations {
         if self.is_exhausted() {
             return Observations::default();
         }
-        let watch = place.offer(sample, self.read, None);
-        self.steps += watch.steps + place.depth() + 1;
-        watch
+        let observations = position.offer(sample, self.read, None);
+        self.steps += observations.steps + position.depth() + 1;
+        observations
     }
 
-    pub(super) fn accepts(&mut self, place: &Place, sample: &Sample) -> bool {
-        self.offer(place, sample.clone()).is_accepted
+    pub(super) fn accepts(&mut self, position: &Position, sample: &Sample) -> bool {
+        self.offer(position, sample.clone()).is_accepted
     }
 
     /// Returns the first accepted sample. Stops at a panic, because unwinding is slow.
     pub(super) fn first_accepted(
         &mut self,
-        place: &Place,
+        position: &Position,
         samples: &mut dyn Iterator<Item = Sample>,
     ) -> Option<Sample> {
-        let answers = samples.map(|sample| (self.offer(place, sample.clone()), sample));
-        let mut answers = answers.take_while(|(watch, _)| !watch.has_panicked);
-        answers.find(|(watch, _)| watch.is_accepted).map(|(_, sample)| sample)
+        let outcomes = samples.map(|sample| (self.offer(position, sample.clone()), sample));
+        let mut outcomes = outcomes.take_while(|(observations, _)| !observations.has_panicked);
+        outcomes.find(|(observations, _)| observations.is_accepted).map(|(_, sample)| sample)
     }
 
     /// Returns the accepted samples, up to the first panic.
     pub(super) fn all_accepted(
         &mut self,
-        place: &Place,
+        position: &Position,
         samples: &mut dyn Iterator<Item = Sample>,
     ) -> Vec<Sample> {
-        std::iter::from_fn(|| self.first_accepted(place, samples)).collect()
+        std::iter::from_fn(|| self.first_accepted(position, samples)).collect()
     }
 
-    /// Offers [`Sample::Probe`], to discover what the type expects. Returns `place`, adjusted to
+    /// Offers [`Sample::Probe`], to discover what the type expects. Returns `position`, adjusted to
     /// point at the value to observe.
-    pub(super) fn probe(&mut self, place: Place) -> (Place, Observations) {
-        if let Some(watched) = place.watched() {
-            let watch = self.offer(&watched, Sample::Probe);
-            let is_buffer = matches!(watch.notes[..], [Note::AskedAny { is_buffer: true }]);
-            if !(is_buffer && watch.is_accepted) {
-                return (watched, watch);
+    pub(super) fn probe(&mut self, position: Position) -> (Position, Observations) {
+        if let Some(observed) = position.observed() {
+            let observations = self.offer(&observed, Sample::Probe);
+            let is_buffer =
+                matches!(observations.notes[..], [Note::RequestedAny { is_buffer: true }]);
+            if !(is_buffer && observations.is_accepted) {
+                return (observed, observations);
             }
         }
-        let watch = self.offer(&place, Sample::Probe);
-        (place, watch)
+        let observations = self.offer(&position, Sample::Probe);
+        (position, observations)
     }
 
-    /// Explores a child of the value at `place`.
-    pub(super) fn part(&mut self, place: &Place, step: Step, name: &str) -> Inferred {
-        let (place, probed) = self.probe(place.child(step, name));
-        self.explore(place, &probed)
+    /// Explores a child of the value at `position`.
+    pub(super) fn explore_child(
+        &mut self,
+        position: &Position,
+        step: Step,
+        name: &str,
+    ) -> Inferred {
+        let (position, probed) = self.probe(position.child(step, name));
+        self.explore(position, &probed)
     }
 
-    pub(super) fn explore(&mut self, mut place: Place, probed: &Observations) -> Inferred {
-        if place.depth() > MAX_LEVELS {
+    pub(super) fn explore(&mut self, mut position: Position, probed: &Observations) -> Inferred {
+        if position.depth() > MAX_LEVELS {
             return Inferred::gap("the type is nested too deeply");
         }
-        let found = match probed.notes.first() {
-            Some(Note::DeclaredSchema(schema)) => self.stated(&place, schema),
-            Some(Note::Asked(wanted)) if probed.has_panicked => {
+        let inferred = match probed.notes.first() {
+            Some(Note::DeclaredSchema(schema)) => self.explore_declared(&position, schema),
+            Some(Note::Requested(expected)) if probed.has_panicked => {
                 // Offer no samples to a scalar type that panicked, because it would panic again.
-                let scalar = schema_of(wanted.kind);
-                scalar.map_or_else(|| self.wanted(&place, wanted), |it| Inferred::new(it, None))
+                let scalar = scalar_schema(expected.kind);
+                scalar.map_or_else(
+                    || self.explore_expected(&position, expected),
+                    |it| Inferred::new(it, None),
+                )
             }
-            Some(Note::Asked(wanted)) => self.wanted(&place, wanted),
-            _ => self.explore_unhinted(&mut place, probed),
+            Some(Note::Requested(expected)) => self.explore_expected(&position, expected),
+            _ => self.explore_unhinted(&mut position, probed),
         };
         // If the budget is exhausted, the result may be partly wrong.
-        if self.is_exhausted() { Inferred::gap("the type is too large") } else { found }
+        if self.is_exhausted() { Inferred::gap("the type is too large") } else { inferred }
     }
 
-    fn wanted(&mut self, place: &Place, wanted: &ExpectedType) -> Inferred {
-        let mut wanted = wanted.clone();
+    fn explore_expected(&mut self, position: &Position, expected: &ExpectedType) -> Inferred {
+        let mut expected = expected.clone();
         // Inside an `untagged` enum, the fields of the other variants would also respond to the
         // probe.
-        if wanted.identity.starts_with("struct ") && place.untagged.is_empty() {
-            wanted.identity += &self.field_types(place).join(", ");
+        if expected.identity.starts_with("struct ") && position.untagged.is_empty() {
+            expected.identity += &self.field_types(position).join(", ");
         }
-        self.once(place, &wanted, &mut |explorer, place| match wanted.kind {
-            Kind::Option => explorer.part(place, Step::Some, "").or_null(),
-            Kind::List => explorer.list(place),
-            Kind::Tuple(length) => explorer.tuple(place, length),
-            Kind::Map => explorer.map(place),
-            Kind::Object(fields) => explorer.object(place, fields, 1),
-            Kind::Enum(variants) => explorer.enumeration(place, variants),
-            scalar => explorer.scalar(place, scalar),
+        self.explore_memoized(position, &expected, &mut |explorer, position| match expected.kind {
+            Kind::Option => explorer.explore_child(position, Step::Some, "").or_null(),
+            Kind::List => explorer.list(position),
+            Kind::Tuple(length) => explorer.tuple(position, length),
+            Kind::Map => explorer.map(position),
+            Kind::Object(fields) => explorer.object(position, fields, 1),
+            Kind::Enum(variants) => explorer.enumeration(position, variants),
+            scalar => explorer.scalar(position, scalar),
         })
     }
 
     /// The expected types of a buffered struct's fields, and of their items. When serde buffers the
     /// input, nothing else distinguishes `Page<A>` from `Page<B>`.
-    fn field_types(&mut self, place: &Place) -> Vec<String> {
+    fn field_types(&mut self, position: &Position) -> Vec<String> {
         let mut types = Vec::new();
-        for index in 0..MAX_COMPARED {
-            let field = place.child(Step::Field(Vec::new(), Sample::Integer(index)), "");
+        for index in 0..MAX_COMPARED_FIELDS {
+            let field = position.child(Step::Field(Vec::new(), Sample::Integer(index)), "");
             let before = types.len();
             for sample in [Sample::Probe, Sample::list([Sample::Probe])] {
                 for note in self.offer(&field, sample).notes {
@@ -219,157 +242,170 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     /// Explores a type that gave no type hint: it deserializes any value, or reads from a buffer.
-    fn explore_unhinted(&mut self, place: &mut Place, probed: &Observations) -> Inferred {
-        let mut all = Vec::new();
-        let mut stated = Vec::new();
+    fn explore_unhinted(&mut self, position: &mut Position, probed: &Observations) -> Inferred {
+        let mut types = Vec::new();
+        let mut declared = Vec::new();
         let mut untagged = Vec::new();
         for note in &probed.notes {
             match note {
-                Note::Expected(text) => all.push(ExpectedType::expected(text)),
-                Note::DeclaredSchema(schema) => stated.push(*schema),
+                Note::Expected(text) => types.push(ExpectedType::from_expecting(text)),
+                Note::DeclaredSchema(schema) => declared.push(*schema),
                 Note::NoVariant(name) => untagged.push(name.clone()),
                 _ => {}
             }
         }
-        let mut own = untagged.clone();
-        for outer in std::mem::replace(&mut place.untagged, untagged) {
-            own.iter().rposition(|name| *name == outer).map(|at| own.remove(at));
+        let mut local_enums = untagged.clone();
+        for outer in std::mem::replace(&mut position.untagged, untagged) {
+            local_enums
+                .iter()
+                .rposition(|name| *name == outer)
+                .map(|index| local_enums.remove(index));
         }
-        let takes_null = self.accepts(place, &Sample::Null);
-        let has_null = all.iter().any(|wanted| wanted.kind == Kind::Null);
+        let accepts_null = self.accepts(position, &Sample::Null);
+        let has_null = types.iter().any(|expected| expected.kind == Kind::Null);
         let mut union = ExpectedType::plain(Kind::Unknown);
-        if let Some(name) = own.last() {
+        if let Some(name) = local_enums.last() {
             union.name = pascal_case(name);
             union.identity = format!("untagged enum {name}");
         }
-        let found = self.once(place, &union, &mut |explorer, place| {
-            let mut found = explorer.alternatives(place, &all);
-            found.extend(stated.iter().map(|schema| explorer.stated(place, schema)));
-            let is_unknown = all.iter().any(|wanted| wanted.kind == Kind::Unknown);
-            if found.is_empty() || is_unknown || !own.is_empty() || probed.is_accepted {
-                explorer.by_trial(place, &all, found)
+        let inferred = self.explore_memoized(position, &union, &mut |explorer, position| {
+            let mut inferred = explorer.alternatives(position, &types);
+            inferred
+                .extend(declared.iter().map(|schema| explorer.explore_declared(position, schema)));
+            let is_unknown = types.iter().any(|expected| expected.kind == Kind::Unknown);
+            if inferred.is_empty() || is_unknown || !local_enums.is_empty() || probed.is_accepted {
+                explorer.infer_by_trial(position, &types, inferred)
             } else {
-                Inferred::union("anyOf", found)
+                Inferred::union("anyOf", inferred)
             }
         });
-        if takes_null && !has_null { found.or_null() } else { found }
+        if accepts_null && !has_null { inferred.or_null() } else { inferred }
     }
 
     /// Explores each type expected at one position. Multiple types are the variants of an
     /// `untagged` enum.
-    fn alternatives(&mut self, place: &Place, all: &[ExpectedType]) -> Vec<Inferred> {
+    fn alternatives(&mut self, position: &Position, types: &[ExpectedType]) -> Vec<Inferred> {
         let mut distinct: Vec<&ExpectedType> = Vec::new();
-        for wanted in all.iter().filter(|wanted| wanted.kind != Kind::Unknown) {
-            if !distinct.contains(&wanted) {
-                distinct.push(wanted);
+        for expected in types.iter().filter(|expected| expected.kind != Kind::Unknown) {
+            if !distinct.contains(&expected) {
+                distinct.push(expected);
             }
         }
-        let is_object = |wanted: &ExpectedType| matches!(wanted.kind, Kind::Object(_) | Kind::Map);
-        let objects = distinct.iter().filter(|wanted| is_object(wanted)).count();
+        let is_object =
+            |expected: &ExpectedType| matches!(expected.kind, Kind::Object(_) | Kind::Map);
+        let objects = distinct.iter().filter(|expected| is_object(expected)).count();
         if objects > 1 {
-            distinct.retain(|wanted| !is_object(wanted));
+            distinct.retain(|expected| !is_object(expected));
         }
-        let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
+        let mut inferred: Vec<_> =
+            distinct.iter().map(|expected| self.explore_expected(position, expected)).collect();
         // When several types deserialize from a list, errors do not reveal which type an item
         // belongs to.
         let reads_list =
             |it: &&ExpectedType| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
-        if all.iter().filter(reads_list).count() > 1 {
-            let tuples = found.iter_mut().zip(&distinct);
+        if types.iter().filter(reads_list).count() > 1 {
+            let tuples = inferred.iter_mut().zip(&distinct);
             for (tuple, _) in tuples.filter(|(_, it)| matches!(it.kind, Kind::Tuple(_))) {
                 tuple.schema =
                     with_gap(json!({ "type": "array" }), "a tuple in an `untagged` enum");
             }
         }
         if objects > 1 {
-            found.push(self.object(place, None, objects));
+            inferred.push(self.object(position, None, objects));
         }
         // A struct also deserializes from a list. Do not mistake its first field for an item of a
         // sibling list.
-        if place.is_item() && found.iter().any(|one| one.least.is_some()) {
-            found.retain(|one| one.least.is_some());
+        if position.is_item() && inferred.iter().any(|member| member.minimal.is_some()) {
+            inferred.retain(|member| member.minimal.is_some());
         }
-        found
+        inferred
     }
 
     /// Explores a type with `find`, unless it was already visited. A named or recursive type
     /// becomes a definition.
-    pub(super) fn once(
+    pub(super) fn explore_memoized(
         &mut self,
-        place: &Place,
-        wanted: &ExpectedType,
-        find: &mut dyn FnMut(&mut Self, &Place) -> Inferred,
+        position: &Position,
+        expected: &ExpectedType,
+        find: &mut dyn FnMut(&mut Self, &Position) -> Inferred,
     ) -> Inferred {
-        let is_variant = wanted.name.is_empty() && matches!(wanted.kind, Kind::Object(_));
-        let has_name = !wanted.name.is_empty() || is_variant;
-        if wanted.identity.is_empty() && !has_name {
-            return find(self, place);
+        let is_variant = expected.name.is_empty() && matches!(expected.kind, Kind::Object(_));
+        let has_name = !expected.name.is_empty() || is_variant;
+        if expected.identity.is_empty() && !has_name {
+            return find(self, position);
         }
-        if let Some(known) = self.known(place, wanted, has_name) {
-            return known;
+        if let Some(visited) = self.lookup_visited(position, expected, has_name) {
+            return visited;
         }
-        let place = place.named(if wanted.name.is_empty() { &place.name } else { &wanted.name });
-        let identity = wanted.identity.clone();
-        let key = self.new_key(&place.name);
-        self.open.push(OpenType { identity, key, has_name, contains_itself: false });
+        let position =
+            position.named(if expected.name.is_empty() { &position.name } else { &expected.name });
+        let identity = expected.identity.clone();
+        let key = self.new_key(&position.name);
+        self.stack.push(OpenType { identity, key, has_name, contains_itself: false });
         let cycles = self.cycles;
-        let mut found = find(self, &place);
-        let Some(OpenType { identity, key, contains_itself, .. }) = self.open.pop() else {
-            return found;
+        let mut inferred = find(self, &position);
+        let Some(OpenType { identity, key, contains_itself, .. }) = self.stack.pop() else {
+            return inferred;
         };
         if has_name || contains_itself {
-            let schema = std::mem::replace(&mut found.schema, reference(&key));
+            let schema = std::mem::replace(&mut inferred.schema, reference(&key));
             self.definitions.insert(key, schema);
-            if let Some(least) = &found.least {
-                self.learned.least.insert(identity.clone(), least.clone());
+            if let Some(minimal) = &inferred.minimal {
+                self.memo.minimal.insert(identity.clone(), minimal.clone());
             }
             // Mutually recursive types are too expensive to explore again at each position.
-            if wanted.is_unique || self.cycles > cycles {
-                self.done.insert(identity, found.clone());
+            if expected.is_unique || self.cycles > cycles {
+                self.visited.insert(identity, inferred.clone());
             }
         }
-        found
+        inferred
     }
 
-    fn known(&mut self, place: &Place, wanted: &ExpectedType, has_name: bool) -> Option<Inferred> {
-        let identity = Some(&wanted.identity).filter(|identity| !identity.is_empty())?;
+    fn lookup_visited(
+        &mut self,
+        position: &Position,
+        expected: &ExpectedType,
+        has_name: bool,
+    ) -> Option<Inferred> {
+        let identity = Some(&expected.identity).filter(|identity| !identity.is_empty())?;
         // If a cycle contains a named type, break the cycle at that type.
-        let inner = self.open.iter().enumerate().rev();
+        let inner = self.stack.iter().enumerate().rev();
         let mut inner = inner.take_while(|(_, open)| has_name || !open.has_name);
-        let open = inner.find(|(_, open)| open.identity == *identity).map(|(at, _)| at);
-        let mut found = match open.and_then(|at| self.open.get(at)) {
+        let open = inner.find(|(_, open)| open.identity == *identity).map(|(index, _)| index);
+        let mut inferred = match open.and_then(|index| self.stack.get(index)) {
             Some(open) => {
-                Inferred::new(reference(&open.key), self.learned.least.get(identity).cloned())
+                Inferred::new(reference(&open.key), self.memo.minimal.get(identity).cloned())
             }
-            None => self.done.get(identity)?.clone(),
+            None => self.visited.get(identity)?.clone(),
         };
         // Recheck the cached sample: the enclosing type may validate it, or this may be a different
         // type with the same name.
-        if let Some(least) = found.least.take() {
-            let others = found.samples.iter().cloned().chain(least.variations());
-            found.least = self.first_accepted(place, &mut [least].into_iter().chain(others));
-            if found.least.is_none() && !wanted.is_unique {
+        if let Some(minimal) = inferred.minimal.take() {
+            let others = inferred.samples.iter().cloned().chain(minimal.variations());
+            inferred.minimal =
+                self.first_accepted(position, &mut [minimal].into_iter().chain(others));
+            if inferred.minimal.is_none() && !expected.is_unique {
                 return None;
             }
         } else if open.is_some() {
-            self.lacking.insert(identity.clone());
+            self.without_base_case.insert(identity.clone());
         }
-        if let Some(open) = open.and_then(|at| self.open.get_mut(at)) {
+        if let Some(open) = open.and_then(|index| self.stack.get_mut(index)) {
             open.contains_itself = true;
         }
-        self.cycles += usize::from(open.is_some() || !wanted.is_unique);
-        Some(found)
+        self.cycles += usize::from(open.is_some() || !expected.is_unique);
+        Some(inferred)
     }
 
     /// Whether the innermost type is an enum with `tag` and `content`.
     pub(super) fn is_in_adjacent_enum(&self) -> bool {
-        self.open.last().is_some_and(|open| open.identity.starts_with(ADJACENT))
+        self.stack.last().is_some_and(|open| open.identity.starts_with(ADJACENTLY_TAGGED))
     }
 
     fn new_key(&mut self, name: &str) -> String {
-        self.keys += 1;
-        let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic());
-        format!("{}{name}#{}", if starts_well { "" } else { "Value" }, self.keys)
+        self.key_count += 1;
+        let starts_with_letter = name.starts_with(|c: char| c.is_ascii_alphabetic());
+        format!("{}{name}#{}", if starts_with_letter { "" } else { "Value" }, self.key_count)
     }
 
     /// Registers a schema as a definition, and returns a reference to it.
@@ -381,17 +417,17 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     /// Handles a type that declares its own schema. The schema's `examples` are the samples.
-    fn stated(&mut self, place: &Place, schema: &str) -> Inferred {
+    fn explore_declared(&mut self, position: &Position, schema: &str) -> Inferred {
         let schema =
             serde_json::from_str(schema).ok().filter(crate::definitions::is_self_contained);
         let Some(mut schema) = schema else {
             return Inferred::gap("the declared schema is not a JSON object, or contains a `$ref`");
         };
         let examples = schema.get("examples").and_then(Value::as_array).into_iter().flatten();
-        let least = self.first_accepted(place, &mut examples.map(Sample::of));
+        let minimal = self.first_accepted(position, &mut examples.map(Sample::from_json));
         if let Some(name) = schema.get("title").and_then(Value::as_str).map(pascal_case) {
             schema = self.define(&name, schema);
         }
-        Inferred::new(schema, least)
+        Inferred::new(schema, minimal)
     }
 }

@@ -12,18 +12,18 @@ use serde_json::Value;
 use crate::check::widen;
 use crate::definitions::{SchemaDefinitions, gap};
 use crate::derived::{DeriveFn, derive};
-use crate::explorer::{Explorer, Inferred, Learned};
+use crate::explorer::{Explorer, Inferred, TraversalMemo};
 use crate::notes::Refusal;
 use crate::objects::missing;
-use crate::place::{Place, ReadValue};
+use crate::position::{Position, ReadValue};
 use crate::reader::SampleReader;
 use crate::sample::Sample;
-use crate::written::add_written_fields;
+use crate::serialized::add_serialized_fields;
 
 /// The maximum number of traversals of one type.
-const MAX_WALKS: usize = 6;
+const MAX_TRAVERSALS: usize = 6;
 /// The maximum total number of values in the samples serialized after one traversal.
-const MAX_WRITTEN: usize = 100_000;
+const MAX_SERIALIZED_VALUES: usize = 100_000;
 
 /// Whether the program only deserializes values of a type, or also serializes them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -39,16 +39,16 @@ pub type ReadFn = fn(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<(), Refus
 
 /// The only function that is monomorphized per type.
 pub fn read_value<T: DeserializeOwned + Serialize>(
-    from: SampleReader<'_>,
-    written: Option<&mut Vec<u8>>,
+    reader: SampleReader<'_>,
+    serialized: Option<&mut Vec<u8>>,
 ) -> Result<(), Refusal> {
-    write_value(&T::deserialize(from)?, written);
+    write_value(&T::deserialize(reader)?, serialized);
     Ok(())
 }
 
-/// Serializes the value as JSON into `written`, if given.
-pub fn write_value<T: Serialize>(value: &T, written: Option<&mut Vec<u8>>) {
-    if let Some(out) = written {
+/// Serializes the value as JSON into `serialized`, if given.
+pub fn write_value<T: Serialize>(value: &T, serialized: Option<&mut Vec<u8>>) {
+    if let Some(out) = serialized {
         // Partial output is invalid JSON, and is ignored.
         let _ = serde_json::to_writer(out, value);
     }
@@ -67,7 +67,7 @@ pub fn standalone_schema<T: DeserializeOwned + Serialize>(derived: Option<Derive
 
 /// Whether the type deserializes from `null`.
 pub fn takes_null(read: &mut ReadValue<'_>) -> bool {
-    Place::default().offer(Sample::Null, read, None).is_accepted
+    Position::default().offer(Sample::Null, read, None).is_accepted
 }
 
 /// Returns the schema of a type, and adds its definitions. `name` is the fallback for unnamed
@@ -77,62 +77,67 @@ pub fn find(
     derived: Option<DeriveFn>,
     name: &str,
     direction: Direction,
-    all: &mut SchemaDefinitions,
+    all_definitions: &mut SchemaDefinitions,
 ) -> Value {
-    let root = Place::default().named(name);
-    let mut learned = Learned::default();
-    let (mut schema, mut definitions) = Default::default();
-    let mut written = Vec::new();
-    for walk in 0..MAX_WALKS {
-        let mut explorer = Explorer::new(read, &mut learned);
-        let (place, probed) = explorer.probe(root.clone());
-        let found = explorer.explore(place, &probed);
+    let root = Position::default().named(name);
+    let mut memo = TraversalMemo::default();
+    let mut schema = Value::Null;
+    let mut definitions = SchemaDefinitions::default();
+    let mut serialized = Vec::new();
+    for traversal in 0..MAX_TRAVERSALS {
+        let mut explorer = Explorer::new(read, &mut memo);
+        let (position, probed) = explorer.probe(root.clone());
+        let inferred = explorer.explore(position, &probed);
         let is_exhausted = explorer.is_exhausted();
-        if is_exhausted && walk > 0 {
+        if is_exhausted && traversal > 0 {
             break;
         }
-        let Explorer { definitions: found_definitions, lacking, has_unlisted, .. } = explorer;
-        let known = (learned.written.len(), learned.missed.len());
-        written = write_samples(read, &found, &mut learned.missed);
-        if has_unlisted {
-            written.iter().for_each(|value| collect_keys(value, &mut learned.written));
+        let Explorer {
+            definitions: found_definitions, without_base_case, has_unlisted_fields, ..
+        } = explorer;
+        let counts_before = (memo.serialized_keys.len(), memo.missing_fields.len());
+        serialized = serialize_samples(read, &inferred, &mut memo.missing_fields);
+        if has_unlisted_fields {
+            serialized.iter().for_each(|value| collect_keys(value, &mut memo.serialized_keys));
         }
-        schema = found.schema;
+        schema = inferred.schema;
         definitions = SchemaDefinitions(found_definitions);
-        let has_names = has_unlisted && known != (learned.written.len(), learned.missed.len());
-        let has_values = lacking.iter().any(|identity| learned.least.contains_key(identity));
-        if is_exhausted || !(has_names || has_values) {
+        let has_new_names = has_unlisted_fields
+            && counts_before != (memo.serialized_keys.len(), memo.missing_fields.len());
+        let has_new_base_cases =
+            without_base_case.iter().any(|identity| memo.minimal.contains_key(identity));
+        if is_exhausted || !(has_new_names || has_new_base_cases) {
             break;
         }
     }
-    let is_written = direction == Direction::Written;
-    match derived.and_then(|it| derive(it, is_written)) {
+    let is_serializing = direction == Direction::Written;
+    match derived.and_then(|it| derive(it, is_serializing)) {
         Some(derived) => (schema, definitions) = derived,
-        None => add_written_fields(&schema, &mut definitions, &written, is_written),
+        None => add_serialized_fields(&schema, &mut definitions, &serialized, is_serializing),
     }
-    if is_written {
-        written.iter().for_each(|value| widen(&mut schema, &mut definitions, value));
+    if is_serializing {
+        serialized.iter().for_each(|value| widen(&mut schema, &mut definitions, value));
     }
-    all.take_from(definitions, schema)
+    all_definitions.merge(definitions, schema)
 }
 
 /// The serialized form of each sample that the type accepts.
-fn write_samples(
+fn serialize_samples(
     read: &mut ReadValue<'_>,
-    found: &Inferred,
-    missed: &mut BTreeSet<&'static str>,
+    inferred: &Inferred,
+    missing_fields: &mut BTreeSet<&'static str>,
 ) -> Vec<Value> {
     let mut values = Vec::new();
     let mut json = Vec::new();
     let mut steps = 0;
-    for sample in &found.samples {
+    for sample in &inferred.samples {
         json.clear();
-        let watch = Place::default().offer(sample.clone(), read, Some(&mut json));
-        steps += watch.steps;
-        if watch.has_panicked || steps > MAX_WRITTEN {
+        let observations = Position::default().offer(sample.clone(), read, Some(&mut json));
+        steps += observations.steps;
+        if observations.has_panicked || steps > MAX_SERIALIZED_VALUES {
             break;
         }
-        missed.extend(missing(&watch));
+        missing_fields.extend(missing(&observations));
         values.extend(serde_json::from_slice::<Value>(&json));
     }
     values

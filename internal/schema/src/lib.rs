@@ -1,19 +1,19 @@
 //! Infers the JSON schema of a type from its `Serialize` and `Deserialize` impls alone. Not a
 //! public API: use `nebula::codec::json_schema`.
 //!
-//! The type deserializes many small samples from a JSON-like deserializer (`reader`), which
-//! traces its `deserialize_*` calls and errors (`notes`). The `explorer` offers samples at each
-//! position (`place`) in turn, and so infers `scalars`, `strings`, `collections` and `objects`.
-//! Finally, the type serializes the samples. The output may add fields (`written`), and must match
-//! the schema (`check`). A schema from a derive macro replaces the inferred one (`derived`).
+//! The type deserializes many small samples from a JSON-like deserializer (`reader`), which traces
+//! its `deserialize_*` calls and errors (`notes`). The `explorer` offers samples at each `position`
+//! in turn, and so infers `scalars`, `strings`, `collections` and `objects`. Finally, the type
+//! serializes the samples. The output may add fields (`serialized`), and must match the schema
+//! (`check`). A schema from a derive macro replaces the inferred one (`derived`).
 //!
 //! Guarantee: steps and memory per type are bounded, and panics in the type's code are caught. A
 //! subschema that cannot be inferred (a gap) accepts more values than the type does, and its
 //! `description` says so.
 //!
 //! Where serde buffers its input, types can be identified only by the wording of their errors, such
-//! as `struct Order` (`wanted`). `nebula/tests/codec/schemas.rs` fails if a serde release changes
-//! that wording.
+//! as `struct Order` (`expected_type`). `nebula/tests/codec/schemas.rs` fails if a serde release
+//! changes that wording.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -22,23 +22,23 @@ mod check;
 mod collections;
 mod definitions;
 mod derived;
+mod expected_type;
 mod explorer;
 mod find;
 mod notes;
 mod objects;
 mod parts;
-mod place;
+mod position;
 mod reader;
 mod sample;
 mod scalars;
+mod serialized;
 mod strings;
-mod wanted;
-mod written;
 
 pub use definitions::{SchemaDefinitions, any_of};
 pub use derived::DeriveFn;
+pub use expected_type::pascal_case;
 pub use find::{Direction, ReadFn, find, read_value, standalone_schema, takes_null, write_value};
 pub use notes::{Refusal, read_stated};
 pub use reader::SampleReader;
 pub use sample::TEXT;
-pub use wanted::pascal_case;

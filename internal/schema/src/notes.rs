@@ -9,8 +9,8 @@ use std::fmt;
 use nebula_util::probing;
 use serde::de::{self, Expected, Unexpected};
 
+use crate::expected_type::{ExpectedType, Kind};
 use crate::sample::{END, PROBE, UNKNOWN};
-use crate::wanted::{ExpectedType, Kind};
 
 /// The maximum number of values per sample.
 const MAX_VALUES: usize = 10_000;
@@ -20,9 +20,9 @@ const MAX_NOTES: usize = 4096;
 #[derive(Clone, Debug)]
 pub(super) enum Note {
     /// The type called this deserializer method on the probe.
-    Asked(ExpectedType),
+    Requested(ExpectedType),
     /// The type deserialized the probe as any value, possibly into serde's buffer.
-    AskedAny {
+    RequestedAny {
         is_buffer: bool,
     },
     /// The type rejected the probe, with this expectation.
@@ -46,7 +46,7 @@ pub(super) enum Note {
     Other,
 }
 
-/// The observations about the watched part of a sample.
+/// How the type handled the observed part of a sample.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
     pub(super) notes: Vec<Note>,
@@ -54,57 +54,66 @@ pub(super) struct Observations {
     pub(super) has_panicked: bool,
     /// The number of values and errors of the whole sample.
     pub(super) steps: usize,
-    is_open: bool,
+    is_recording: bool,
     is_probe: bool,
 }
 
 /// The kinds expected by the types that received the probe.
 pub(super) fn kinds(probed: &Observations) -> Vec<Kind> {
     let kind = |note: &Note| match note {
-        Note::Asked(wanted) => Some(wanted.kind),
-        Note::Expected(text) => Some(ExpectedType::expected(text).kind),
+        Note::Requested(expected) => Some(expected.kind),
+        Note::Expected(text) => Some(ExpectedType::from_expecting(text).kind),
         _ => None,
     };
     probed.notes.iter().filter_map(kind).collect()
 }
 
 thread_local! {
-    static WATCH: RefCell<Option<Observations>> = const { RefCell::new(None) };
+    static OBSERVATIONS: RefCell<Option<Observations>> = const { RefCell::new(None) };
 }
 
-fn with_watch<T>(change: impl FnOnce(&mut Observations) -> T) -> Option<T> {
-    WATCH.try_with(|watch| watch.borrow_mut().as_mut().map(change)).ok().flatten()
+fn with_observations<T>(change: impl FnOnce(&mut Observations) -> T) -> Option<T> {
+    OBSERVATIONS
+        .try_with(|observations| observations.borrow_mut().as_mut().map(change))
+        .ok()
+        .flatten()
 }
 
 /// Records notes while a type deserializes a sample.
 pub(super) fn record(read: &mut dyn FnMut()) -> Observations {
-    let outer = WATCH.replace(Some(Observations::default()));
+    let outer = OBSERVATIONS.replace(Some(Observations::default()));
     let has_panicked = probing::catch(read).is_none();
-    Observations { has_panicked, ..WATCH.replace(outer).unwrap_or_default() }
+    Observations { has_panicked, ..OBSERVATIONS.replace(outer).unwrap_or_default() }
 }
 
-pub(super) fn begin_watch(is_probe: bool) {
-    with_watch(|watch| (watch.is_open, watch.is_probe) = (true, is_probe));
+pub(super) fn begin_observing(is_probe: bool) {
+    with_observations(|observations| {
+        observations.is_recording = true;
+        observations.is_probe = is_probe;
+    });
 }
 
-pub(super) fn end_watch(is_accepted: bool) {
-    with_watch(|watch| (watch.is_open, watch.is_accepted) = (false, is_accepted));
+pub(super) fn end_observing(is_accepted: bool) {
+    with_observations(|observations| {
+        observations.is_recording = false;
+        observations.is_accepted = is_accepted;
+    });
 }
 
 /// Counts a value. Returns whether the sample is still within its limit.
 pub(super) fn count_value() -> bool {
-    let count = |watch: &mut Observations| {
-        watch.steps += 1;
-        watch.steps <= MAX_VALUES
+    let count = |observations: &mut Observations| {
+        observations.steps += 1;
+        observations.steps <= MAX_VALUES
     };
-    with_watch(count).unwrap_or(false)
+    with_observations(count).unwrap_or(false)
 }
 
 pub(super) fn note(note: Note) -> Refusal {
-    with_watch(|watch| {
-        watch.steps += 1;
-        if watch.is_open && watch.notes.len() < MAX_NOTES {
-            watch.notes.push(note);
+    with_observations(|observations| {
+        observations.steps += 1;
+        if observations.is_recording && observations.notes.len() < MAX_NOTES {
+            observations.notes.push(note);
         }
     });
     Refusal
@@ -116,19 +125,21 @@ pub fn read_stated<T, E: de::Error>(
     schema: &'static str,
     read: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
-    let begin = |watch: &mut Observations| (watch.notes.len(), watch.is_open && watch.is_probe);
-    let Some((before, is_probe)) = with_watch(begin) else { return read() };
+    let begin = |observations: &mut Observations| {
+        (observations.notes.len(), observations.is_recording && observations.is_probe)
+    };
+    let Some((before, is_probe)) = with_observations(begin) else { return read() };
     // Unless serde has buffered the input, reject the probe without running the type's code.
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
-    let replace = |watch: &mut Observations| {
+    let replace = |observations: &mut Observations| {
         // Serde also calls a field's `Deserialize` impl when the field is missing.
-        let is_missing = matches!(watch.notes.get(before..), Some([Note::Missing(_)]));
-        if result.is_err() && watch.is_open && !is_missing {
-            watch.notes.truncate(before);
-            watch.notes.push(Note::DeclaredSchema(schema));
+        let is_missing = matches!(observations.notes.get(before..), Some([Note::Missing(_)]));
+        if result.is_err() && observations.is_recording && !is_missing {
+            observations.notes.truncate(before);
+            observations.notes.push(Note::DeclaredSchema(schema));
         }
     };
-    with_watch(replace);
+    with_observations(replace);
     result
 }
 
@@ -144,15 +155,15 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-fn is_char(given: Unexpected<'_>, wanted: char) -> bool {
-    match given {
-        Unexpected::Char(given) => given == wanted,
-        Unexpected::Str(given) => given.chars().eq([wanted]),
+fn is_char(actual: Unexpected<'_>, expected: char) -> bool {
+    match actual {
+        Unexpected::Char(actual) => actual == expected,
+        Unexpected::Str(actual) => actual.chars().eq([expected]),
         _ => false,
     }
 }
 
-fn note_of_text(text: &str) -> Note {
+fn note_from_message(text: &str) -> Note {
     match text.strip_prefix("data did not match any variant of untagged enum ") {
         Some(name) => Note::NoVariant(name.to_owned()),
         None if text.ends_with("found in flattened data") => Note::NoFlattenedVariant,
@@ -162,19 +173,19 @@ fn note_of_text(text: &str) -> Note {
 
 impl de::Error for Refusal {
     fn custom<T: fmt::Display>(text: T) -> Self {
-        note(note_of_text(&text.to_string()))
+        note(note_from_message(&text.to_string()))
     }
 
-    fn invalid_type(given: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        note(match given {
-            _ if is_char(given, PROBE) => Note::Expected(expected.to_string()),
-            _ if is_char(given, END) => Note::End,
+    fn invalid_type(actual: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        note(match actual {
+            _ if is_char(actual, PROBE) => Note::Expected(expected.to_string()),
+            _ if is_char(actual, END) => Note::End,
             _ => Note::WrongType,
         })
     }
 
-    fn invalid_value(given: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::invalid_type(given, expected)
+    fn invalid_value(actual: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::invalid_type(actual, expected)
     }
 
     fn invalid_length(length: usize, _: &dyn Expected) -> Self {

@@ -5,7 +5,7 @@ use std::slice;
 use serde::de::{self, DeserializeSeed, Deserializer as _, Visitor};
 
 use crate::notes::{Note, Refusal, note};
-use crate::reader::{Read, SampleReader, leave};
+use crate::reader::{ReadResult, SampleReader, leave};
 use crate::sample::Sample;
 
 pub(super) struct Items<'s>(pub(super) SampleReader<'s>, pub(super) slice::Iter<'s, Sample>);
@@ -13,7 +13,10 @@ pub(super) struct Items<'s>(pub(super) SampleReader<'s>, pub(super) slice::Iter<
 impl<'s> de::SeqAccess<'s> for Items<'s> {
     type Error = Refusal;
 
-    fn next_element_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<Option<S::Value>> {
+    fn next_element_seed<S: DeserializeSeed<'s>>(
+        &mut self,
+        seed: S,
+    ) -> ReadResult<Option<S::Value>> {
         let Some(item) = self.1.next() else { return Ok(None) };
         read_seed(self.0, item, seed).map(Some)
     }
@@ -23,7 +26,7 @@ fn read_seed<'s, S: DeserializeSeed<'s>>(
     reader: SampleReader<'s>,
     part: &'s Sample,
     seed: S,
-) -> Read<S::Value> {
+) -> ReadResult<S::Value> {
     let result = seed.deserialize(reader.enter(part)?);
     leave(part, result.is_ok());
     result
@@ -44,13 +47,13 @@ impl<'s> Entries<'s> {
 impl<'s> de::MapAccess<'s> for Entries<'s> {
     type Error = Refusal;
 
-    fn next_key_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<Option<S::Value>> {
+    fn next_key_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> ReadResult<Option<S::Value>> {
         let Some((key, value)) = self.rest.next() else { return Ok(None) };
         self.value = value;
         read_seed(self.reader, key, seed).map(Some)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<S::Value> {
+    fn next_value_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> ReadResult<S::Value> {
         read_seed(self.reader, self.value, seed)
     }
 }
@@ -62,7 +65,7 @@ pub(super) struct Variant<'s> {
 }
 
 impl<'s> Variant<'s> {
-    fn content(&self) -> Read<&'s Sample> {
+    fn content(&self) -> ReadResult<&'s Sample> {
         self.content.ok_or_else(|| note(Note::WrongType))
     }
 }
@@ -71,7 +74,7 @@ impl<'s> de::EnumAccess<'s> for Variant<'s> {
     type Error = Refusal;
     type Variant = Self;
 
-    fn variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> Read<(S::Value, Self)> {
+    fn variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> ReadResult<(S::Value, Self)> {
         Ok((read_seed(self.reader, self.name, seed)?, self))
     }
 }
@@ -79,16 +82,16 @@ impl<'s> de::EnumAccess<'s> for Variant<'s> {
 impl<'s> de::VariantAccess<'s> for Variant<'s> {
     type Error = Refusal;
 
-    fn unit_variant(self) -> Read<()> {
+    fn unit_variant(self) -> ReadResult<()> {
         let read = |content| self.reader.read(content, de::Deserialize::deserialize);
         self.content.map_or(Ok(()), read)
     }
 
-    fn newtype_variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> Read<S::Value> {
+    fn newtype_variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> ReadResult<S::Value> {
         read_seed(self.reader, self.content()?, seed)
     }
 
-    fn tuple_variant<V: Visitor<'s>>(self, length: usize, visitor: V) -> Read<V::Value> {
+    fn tuple_variant<V: Visitor<'s>>(self, length: usize, visitor: V) -> ReadResult<V::Value> {
         self.reader.read(self.content()?, |content| content.deserialize_tuple(length, visitor))
     }
 
@@ -96,7 +99,7 @@ impl<'s> de::VariantAccess<'s> for Variant<'s> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> ReadResult<V::Value> {
         self.reader.read(self.content()?, |content| content.deserialize_struct("", fields, visitor))
     }
 }

@@ -7,17 +7,17 @@ use std::any::type_name;
 
 use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 
+use crate::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind};
 use crate::notes::{self, Note, Refusal, note};
 use crate::parts::{Entries, Items, Variant};
 use crate::sample::{PROBE, Sample, TEXT};
-use crate::wanted::{ADJACENT, ExpectedType, Kind};
 
 /// The maximum nesting depth of a sample, as in `serde_json`. Newtypes count too.
 const MAX_DEPTH: usize = 128;
 /// The name under which a `RawValue` requests its JSON string.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
-pub(super) type Read<T> = Result<T, Refusal>;
+pub(super) type ReadResult<T> = Result<T, Refusal>;
 
 /// Feeds one sample to a type.
 #[derive(Clone, Copy, Debug)]
@@ -32,69 +32,82 @@ impl<'s> SampleReader<'s> {
     }
 
     /// Reads a part of the sample.
-    pub(super) fn read<T>(self, part: &'s Sample, read: impl FnOnce(Self) -> Read<T>) -> Read<T> {
+    pub(super) fn read<T>(
+        self,
+        part: &'s Sample,
+        read: impl FnOnce(Self) -> ReadResult<T>,
+    ) -> ReadResult<T> {
         let result = read(self.enter(part)?);
         leave(part, result.is_ok());
         result
     }
 
-    pub(super) fn enter(self, mut sample: &'s Sample) -> Read<Self> {
+    pub(super) fn enter(self, mut sample: &'s Sample) -> ReadResult<Self> {
         if self.depth >= MAX_DEPTH || !notes::count_value() {
             return Err(note(Note::Other));
         }
-        if let Sample::Watched(watched) = sample {
-            notes::begin_watch(matches!(**watched, Sample::Probe));
-            sample = watched;
+        if let Sample::Observed(observed) = sample {
+            notes::begin_observing(matches!(**observed, Sample::Probe));
+            sample = observed;
         }
         Ok(Self { sample, depth: self.depth + 1 })
     }
 
     /// Whether the sample is the probe. If so, records the requested type.
-    fn asks(self, wanted: &dyn Fn() -> ExpectedType) -> bool {
+    fn record_if_probe(self, expected_type: &dyn Fn() -> ExpectedType) -> bool {
         let is_probe = matches!(self.sample, Sample::Probe);
         if is_probe {
-            note(Note::Asked(wanted()));
+            note(Note::Requested(expected_type()));
         }
         is_probe
     }
 
-    fn refuse(self, expected: &dyn Expected) -> Refusal {
+    fn reject(self, expected: &dyn Expected) -> Refusal {
         match self.sample {
-            Sample::Char(given) => Refusal::invalid_type(Unexpected::Char(*given), expected),
+            Sample::Char(character) => {
+                Refusal::invalid_type(Unexpected::Char(*character), expected)
+            }
             _ => note(Note::WrongType),
         }
     }
 
     // Answer the probe with a plausible value, not an error, because some types panic on errors.
 
-    fn integer(self, kind: Kind, expected: &dyn Expected) -> Read<i64> {
+    fn integer(self, kind: Kind, expected: &dyn Expected) -> ReadResult<i64> {
         match self.sample {
             Sample::Integer(number) => Ok(*number),
-            _ if self.asks(&|| ExpectedType::plain(kind)) => Ok(1),
-            _ => Err(self.refuse(expected)),
+            _ if self.record_if_probe(&|| ExpectedType::plain(kind)) => Ok(1),
+            _ => Err(self.reject(expected)),
         }
     }
 
-    fn float(self, bits: u32, expected: &dyn Expected) -> Read<f64> {
+    fn float(self, bits: u32, expected: &dyn Expected) -> ReadResult<f64> {
         match self.sample {
             Sample::Float(number) => Ok(*number),
             _ => self.integer(Kind::Float { bits }, expected).map(|number| number as f64),
         }
     }
 
-    fn text(self, kind: Kind, expected: &dyn Expected) -> Read<&'s str> {
+    fn text(self, kind: Kind, expected: &dyn Expected) -> ReadResult<&'s str> {
         match self.sample {
             Sample::Text(text) => Ok(text),
-            _ if self.asks(&|| ExpectedType::plain(kind)) => Ok(TEXT),
-            _ => Err(self.refuse(expected)),
+            _ if self.record_if_probe(&|| ExpectedType::plain(kind)) => Ok(TEXT),
+            _ => Err(self.reject(expected)),
         }
     }
 
-    fn items(self, kind: Kind, names: (&str, &str), expected: &dyn Expected) -> Read<Items<'s>> {
+    fn items(
+        self,
+        kind: Kind,
+        names: (&str, &str),
+        expected: &dyn Expected,
+    ) -> ReadResult<Items<'s>> {
         match self.sample {
             Sample::List(items) => Ok(Items(self, items.iter())),
-            _ if self.asks(&|| ExpectedType::asked(kind, names, "")) => Ok(Items(self, [].iter())),
-            _ => Err(self.refuse(expected)),
+            _ if self.record_if_probe(&|| ExpectedType::from_request(kind, names, "")) => {
+                Ok(Items(self, [].iter()))
+            }
+            _ => Err(self.reject(expected)),
         }
     }
 
@@ -104,10 +117,10 @@ impl<'s> SampleReader<'s> {
         names: (&str, &str),
         name: &str,
         expected: &dyn Expected,
-    ) -> Read<Entries<'s>> {
-        let wanted = || {
-            let described = ExpectedType::expected(&expected.to_string());
-            let is_adjacent = described.identity.starts_with(ADJACENT);
+    ) -> ReadResult<Entries<'s>> {
+        let expected_type = || {
+            let described = ExpectedType::from_expecting(&expected.to_string());
+            let is_adjacent = described.identity.starts_with(ADJACENTLY_TAGGED);
             let (kind, name) = match (kind, described.kind) {
                 // The enum's content depends on its tag.
                 _ if is_adjacent => (Kind::Object(None), name),
@@ -115,42 +128,42 @@ impl<'s> SampleReader<'s> {
                 (Kind::Map, Kind::Object(_)) => (Kind::Object(None), &*described.name),
                 _ => (kind, name),
             };
-            let mut wanted = ExpectedType::asked(kind, names, name);
+            let mut expected_type = ExpectedType::from_request(kind, names, name);
             if is_adjacent {
-                wanted.identity.insert_str(0, ADJACENT);
+                expected_type.identity.insert_str(0, ADJACENTLY_TAGGED);
             } else if kind != Kind::Map && name.is_empty() {
                 // The visitors of all variants of an enum have the same name.
-                wanted.identity.clear();
+                expected_type.identity.clear();
             }
-            wanted
+            expected_type
         };
         match self.sample {
             Sample::Map(entries) => Ok(Entries::new(self, entries)),
-            _ if self.asks(&wanted) => Ok(Entries::new(self, &[])),
-            _ => Err(self.refuse(expected)),
+            _ if self.record_if_probe(&expected_type) => Ok(Entries::new(self, &[])),
+            _ => Err(self.reject(expected)),
         }
     }
 
     fn variant(
         self,
-        wanted: &dyn Fn() -> ExpectedType,
+        expected_type: &dyn Fn() -> ExpectedType,
         expected: &dyn Expected,
-    ) -> Read<Variant<'s>> {
+    ) -> ReadResult<Variant<'s>> {
         match self.sample {
             Sample::Text(_) => Ok(Variant { reader: self, name: self.sample, content: None }),
             Sample::Map(entries) => match &**entries {
                 [(name, content)] => Ok(Variant { reader: self, name, content: Some(content) }),
                 _ => Err(note(Note::Other)),
             },
-            _ if self.asks(wanted) => Err(Refusal),
-            _ => Err(self.refuse(expected)),
+            _ if self.record_if_probe(expected_type) => Err(Refusal),
+            _ => Err(self.reject(expected)),
         }
     }
 }
 
 pub(super) fn leave(sample: &Sample, is_accepted: bool) {
-    if matches!(sample, Sample::Watched(_)) {
-        notes::end_watch(is_accepted);
+    if matches!(sample, Sample::Observed(_)) {
+        notes::end_observing(is_accepted);
     }
 }
 
@@ -160,7 +173,7 @@ fn names<'s, V: Visitor<'s>>() -> (&'static str, &'static str) {
 
 macro_rules! integers {
     ($($method:ident $bits:literal $is_signed:literal,)*) => {$(
-        fn $method<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        fn $method<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
             let kind = Kind::Integer { bits: $bits, is_signed: $is_signed };
             let number = self.integer(kind, &visitor)?;
             match u64::try_from(number) {
@@ -181,39 +194,41 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         deserialize_i64 64 true, deserialize_i128 128 true,
     }
 
-    fn deserialize_f32<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_f32<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let number = self.float(32, &visitor)?;
         visitor.visit_f64(number)
     }
 
-    fn deserialize_f64<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_f64<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let number = self.float(64, &visitor)?;
         visitor.visit_f64(number)
     }
 
-    fn deserialize_bool<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_bool<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         match self.sample {
             Sample::Bool(value) => visitor.visit_bool(*value),
-            _ if self.asks(&|| ExpectedType::plain(Kind::Bool)) => visitor.visit_bool(true),
-            _ => Err(self.refuse(&visitor)),
+            _ if self.record_if_probe(&|| ExpectedType::plain(Kind::Bool)) => {
+                visitor.visit_bool(true)
+            }
+            _ => Err(self.reject(&visitor)),
         }
     }
 
-    fn deserialize_char<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_char<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let text = self.text(Kind::Char, &visitor)?;
         visitor.visit_borrowed_str(text)
     }
 
-    fn deserialize_str<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_str<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let text = self.text(Kind::Text, &visitor)?;
         visitor.visit_borrowed_str(text)
     }
 
-    fn deserialize_string<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_string<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_identifier<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_identifier<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         if let Sample::Integer(index) = self.sample {
             return visitor.visit_u64(index.unsigned_abs());
         }
@@ -221,31 +236,36 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         visitor.visit_borrowed_str(text)
     }
 
-    fn deserialize_bytes<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_bytes<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let items = self.items(Kind::Bytes, ("", ""), &visitor)?;
         visitor.visit_seq(items)
     }
 
-    fn deserialize_byte_buf<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_byte_buf<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_bytes(visitor)
     }
 
-    fn deserialize_unit<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
-        if matches!(self.sample, Sample::Null) || self.asks(&|| ExpectedType::plain(Kind::Null)) {
+    fn deserialize_unit<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
+        if matches!(self.sample, Sample::Null)
+            || self.record_if_probe(&|| ExpectedType::plain(Kind::Null))
+        {
             visitor.visit_unit()
         } else {
-            Err(self.refuse(&visitor))
+            Err(self.reject(&visitor))
         }
     }
 
-    fn deserialize_unit_struct<V: Visitor<'s>>(self, _: &str, visitor: V) -> Read<V::Value> {
+    fn deserialize_unit_struct<V: Visitor<'s>>(self, _: &str, visitor: V) -> ReadResult<V::Value> {
         self.deserialize_unit(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_option<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let content = match self.sample {
             Sample::Null => return visitor.visit_none(),
-            _ if self.asks(&|| ExpectedType::asked(Kind::Option, names::<V>(), "")) => {
+            _ if self.record_if_probe(&|| {
+                ExpectedType::from_request(Kind::Option, names::<V>(), "")
+            }) =>
+            {
                 return visitor.visit_none();
             }
             Sample::Some(content) => content,
@@ -254,21 +274,25 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         self.read(content, |content| visitor.visit_some(content))
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'s>>(self, name: &str, visitor: V) -> Read<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'s>>(
+        self,
+        name: &str,
+        visitor: V,
+    ) -> ReadResult<V::Value> {
         if name == RAW_VALUE {
-            self.asks(&|| ExpectedType::plain(Kind::Raw));
+            self.record_if_probe(&|| ExpectedType::plain(Kind::Raw));
             let text = de::value::MapDeserializer::new([(RAW_VALUE, TEXT)].into_iter());
             return visitor.visit_map(text);
         }
         visitor.visit_newtype_struct(self.enter(self.sample)?)
     }
 
-    fn deserialize_seq<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_seq<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let items = self.items(Kind::List, names::<V>(), &visitor)?;
         visitor.visit_seq(items)
     }
 
-    fn deserialize_tuple<V: Visitor<'s>>(self, length: usize, visitor: V) -> Read<V::Value> {
+    fn deserialize_tuple<V: Visitor<'s>>(self, length: usize, visitor: V) -> ReadResult<V::Value> {
         let items = self.items(Kind::Tuple(Some(length)), names::<V>(), &visitor)?;
         visitor.visit_seq(items)
     }
@@ -278,11 +302,11 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         _: &str,
         length: usize,
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> ReadResult<V::Value> {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn deserialize_map<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_map<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         let entries = self.entries(Kind::Map, names::<V>(), "", &visitor)?;
         visitor.visit_map(entries)
     }
@@ -292,7 +316,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
+    ) -> ReadResult<V::Value> {
         let entries = self.entries(Kind::Object(Some(fields)), names::<V>(), name, &visitor)?;
         visitor.visit_map(entries)
     }
@@ -302,31 +326,32 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Read<V::Value> {
-        let wanted = || ExpectedType::asked(Kind::Enum(Some(variants)), names::<V>(), name);
-        let variant = self.variant(&wanted, &visitor)?;
+    ) -> ReadResult<V::Value> {
+        let expected_type =
+            || ExpectedType::from_request(Kind::Enum(Some(variants)), names::<V>(), name);
+        let variant = self.variant(&expected_type, &visitor)?;
         visitor.visit_enum(variant)
     }
 
-    fn deserialize_ignored_any<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_ignored_any<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         visitor.visit_unit()
     }
 
-    fn deserialize_any<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+    fn deserialize_any<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
         match self.sample {
             Sample::Null => visitor.visit_unit(),
             Sample::Bool(value) => visitor.visit_bool(*value),
             Sample::Integer(_) => self.deserialize_i64(visitor),
             Sample::Float(number) => visitor.visit_f64(*number),
-            Sample::Char(given) => visitor.visit_char(*given),
+            Sample::Char(character) => visitor.visit_char(*character),
             Sample::Text(text) => visitor.visit_borrowed_str(text),
             Sample::List(items) => visitor.visit_seq(Items(self, items.iter())),
             Sample::Map(entries) => visitor.visit_map(Entries::new(self, entries)),
-            Sample::Some(content) | Sample::Watched(content) => {
+            Sample::Some(content) | Sample::Observed(content) => {
                 self.read(content, |content| content.deserialize_any(visitor))
             }
             Sample::Probe => {
-                note(Note::AskedAny { is_buffer: type_name::<V>().contains("ContentVisitor") });
+                note(Note::RequestedAny { is_buffer: type_name::<V>().contains("ContentVisitor") });
                 visitor.visit_char(PROBE)
             }
         }

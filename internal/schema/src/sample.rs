@@ -30,7 +30,7 @@ pub(super) enum Sample {
     /// Discovers what the type expects at this position.
     Probe,
     /// The value for which [notes](crate::notes) are recorded.
-    Watched(Rc<Sample>),
+    Observed(Rc<Sample>),
 }
 
 impl Sample {
@@ -46,7 +46,7 @@ impl Sample {
         Self::Map(entries.into_iter().collect())
     }
 
-    pub(super) fn of(value: &Value) -> Self {
+    pub(super) fn from_json(value: &Value) -> Self {
         match value {
             Value::Null => Self::Null,
             Value::Bool(value) => Self::Bool(*value),
@@ -55,8 +55,10 @@ impl Sample {
                 None => Self::Float(number.as_f64().unwrap_or_default()),
             },
             Value::String(text) => Self::text(text),
-            Value::Array(items) => Self::list(items.iter().map(Self::of)),
-            Value::Object(all) => Self::map(all.iter().map(|(k, v)| (Self::text(k), Self::of(v)))),
+            Value::Array(items) => Self::list(items.iter().map(Self::from_json)),
+            Value::Object(entries) => {
+                Self::map(entries.iter().map(|(k, v)| (Self::text(k), Self::from_json(v))))
+            }
         }
     }
 
@@ -64,12 +66,12 @@ impl Sample {
     /// the integer fields ascend, as in a range. In the second they are all an HTTP status code.
     pub(super) fn variations(&self) -> Vec<Self> {
         let Self::Map(entries) = self else { return Vec::new() };
-        let with = |first: i64, step: i64| {
-            Self::map((0..).zip(entries.iter()).map(|(at, (key, value))| match value {
-                Self::Integer(_) => (key.clone(), Self::Integer(first + at * step)),
+        let with_integers = |first: i64, step: i64| {
+            Self::map((0..).zip(entries.iter()).map(|(index, (key, value))| match value {
+                Self::Integer(_) => (key.clone(), Self::Integer(first + index * step)),
                 other => (key.clone(), other.clone()),
             }))
         };
-        vec![with(1, 1), with(500, 0)]
+        vec![with_integers(1, 1), with_integers(500, 0)]
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::definitions::{any_of, with_gap};
 use crate::explorer::{Explorer, Inferred};
-use crate::place::Place;
+use crate::position::Position;
 use crate::sample::{Sample, TEXT};
 
 /// The maximum number of `examples` of a string.
@@ -18,18 +18,18 @@ struct Syntax {
     /// Its `format`, if JSON Schema has one.
     format: Option<&'static str>,
     sample: &'static str,
-    /// Other spellings that its parsers tolerate.
-    spellings: &'static [&'static str],
+    /// Other forms that its parsers tolerate.
+    alternate_forms: &'static [&'static str],
     /// Invalid strings that pass a check of the length or of the characters.
     near_misses: &'static [&'static str],
 }
 
 const fn syntax(sample: &'static str, near_misses: &'static [&'static str]) -> Syntax {
-    Syntax { format: None, sample, spellings: &[], near_misses }
+    Syntax { format: None, sample, alternate_forms: &[], near_misses }
 }
 
-const ZONED: &str = "2020-01-31T13:45:30+00:00[UTC]";
-const SPACED: &str = "2020-01-31 13:45:30.0 +00:00:00";
+const ZONED_DATE_TIME: &str = "2020-01-31T13:45:30+00:00[UTC]";
+const SPACED_DATE_TIME: &str = "2020-01-31 13:45:30.0 +00:00:00";
 const HEX_32: &str = "67e5504410b1426f9247bb680e5fe0c8";
 
 const SYNTAXES: [Syntax; 21] = [
@@ -37,19 +37,24 @@ const SYNTAXES: [Syntax; 21] = [
     Syntax {
         format: Some("date-time"),
         sample: "2020-01-31T13:45:30Z",
-        spellings: &["2020-01-31T13:45:30.125+02:00", "2020-01-31 13:45:30Z", ZONED, SPACED],
+        alternate_forms: &[
+            "2020-01-31T13:45:30.125+02:00",
+            "2020-01-31 13:45:30Z",
+            ZONED_DATE_TIME,
+            SPACED_DATE_TIME,
+        ],
         near_misses: &["2020-13-31T13:45:30Z", "2020-02-30T13:45:30Z", "2020-01-31T25:45:30Z"],
     },
     Syntax {
         format: Some("date"),
         sample: "2020-01-31",
-        spellings: &["2020-1-5"],
+        alternate_forms: &["2020-1-5"],
         near_misses: &["2020-13-31", "2020-02-30", "20-20-0131"],
     },
     Syntax {
         format: Some("uuid"),
         sample: "67e55044-10b1-426f-9247-bb680e5fe0c8",
-        spellings: &[HEX_32],
+        alternate_forms: &[HEX_32],
         near_misses: &[
             "67e55044-10b1-426f-9247-bb680e5fe0cg",
             "67e55044-10b1-426f-9247-bb680e5fe0c",
@@ -89,8 +94,8 @@ const SYNTAXES: [Syntax; 21] = [
     syntax("13:45:30", &["25:45:30", "13:61:30"]),
     syntax("13:45:30.0", &["25:45:30.0", "13:61:30.0"]),
     syntax("2020-01-31 13:45:30.0", &["2020-13-31 13:45:30.0"]),
-    syntax(ZONED, &["2020-13-31T13:45:30+00:00[UTC]"]),
-    syntax(SPACED, &["2020-13-31 13:45:30.0 +00:00:00"]),
+    syntax(ZONED_DATE_TIME, &["2020-13-31T13:45:30+00:00[UTC]"]),
+    syntax(SPACED_DATE_TIME, &["2020-13-31 13:45:30.0 +00:00:00"]),
     syntax("127.0.0.1:80", &["127.0.0.1:8x", "127.0.0.1:65536", "127.0.0.1:.8"]),
     syntax("10.0.0.0/8", &["10.0.0.0/x", "10.0.0.0/33"]),
     syntax(
@@ -138,7 +143,7 @@ const OTHER_STRINGS: [&str; 27] = [
 /// Offers strings to a type, up to its first panic, because every panic is printed.
 struct Trial<'t, 'e, 'r> {
     explorer: &'t mut Explorer<'e, 'r>,
-    place: &'t Place,
+    position: &'t Position,
     has_panicked: bool,
 }
 
@@ -147,19 +152,19 @@ impl Trial<'_, '_, '_> {
         if self.has_panicked {
             return false;
         }
-        let watch = self.explorer.offer(self.place, Sample::text(text));
-        self.has_panicked = watch.has_panicked;
-        watch.is_accepted
+        let observations = self.explorer.offer(self.position, Sample::text(text));
+        self.has_panicked = observations.has_panicked;
+        observations.is_accepted
     }
 
-    fn accepted(&mut self, all: &[&'static str]) -> Vec<&'static str> {
-        all.iter().copied().filter(|text| self.accepts(text)).collect()
+    fn accepted(&mut self, candidates: &[&'static str]) -> Vec<&'static str> {
+        candidates.iter().copied().filter(|text| self.accepts(text)).collect()
     }
 }
 
 impl Explorer<'_, '_> {
-    pub(super) fn text(&mut self, place: &Place) -> Inferred {
-        let mut trial = Trial { explorer: self, place, has_panicked: false };
+    pub(super) fn text(&mut self, position: &Position) -> Inferred {
+        let mut trial = Trial { explorer: self, position, has_panicked: false };
         // A type that panics at the second sample is not offered more, so it stays unconstrained.
         if trial.accepts(TEXT) && (trial.accepts("a b") || trial.has_panicked) {
             // `skip_serializing_if` often omits the empty string.
@@ -168,7 +173,7 @@ impl Explorer<'_, '_> {
         }
         let mut others = trial.accepted(&OTHER_STRINGS);
         let mut parsed = Vec::new();
-        let mut spellings = Vec::new();
+        let mut alternate_forms = Vec::new();
         for syntax in &SYNTAXES {
             if !trial.accepts(syntax.sample) {
                 continue;
@@ -177,16 +182,17 @@ impl Explorer<'_, '_> {
                 others.push(syntax.sample);
             } else {
                 parsed.push(syntax);
-                spellings.extend(trial.accepted(syntax.spellings));
+                alternate_forms.extend(trial.accepted(syntax.alternate_forms));
             }
         }
         let formats = parsed.iter().filter(|syntax| syntax.format.is_some());
         let is_formatted = |text: &str| {
             let is_url = |syntax: &Syntax| syntax.format == Some("uri") && text.starts_with("http");
-            spellings.contains(&text) || formats.clone().any(|it| it.sample == text || is_url(it))
+            alternate_forms.contains(&text)
+                || formats.clone().any(|it| it.sample == text || is_url(it))
         };
         let samples = parsed.iter().map(|syntax| syntax.sample);
-        let schema = if parsed.is_empty() && others.is_empty() && !place.untagged.is_empty() {
+        let schema = if parsed.is_empty() && others.is_empty() && !position.untagged.is_empty() {
             // Inside an `untagged` enum, acceptance cannot always be observed.
             with_examples(&[])
         } else if parsed.is_empty() {
@@ -197,8 +203,11 @@ impl Explorer<'_, '_> {
         } else {
             with_examples(&Vec::from_iter(samples.clone()))
         };
-        // A type that stores a tolerated spelling verbatim loses its format when it writes it.
-        inferred(schema, samples.chain(spellings.iter().copied()).chain(others.first().copied()))
+        // A type that stores a tolerated form verbatim loses its format when it writes it.
+        inferred(
+            schema,
+            samples.chain(alternate_forms.iter().copied()).chain(others.first().copied()),
+        )
     }
 }
 
@@ -238,10 +247,10 @@ pub(super) fn has_format(format: &str, text: &str) -> bool {
 
 /// In `shape`, `9` stands for a decimal digit and `f` for a hexadecimal one.
 fn has_shape(text: &str, shape: &str) -> bool {
-    let fits = |(given, wanted): (u8, u8)| match wanted {
-        b'9' => given.is_ascii_digit(),
-        b'f' => given.is_ascii_hexdigit(),
-        _ => given == wanted,
+    let byte_matches = |(actual, expected): (u8, u8)| match expected {
+        b'9' => actual.is_ascii_digit(),
+        b'f' => actual.is_ascii_hexdigit(),
+        _ => actual == expected,
     };
-    text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(fits)
+    text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(byte_matches)
 }

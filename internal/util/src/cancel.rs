@@ -39,10 +39,10 @@ impl<T> SpawnOnDrop<T> {
 impl<T> Future for SpawnOnDrop<T> {
     type Output = T;
 
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<T> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         // Taken out, so that a future that panics is not spawned.
         let mut future = self.future.take().expect("polled after completion");
-        let polled = future.as_mut().poll(task);
+        let polled = future.as_mut().poll(cx);
         if polled.is_pending() {
             self.future = Some(future);
         }

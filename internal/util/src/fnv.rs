@@ -19,10 +19,10 @@ const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
 /// Feeds bytes into a 64-bit FNV-1a hash.
 pub const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
-    let mut at = 0;
-    while at < bytes.len() {
-        hash = (hash ^ bytes[at] as u64).wrapping_mul(FNV_PRIME);
-        at += 1;
+    let mut index = 0;
+    while index < bytes.len() {
+        hash = (hash ^ bytes[index] as u64).wrapping_mul(FNV_PRIME);
+        index += 1;
     }
     hash
 }

@@ -5,14 +5,14 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The maximum length of a retained panic message, in bytes.
-const MESSAGE_MAX: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Runs code that serializes or deserializes application values, and so may panic or fail. Returns
 /// the error or the panic as a string.
 #[inline]
 pub fn catch_panic<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(work)) {
-        Ok(done) => done.map_err(|error| error.to_string()),
+        Ok(result) => result.map_err(|error| error.to_string()),
         Err(panic) => Err(format!("application code panicked: {}", panic_message(panic))),
     }
 }
@@ -31,7 +31,7 @@ pub fn panic_message(panic: Box<dyn Any + Send>) -> String {
     } else {
         "a panic without a message"
     };
-    let message = text[..text.floor_char_boundary(MESSAGE_MAX)].to_owned();
+    let message = text[..text.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned();
     // Dropping the payload may panic again.
     let _ = catch_unwind(AssertUnwindSafe(|| drop(panic)));
     message

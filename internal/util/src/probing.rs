@@ -37,9 +37,9 @@ thread_local! {
 /// With `panic = "abort"`, the panic ends the enclosing [`isolate`] instead.
 pub fn catch<T>(step: impl FnOnce() -> T) -> Option<T> {
     install_hook();
-    let outer = IS_CATCHING.replace(cfg!(panic = "unwind"));
+    let was_catching = IS_CATCHING.replace(cfg!(panic = "unwind"));
     let result = catch_unwind(AssertUnwindSafe(step));
-    IS_CATCHING.set(outer);
+    IS_CATCHING.set(was_catching);
     result.ok()
 }
 
@@ -49,15 +49,19 @@ pub fn isolate<T: Send + 'static>(
     subject: &str,
     probe: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    if cfg!(panic = "unwind") { catch(probe) } else { run_on_own_thread(subject, Box::new(probe)) }
+    if cfg!(panic = "unwind") {
+        catch(probe)
+    } else {
+        run_on_dedicated_thread(subject, Box::new(probe))
+    }
 }
 
-fn run_on_own_thread<T: Send + 'static>(
+fn run_on_dedicated_thread<T: Send + 'static>(
     subject: &str,
     probe: Box<dyn FnOnce() -> T + Send>,
 ) -> Option<T> {
-    static FAILED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if FAILED.lock().contains(subject) {
+    static FAILED_SUBJECTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if FAILED_SUBJECTS.lock().contains(subject) {
         return None;
     }
     install_hook();
@@ -76,7 +80,7 @@ fn run_on_own_thread<T: Send + 'static>(
         Ok((thread, _)) => return thread.join().ok(),
         Err(error) => format!("cannot spawn a thread: {error}"),
     };
-    FAILED.lock().insert(subject.to_owned());
+    FAILED_SUBJECTS.lock().insert(subject.to_owned());
     tracing::info!(
         target: "nebula::service::types",
         subject,

@@ -21,14 +21,14 @@ pub struct Safe<'a>(pub &'a str);
 
 impl fmt::Display for Safe<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for shown in self.0.split_inclusive(is_hidden) {
-            let mut chars = shown.chars();
+        for chunk in self.0.split_inclusive(is_hidden) {
+            let mut chars = chunk.chars();
             match chars.next_back() {
                 Some(hidden) if is_hidden(hidden) => {
                     f.write_str(chars.as_str())?;
                     hidden.escape_default().try_for_each(|c| f.write_char(c))?;
                 }
-                _ => f.write_str(shown)?,
+                _ => f.write_str(chunk)?,
             }
         }
         Ok(())
@@ -68,9 +68,9 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let mut text = String::with_capacity(pairs.len());
         for c in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-            text.push(c.map_err(|_| NoText::after(&text))?);
+            text.push(c.map_err(|_| NoText::after_valid_prefix(&text))?);
         }
-        if rest.is_empty() { Ok(text) } else { Err(NoText::after(&text)) }
+        if rest.is_empty() { Ok(text) } else { Err(NoText::after_valid_prefix(&text)) }
     };
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
@@ -80,16 +80,18 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
             let valid = |end| bytes.get(..end).and_then(|valid| str::from_utf8(valid).ok());
             match str::from_utf8(bytes) {
                 Ok(text) => text.to_owned(),
-                Err(fault) => {
-                    return Err(NoText::after(valid(fault.valid_up_to()).unwrap_or_default()));
+                Err(error) => {
+                    return Err(NoText::after_valid_prefix(
+                        valid(error.valid_up_to()).unwrap_or_default(),
+                    ));
                 }
             }
         }
     };
     // A null character indicates UTF-16 without a byte order mark, since no other text file
     // contains one.
-    if let Some(at) = text.find('\0') {
-        return Err(NoText::after(text.get(..at).unwrap_or_default()));
+    if let Some(offset) = text.find('\0') {
+        return Err(NoText::after_valid_prefix(text.get(..offset).unwrap_or_default()));
     }
     // Classic Mac OS line endings.
     Ok(if text.contains('\r') && !text.contains('\n') { text.replace('\r', "\n") } else { text })
@@ -105,7 +107,7 @@ pub struct NoText {
 
 impl NoText {
     /// The bytes after `text` are invalid.
-    fn after(text: &str) -> Self {
+    fn after_valid_prefix(text: &str) -> Self {
         Self { line: text.matches('\n').count() + 1 }
     }
 }

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 /// The longest supported wait, so that adding it to an [`Instant`] cannot overflow.
 pub const MAX_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Returns the instant `time` from now, capped at one year.
-pub fn deadline_after(time: Duration) -> Instant {
-    Instant::now() + time.min(MAX_WAIT)
+/// Returns the instant `timeout` from now, capped at one year.
+pub fn deadline_after(timeout: Duration) -> Instant {
+    Instant::now() + timeout.min(MAX_WAIT)
 }
 
 /// Awaits `future`, or stays pending forever if it is `None`. For optional `select!` branches.

@@ -12,7 +12,7 @@ use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::Type;
 
 use crate::model::ApiMethod;
-use crate::recover::at;
+use crate::recover::generated_span;
 use crate::signature::streams;
 use crate::signature::walk::{only_argument, result_arguments};
 use crate::syntax::{is_primitive, readable};
@@ -32,11 +32,11 @@ impl BoundChecks {
     /// Makes the expression `check` responsible for those `keys` that have no check yet.
     pub(super) fn add(&mut self, method: &ApiMethod, keys: &[String], check: TokenStream) {
         let index = self.aliases.len();
-        let known = self.indices.len();
+        let previous_count = self.indices.len();
         for key in keys {
             self.indices.entry(scoped(method, key)).or_insert(index);
         }
-        if self.indices.len() > known {
+        if self.indices.len() > previous_count {
             let alias = format_ident!("__Ok{index}");
             let cfgs = &method.cfgs;
             self.aliases
@@ -44,20 +44,20 @@ impl BoundChecks {
         }
     }
 
-    /// Wraps `ty` in the aliases that `keys` have so far. Remaining errors appear at `place`.
+    /// Wraps `ty` in the aliases that `keys` have so far. Remaining errors appear at `span`.
     pub(super) fn guard(
         &self,
         method: &ApiMethod,
         keys: &[String],
         ty: impl ToTokens,
-        place: Span,
+        span: Span,
     ) -> TokenStream {
         let mut indices =
             Vec::from_iter(keys.iter().filter_map(|key| self.indices.get(&scoped(method, key))));
         indices.dedup();
         indices.into_iter().fold(ty.into_token_stream(), |ty, index| {
-            let alias = format_ident!("__Ok{index}", span = at(place));
-            quote_spanned!(at(place)=> #alias<#ty>)
+            let alias = format_ident!("__Ok{index}", span = generated_span(span));
+            quote_spanned!(generated_span(span)=> #alias<#ty>)
         })
     }
 
@@ -75,12 +75,12 @@ fn scoped(method: &ApiMethod, key: &str) -> (String, String) {
 /// The spellings of the types that could make `ty` unsendable: `User` and `DbError` for
 /// `Result<Vec<User>, DbError>`.
 pub(super) fn keys(ty: &Type) -> Vec<String> {
-    let inside = |names: &[&str]| names.iter().find_map(|name| only_argument(ty, name));
+    let wrapped_in = |names: &[&str]| names.iter().find_map(|name| only_argument(ty, name));
     if is_primitive(ty) {
         Vec::new()
-    } else if inside(&["Request", "Response"]).is_some() {
+    } else if wrapped_in(&["Request", "Response"]).is_some() {
         vec![TONIC_WRAPPER.to_owned()]
-    } else if let Some(inner) = streams::item(ty).or(inside(&["Option", "Vec", "Box"])) {
+    } else if let Some(inner) = streams::item(ty).or(wrapped_in(&["Option", "Vec", "Box"])) {
         keys(inner)
     } else if let Some((value, _)) = result_arguments(ty) {
         keys(value).into_iter().chain(error_key(ty)).collect()

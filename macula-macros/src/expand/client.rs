@@ -10,7 +10,7 @@ use crate::attributes::{self, is_doc_hidden};
 use crate::check::RESERVED;
 use crate::keyed;
 use crate::model::{ApiMethod, RejectedMethod, ServiceTrait};
-use crate::recover::{at, error_body, moved_to};
+use crate::recover::{error_body, generated_span, respan};
 use crate::signature::streams;
 use crate::syntax::{is_context, parameters};
 
@@ -19,10 +19,10 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
     let ident = &service.item.ident;
     let client = &service.client;
     let vis = service.visibility();
-    let span = at(client.span());
+    let span = generated_span(client.span());
     let hidden = service.item.attrs.iter().filter(|attr| is_doc_hidden(attr));
     let deprecated = attributes::select(&service.item.attrs, "deprecated");
-    let about = [
+    let docs = [
         format!(" A client for [`{ident}`] on any provider, with one method per `#[api]` method."),
         " A call can be configured before it is awaited. Cheap to clone.".into(),
     ];
@@ -37,7 +37,7 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
     };
     quote! {
         #(#hidden)*
-        #(#[doc = #about])*
+        #(#[doc = #docs])*
         #(#deprecated)*
         #lints
         #[derive(::core::clone::Clone, ::core::fmt::Debug)]
@@ -54,7 +54,7 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
     let module = &service.module;
     let inner_vis = marker_visibility(&service.item.vis);
     let markers = service.methods.iter().map(|ApiMethod { cfgs, marker, .. }| {
-        let marker = moved_to(marker.span(), quote!(#inner_vis struct #marker;));
+        let marker = respan(marker.span(), quote!(#inner_vis struct #marker;));
         quote!(#(#cfgs)* #marker)
     });
     let methods = service.methods.iter().map(|method| client_method(service, method));
@@ -110,8 +110,8 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
 fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>) {
     let krate = &service.krate;
     let vis = service.visibility();
-    let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
-    let version = free("version").then(|| {
+    let is_unused = |name: &str| service.methods.iter().all(|method| method.ident != name);
+    let version = is_unused("version").then(|| {
         quote! {
             /// Returns a client that calls only matching versions: `>=1.2`, `^1.4`, `>=1.2, <2`.
             ///
@@ -126,7 +126,7 @@ fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Op
             }
         }
     });
-    let named = free("named").then(|| {
+    let named = is_unused("named").then(|| {
         quote! {
             /// Returns a client for the service instance that was started under this name.
             ///
@@ -194,18 +194,18 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
             return quote!(#name: #declared);
         }
         // The bounds carry the argument's span, so that an item type mismatch is reported there.
-        quote_spanned! {at(item.span())=>
+        quote_spanned! {generated_span(item.span())=>
             #name: impl #krate::stream::InputStream<Item = impl #krate::stream::InputItem<#item>>
         }
     });
     let function = call_function(method);
     let args = sent_arguments(service, method);
     let call = quote!(#function(&self.0, #(#args),*));
-    let gap = method.documented.then(|| quote!(#[doc = ""]));
-    let returns = format!(" Returns `{}`.", streams::as_called(&method.reply.spelling));
+    let blank_line = method.documented.then(|| quote!(#[doc = ""]));
+    let returns = format!(" Returns `{}`.", streams::client_return_type(&method.reply.canonical));
     if service.args.keyed.is_some() {
         return quote! {
-            #(#client_attrs)* #gap #[doc = #returns]
+            #(#client_attrs)* #blank_line #[doc = #returns]
             #vis fn #ident(&self, #(#params),*) -> #krate::Call<'_, #module::#marker, #krate::call::OneObject>
             where
                 __K: __nebula::HasKey,
@@ -215,7 +215,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         };
     }
     quote! {
-        #(#client_attrs)* #gap #[doc = #returns]
+        #(#client_attrs)* #blank_line #[doc = #returns]
         #vis fn #ident(&self, #(#params),*) -> #krate::Call<'_, #module::#marker> {
             #call
         }

@@ -7,10 +7,10 @@ use syn::{Block, FnArg, Pat, ReturnType, Signature, TraitItem, TraitItemFn, Type
 use crate::attributes::{self, split};
 use crate::keyed;
 use crate::model::ServiceTrait;
-use crate::recover::at;
+use crate::recover::generated_span;
 use crate::signature::streams::{opaque_item, with_send};
 use crate::signature::walk::{any, result_arguments, rewrite};
-use crate::syntax::{bare, reply_type};
+use crate::syntax::{reply_type, ungrouped};
 
 pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     let item = &service.item;
@@ -22,14 +22,13 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     let ident = &item.ident;
     let generics = &item.generics;
     let clause = &generics.where_clause;
-    let bounds =
-        quote_spanned!(at(ident.span())=> ::core::marker::Send + ::core::marker::Sync + 'static);
+    let bounds = quote_spanned!(generated_span(ident.span())=> ::core::marker::Send + ::core::marker::Sync + 'static);
     let supertraits = item.supertraits.iter().map(|bound| quote!(#bound +));
     let members = item.items.iter().map(|member| match member {
         TraitItem::Fn(function) => method(service, function),
         other => other.to_token_stream(),
     });
-    let docs = service.usable.then(|| {
+    let docs = service.can_generate.then(|| {
         let link = format!(
             " - [`{0}`]: the client, which calls this service on any provider.",
             service.client
@@ -51,12 +50,12 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
 fn transparent_hint(service: &ServiceTrait) -> Option<TokenStream> {
     // mockall would copy the attribute to an `impl`, where it causes a warning.
     let is_mocked = !attributes::select(&service.item.attrs, "automock").is_empty();
-    let has_choice = !service.args.transparent && service.args.keyed.is_none();
+    let could_be_transparent = !service.args.transparent && service.args.keyed.is_none();
     let note = format!(
         "`{}` implements `{}` only with `#[service(transparent)]`",
         service.client, service.item.ident
     );
-    (has_choice && !is_mocked && !may_lack_prelude(service))
+    (could_be_transparent && !is_mocked && !may_lack_prelude(service))
         .then(|| quote!(#[diagnostic::on_unimplemented(note = #note)]))
 }
 
@@ -77,7 +76,7 @@ fn method(service: &ServiceTrait, function: &TraitItemFn) -> TokenStream {
     let is_api = service.methods.iter().any(|method| method.ident == sig.ident);
     let is_desugared = sig.asyncness.is_some() && service.async_trait.is_none();
     if let ReturnType::Type(_, ty) = &mut sig.output
-        && (is_api || is_desugared && spells_a_stream(ty))
+        && (is_api || is_desugared && is_impl_stream(ty))
     {
         **ty = with_send(ty);
     }
@@ -92,7 +91,7 @@ fn method(service: &ServiceTrait, function: &TraitItemFn) -> TokenStream {
     desugared(function)
 }
 
-fn spells_a_stream(ty: &Type) -> bool {
+fn is_impl_stream(ty: &Type) -> bool {
     let result = result_arguments(ty).filter(|(_, error)| error.is_some());
     opaque_item(result.map_or(ty, |(value, _)| value)).is_some()
 }
@@ -101,8 +100,8 @@ fn spells_a_stream(ty: &Type) -> bool {
 fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemFn) -> TokenStream {
     let (outer, inner) = split(&attrs);
     // Errors about the function should start at the removed `async` keyword, not after it.
-    if let Some(word) = sig.asyncness.take() {
-        sig.fn_token.span = word.span;
+    if let Some(keyword) = sig.asyncness.take() {
+        sig.fn_token.span = keyword.span;
     }
     let name = sig.ident.span();
     let reply = reply_type(&sig.output, name);
@@ -121,7 +120,7 @@ fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemF
 /// signature to a rebinding inside the block.
 fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream {
     // An `async fn` keeps its arguments alive until it returns, even unused ones.
-    let kept = sig.inputs.iter_mut().filter_map(|input| {
+    let rebindings = sig.inputs.iter_mut().filter_map(|input| {
         let FnArg::Typed(typed) = input else { return None };
         let Pat::Ident(pat) = &mut *typed.pat else { return None };
         let attrs = &typed.attrs;
@@ -135,7 +134,7 @@ fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream
     let statements = &block.stmts;
     let [future, value] = ["future", "value"].map(|name| Ident::new(name, Span::mixed_site()));
     let reply = rewrite(reply, &mut |ty| {
-        matches!(bare(ty), Type::ImplTrait(_) | Type::Never(_)).then(|| parse_quote!(_))
+        matches!(ungrouped(ty), Type::ImplTrait(_) | Type::Never(_)).then(|| parse_quote!(_))
     });
     // An async block has no declared type to which `return` and its last expression could coerce.
     // The first `return` never runs, and only pins down the block's output type. The variable
@@ -145,7 +144,7 @@ fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream
             if let ::core::option::Option::Some(#value) = ::core::option::Option::None::<#reply> {
                 return #value;
             }
-            #(#kept)*
+            #(#rebindings)*
             #(#statements)*
         };
         #future

@@ -6,8 +6,8 @@ use quote::{quote, quote_spanned};
 use syn::spanned::Spanned as _;
 
 use crate::model::{ApiMethod, ServiceTrait};
-use crate::recover::at;
-use crate::signature::reply::{Reply, Style};
+use crate::recover::generated_span;
+use crate::signature::reply::{AsyncStyle, Reply};
 use crate::{check, keyed};
 
 pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
@@ -32,7 +32,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
         }
     };
     // These spans make rustc show the trait names when it lists the services of a type.
-    let provides = quote_spanned! {at(service.item.ident.span())=>
+    let provides = quote_spanned! {generated_span(service.item.ident.span())=>
         impl<__T: #bound #maybe_unsized> __nebula::Provides<#client>
             for __nebula::Provider<__T>
         {
@@ -133,19 +133,19 @@ fn handler(
         None => quote!(&*self.0),
     };
     let context = method.context.as_ref().map(|ty| {
-        let cast = quote_spanned!(at(ty.span())=> <#ty as __nebula::IsContext>::cast);
+        let cast = quote_spanned!(generated_span(ty.span())=> <#ty as __nebula::IsContext>::cast);
         quote!(#cast(&#cx),)
     });
     let args = method.args.iter().map(|argument| &argument.name);
-    let wait = (method.reply.style != Style::Stream).then(|| quote!(.await));
+    let await_suffix = (method.reply.style != AsyncStyle::Stream).then(|| quote!(.await));
     // Use a qualified path, because a same-named method of another trait in scope would win method
     // resolution if it takes `self` by value.
-    let mut body = quote!(#path::#ident(#receiver, #context #(#args),*) #wait);
+    let mut body = quote!(#path::#ident(#receiver, #context #(#args),*) #await_suffix);
     if let Some(copy) = &method.reply.copy {
         body = quote!(let #reply = #body; #copy);
     }
     if let Some(form) = form {
-        let span = at(method.reply.declared.span());
+        let span = generated_span(method.reply.declared.span());
         body = quote_spanned!(span=> <#form as __nebula::Returns<_>>::reply(&#cx, async { #body }).await);
     }
     if let Some(turn) = turn {

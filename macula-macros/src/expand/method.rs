@@ -10,14 +10,14 @@ use super::info::{method_info, service_info};
 use crate::attributes::is_doc_hidden;
 use crate::check::IDLE_NEEDS_STREAM;
 use crate::model::{ApiMethod, ServiceTrait};
-use crate::recover::{at, ends};
+use crate::recover::{generated_span, span_range};
 
 /// Generates the descriptions, for use in a block where `__nebula` is nebula's private module.
 pub(super) fn descriptions(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenStream {
     let client = &service.client;
     let impls = service.methods.iter().map(|method| method_impl(service, method, checks));
     let info = service_info(service);
-    let service = quote_spanned! {at(client.span())=>
+    let service = quote_spanned! {generated_span(client.span())=>
         impl __nebula::Service for #client {
             const INFO: &'static __nebula::ServiceInfo = &#info;
         }
@@ -48,7 +48,7 @@ fn method_impl(
     });
     let indices = (0..method.values().count()).map(Literal::usize_unsuffixed);
     let schemas = quote!(__nebula::method_schemas!(#(#indices)*););
-    let described = quote_spanned! {name=>
+    let trait_impl = quote_spanned! {name=>
         impl __nebula::Method for #module::#marker {
             type Api = #client;
             #args
@@ -60,7 +60,7 @@ fn method_impl(
     quote! {
         #form
         #(#cfgs)*
-        #described
+        #trait_impl
         #idempotent
     }
 }
@@ -69,11 +69,11 @@ fn method_impl(
 /// unsendable type is reported at its declaration.
 fn reply(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let sent = &method.reply.sent;
-    let (first, last) = ends(&method.reply.declared);
-    let first = at(first);
-    let last = at(last);
+    let (first, last) = span_range(&method.reply.declared);
+    let first = generated_span(first);
+    let last = generated_span(last);
     let Some(form) = method.form() else {
-        let sent = checked_value(method, &method.reply.spelling, sent, checks);
+        let sent = checked_value(method, &method.reply.canonical, sent, checks);
         let close = quote_spanned!(last=> >);
         return quote_spanned!(first=> type Reply = #sent; type Shape = __nebula::Shape<false #close;);
     };
@@ -102,8 +102,8 @@ fn form(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
         };
         quote!(#(#cfgs)* #assertion)
     });
-    let keys = bounds::keys(&reply.spelling);
-    let span = at(reply.declared.span());
+    let keys = bounds::keys(&reply.canonical);
+    let span = generated_span(reply.declared.span());
     let probed = format_ident!("__Probed{}", method.index, span = span);
     let unchecked = checks.guard(method, &keys, &probed, span);
     checks.add(method, &keys, quote_spanned!(span=> __nebula::check_reply::<#unchecked, #sent>()));
@@ -118,10 +118,10 @@ fn form(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
 /// The types `Args` and `Input`.
 fn arguments(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let types = Vec::from_iter(
-        method.values().map(|it| checked_value(method, &it.spelling, &it.sent, checks)),
+        method.values().map(|it| checked_value(method, &it.canonical, &it.sent, checks)),
     );
     let input = method.input().map(|it| checked_value(method, &it.sent, &it.sent, checks));
-    let span = at(method.ident.span());
+    let span = generated_span(method.ident.span());
     let input =
         input.map_or_else(|| quote!(()), |item| quote_spanned!(span=> __nebula::Incoming<#item>));
     quote_spanned!(span=> type Args = (#(#types,)*); type Input = #input;)
@@ -130,14 +130,14 @@ fn arguments(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
 /// The type `sent` of a plain value, with the check that it is serializable.
 fn checked_value(
     method: &ApiMethod,
-    spelling: &Type,
+    canonical: &Type,
     sent: &Type,
     checks: &mut BoundChecks,
 ) -> TokenStream {
-    let keys = bounds::keys(spelling);
+    let keys = bounds::keys(canonical);
     let span = sent.span();
     let check = if keys == [TONIC_WRAPPER] { quote!(check_request) } else { quote!(check_value) };
     let ty = checks.guard(method, &keys, sent, span);
-    checks.add(method, &keys, quote_spanned!(at(span)=> __nebula::#check::<#ty>()));
+    checks.add(method, &keys, quote_spanned!(generated_span(span)=> __nebula::#check::<#ty>()));
     checks.guard(method, &keys, sent, span)
 }

@@ -18,7 +18,7 @@ use syn::{Item, Path, TraitItem};
 use self::bounds::BoundChecks;
 use crate::model::ServiceTrait;
 use crate::read::read_service;
-use crate::recover::{CompileErrors, moved_to};
+use crate::recover::{CompileErrors, respan};
 use crate::{attributes, check, model, recover, selector, syntax};
 
 /// `#[service(args)] item`.
@@ -32,7 +32,7 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     };
     let service = read_service(item_trait, args, &mut errors);
     let contract = contract::expand(&service);
-    let generated = service.usable.then(|| {
+    let generated = service.can_generate.then(|| {
         let krate = &service.krate;
         let lints = allowed_lints(&service);
         let client = client::expand(&service, &lints);
@@ -85,7 +85,7 @@ fn use_imports(paths: &[Path]) -> TokenStream {
             )
         });
         // A macro-generated span keeps this import itself from being reported as unused.
-        let path = moved_to(path.span(), path);
+        let path = respan(path.span(), path);
         quote!(const _: () = { #fallback use #path as _; };)
     });
     uses.collect()
@@ -93,16 +93,16 @@ fn use_imports(paths: &[Path]) -> TokenStream {
 
 /// `sel!(tokens)`.
 pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
-    let (krate, tokens) = match syntax::split(tokens) {
+    let (krate, tokens) = match syntax::split_crate_path(tokens) {
         Ok(parts) => parts,
         Err(error) => return selector(&TokenStream::new(), Err(error)),
     };
-    selector(&krate, selector::from_tokens(tokens).map(|read| read.selector))
+    selector(&krate, selector::from_tokens(tokens).map(|parsed| parsed.selector))
 }
 
 /// Generates the expression for a parsed selector.
-pub(crate) fn selector(krate: &TokenStream, read: syn::Result<Selector>) -> TokenStream {
-    match read.map(|selector| selector.to_string()) {
+pub(crate) fn selector(krate: &TokenStream, parsed: syn::Result<Selector>) -> TokenStream {
+    match parsed.map(|selector| selector.to_string()) {
         Ok(text) => quote! {{
             static SELECTOR: ::std::sync::LazyLock<#krate::Selector> =
                 ::std::sync::LazyLock::new(|| #krate::__private::parse_selector(#text));

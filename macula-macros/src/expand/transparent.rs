@@ -10,9 +10,9 @@ use super::bounds::{BoundChecks, error_key};
 use super::client::{call_function, sent_arguments};
 use crate::attributes;
 use crate::model::{ApiMethod, RejectedMethod, ServiceTrait};
-use crate::recover::{also_in, at, error_body, moved_to};
+use crate::recover::{also_applies_note, error_body, generated_span, respan};
 use crate::signature::concrete::Binding;
-use crate::signature::reply::Style;
+use crate::signature::reply::AsyncStyle;
 use crate::signature::streams::{reply_item, with_send};
 use crate::syntax::readable;
 
@@ -39,9 +39,9 @@ pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenS
 /// If the client cannot implement a required trait item, generates a definition of that item that
 /// emits the compile error.
 fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
-    let is_fixed = |name: &Ident| service.concrete.associated.iter().any(|it| it.name == *name);
+    let is_specified = |name: &Ident| service.concrete.associated.iter().any(|it| it.name == *name);
     let error = |name: &Ident, advice: &str, others: &[Ident]| {
-        let others = also_in(others);
+        let others = also_applies_note(others);
         let message = format!(
             "the client cannot implement `{name}`; {advice}, or remove `transparent`{others}"
         );
@@ -51,7 +51,7 @@ fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
         TraitItem::Fn(it) if is_required(service, it) => {
             let sig = signature(&service.concrete.signature(&it.sig));
             // All these methods get an identical error, which the compiler prints once.
-            let names = required_like(service, it);
+            let names = required_with_same_cfgs(service, it);
             let (first, others) = names.split_first()?;
             let error = error(first, "give it a default body, mark it `#[api]`", others);
             (&it.attrs, quote!(#sig { #error }))
@@ -62,7 +62,7 @@ fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
             let error = error(&it.ident, "give it a default value", &[]);
             (&it.attrs, quote!(const #name: #ty = #error;))
         }
-        TraitItem::Type(it) if !is_fixed(&it.ident) => {
+        TraitItem::Type(it) if !is_specified(&it.ident) => {
             let name = &it.ident;
             let generics = &it.generics;
             let error = error(name, &format!("specify it with `types = \"{name} = ()\"`"), &[]);
@@ -82,7 +82,7 @@ fn is_required(service: &ServiceTrait, function: &TraitItemFn) -> bool {
 }
 
 /// The names of the required methods that have the same `#[cfg]`s as `function`.
-fn required_like(service: &ServiceTrait, function: &TraitItemFn) -> Vec<Ident> {
+fn required_with_same_cfgs(service: &ServiceTrait, function: &TraitItemFn) -> Vec<Ident> {
     let cfgs = |it: &TraitItemFn| {
         let cfgs = attributes::select(&it.attrs, "cfg");
         quote!(#(#cfgs)*).to_string()
@@ -107,15 +107,15 @@ fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks)
     let args = sent_arguments(service, method);
     let names = &[values, input][..args.len()];
     // If the error type cannot represent a failed call, this span reports that at the return type.
-    let span = at(reply.declared.span());
-    let error = error_key(&reply.spelling).or_else(|| error_key(reply_item(&reply.spelling)?));
-    let keys = [format!("transparent {}", error.unwrap_or_else(|| readable(&reply.spelling)))];
+    let span = generated_span(reply.declared.span());
+    let error = error_key(&reply.canonical).or_else(|| error_key(reply_item(&reply.canonical)?));
+    let keys = [format!("transparent {}", error.unwrap_or_else(|| readable(&reply.canonical)))];
     let form = method.form();
-    let located = moved_to(span, quote!(#module::#marker));
+    let spanned_marker = respan(span, quote!(#module::#marker));
     checks.add(
         method,
         &keys,
-        quote_spanned!(span=> __nebula::check_declared::<#located, #sent, #form>()),
+        quote_spanned!(span=> __nebula::check_declared::<#spanned_marker, #sent, #form>()),
     );
     let form = checks.guard(method, &keys, form, span);
     let variable = Ident::new("__result", span);
@@ -127,14 +127,14 @@ fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks)
     let cloned = quote!(::core::clone::Clone::clone(&self.0));
     let future = quote!(async move { #result });
     let (owner, body) = match reply.style {
-        Style::AsyncFn => (quote!(&self.0), result),
-        Style::Future => (cloned, future),
-        Style::BoxedFuture => (cloned, quote!(::std::boxed::Box::pin(#future))),
+        AsyncStyle::AsyncFn => (quote!(&self.0), result),
+        AsyncStyle::Future => (cloned, future),
+        AsyncStyle::BoxedFuture => (cloned, quote!(::std::boxed::Box::pin(#future))),
         // The stream may be a type of the user's.
-        Style::Stream if reply_item(&reply.declared).is_none() => {
+        AsyncStyle::Stream if reply_item(&reply.declared).is_none() => {
             (cloned, quote!(::core::convert::From::from(__nebula::deferred(#future))))
         }
-        Style::Stream => (cloned, quote!(__nebula::deferred(#future))),
+        AsyncStyle::Stream => (cloned, quote!(__nebula::deferred(#future))),
     };
     quote! {
         #(#cfgs)*
@@ -149,8 +149,8 @@ fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks)
 /// needs.
 fn signature(declared: &Signature) -> Signature {
     let mut sig = declared.clone();
-    sig.fn_token.span = at(sig.fn_token.span);
-    sig.asyncness.iter_mut().for_each(|word| word.span = at(word.span));
+    sig.fn_token.span = generated_span(sig.fn_token.span);
+    sig.asyncness.iter_mut().for_each(|keyword| keyword.span = generated_span(keyword.span));
     for input in &mut sig.inputs {
         match input {
             FnArg::Receiver(receiver) => receiver.self_token.span = Span::call_site(),

@@ -7,10 +7,10 @@ use syn::{Attribute, Type, parse_quote};
 
 use super::walk::{any, impl_bound, result_arguments, rewrite, with_lifetimes};
 use super::{borrowed, sendable, streams};
-use crate::recover::{CompileErrors, at};
-use crate::syntax::{self, bare, type_arguments};
+use crate::recover::{CompileErrors, generated_span};
+use crate::syntax::{self, type_arguments, ungrouped};
 
-const WHAT: &str = "an argument";
+const SUBJECT: &str = "an argument";
 
 /// An argument other than `self` and the context.
 pub(crate) struct Argument {
@@ -18,7 +18,7 @@ pub(crate) struct Argument {
     pub(crate) docs: Vec<Attribute>,
     /// The declared type, with named lifetimes erased.
     pub(crate) declared: Type,
-    pub(crate) spelling: Type,
+    pub(crate) canonical: Type,
     /// For a stream, the type of its items.
     pub(crate) sent: Type,
     pub(crate) is_stream: bool,
@@ -34,36 +34,36 @@ impl Argument {
         let mut argument = Self {
             name: name.clone(),
             docs: Vec::new(),
-            spelling: declared.clone(),
+            canonical: declared.clone(),
             sent: declared.clone(),
             declared: declared.clone(),
             is_stream: false,
             send: quote!(#name),
             receive: TokenStream::new(),
         };
-        let converts =
+        let conversion_target =
             |name| impl_bound(&declared, name).and_then(|bound| type_arguments(bound).pop());
         if let Some(item) = streams::incoming_item(&declared) {
             argument.set_stream(item, errors);
-            let cast = quote_spanned!(at(ty.span())=> <#declared as __nebula::IsIncoming<_>>::cast);
+            let cast = quote_spanned!(generated_span(ty.span())=> <#declared as __nebula::IsIncoming<_>>::cast);
             argument.receive = quote!(let #name = #cast(#name););
         } else if let Some(item) = streams::item(&declared) {
             argument.read_foreign_stream(item, errors);
-        } else if let Some(target) = converts("Into") {
-            argument.spelling = target.clone();
+        } else if let Some(target) = conversion_target("Into") {
+            argument.canonical = target.clone();
             argument.sent = target.clone();
             argument.send = quote!(::core::convert::Into::into(#name));
-            sendable::check(target, WHAT, true, errors);
-        } else if let Some(target) = converts("AsRef") {
-            argument.spelling = borrowed::owned_spelling(target);
+            sendable::check(target, SUBJECT, true, errors);
+        } else if let Some(target) = conversion_target("AsRef") {
+            argument.canonical = borrowed::owned_canonical(target);
             argument.sent = borrowed::owned_sent(target);
             let borrowed = borrowed::as_borrowed(target);
             argument.send = quote!(#borrowed::copy(::core::convert::AsRef::as_ref(&#name)));
-            sendable::check(target, WHAT, false, errors);
+            sendable::check(target, SUBJECT, false, errors);
         } else if borrowed::borrows(&declared) {
             argument.read_borrowed(errors);
         } else {
-            sendable::check(&declared, WHAT, true, errors);
+            sendable::check(&declared, SUBJECT, true, errors);
         }
         argument
     }
@@ -80,7 +80,7 @@ impl Argument {
         let value = result_arguments(item).map(|(value, _)| value);
         let sent = value.unwrap_or(item);
         self.set_stream(sent, errors);
-        self.spelling = parse_quote!(Incoming<#sent>);
+        self.canonical = parse_quote!(Incoming<#sent>);
         let items = value.map_or_else(|| quote!(#name), |_| quote!(__nebula::ok_items(#name)));
         let pin = if syntax::last_segment(&self.declared).is_some_and(|last| last.ident == "Box") {
             quote!(new)
@@ -93,7 +93,7 @@ impl Argument {
     fn read_borrowed(&mut self, errors: &mut CompileErrors) {
         let name = &self.name;
         let declared = &self.declared;
-        self.spelling = borrowed::spelling(declared);
+        self.canonical = borrowed::canonical(declared);
         self.sent = borrowed::sent(declared);
         if rejects_mutable(declared, errors) {
             return;
@@ -106,20 +106,20 @@ impl Argument {
             (Some(send), Some(receive)) if !any(declared, is_static) => {
                 self.send = send;
                 self.receive = receive;
-                sendable::check(&self.spelling, WHAT, true, errors);
+                sendable::check(&self.canonical, SUBJECT, true, errors);
             }
-            _ => sendable::must_be_owned(declared, WHAT, errors),
+            _ => sendable::must_be_owned(declared, SUBJECT, errors),
         }
     }
 }
 
 /// Reports each `&mut T` in the type. Returns whether there is one.
 fn rejects_mutable(ty: &Type, errors: &mut CompileErrors) -> bool {
-    let before = errors.count();
+    let errors_before = errors.count();
     rewrite(ty, &mut |ty| {
-        let Type::Reference(reference) = bare(ty) else { return None };
+        let Type::Reference(reference) = ungrouped(ty) else { return None };
         reference.mutability?;
-        let owned = syntax::readable(&borrowed::spelling(ty));
+        let owned = syntax::readable(&borrowed::canonical(ty));
         errors.at(
             ty,
             format!(
@@ -129,5 +129,5 @@ fn rejects_mutable(ty: &Type, errors: &mut CompileErrors) -> bool {
         );
         Some(ty.clone())
     });
-    errors.count() > before
+    errors.count() > errors_before
 }

@@ -6,8 +6,8 @@ use syn::spanned::Spanned as _;
 use syn::{Index, PathArguments, Type, parse_quote, parse_quote_spanned};
 
 use super::walk::{any, has_lifetimes, only_argument, rewrite};
-use crate::recover::at;
-use crate::syntax::{bare, is_primitive, last_segment, type_arguments};
+use crate::recover::generated_span;
+use crate::syntax::{is_primitive, last_segment, type_arguments, ungrouped};
 
 const OWNED_NAMES: [(&str, &str); 4] =
     [("str", "String"), ("Path", "PathBuf"), ("OsStr", "OsString"), ("CStr", "CString")];
@@ -15,7 +15,7 @@ const COLLECTIONS: [&str; 6] = ["Vec", "VecDeque", "HashSet", "BTreeSet", "HashM
 
 /// The `T` of `&T` or `Cow<'_, T>`. A `Cow<'static, T>` is sent as it is.
 fn target(ty: &Type) -> Option<&Type> {
-    match bare(ty) {
+    match ungrouped(ty) {
         Type::Reference(reference) => Some(&reference.elem),
         _ => only_argument(ty, "Cow").filter(|_| has_lifetimes(ty)),
     }
@@ -26,13 +26,13 @@ pub(super) fn borrows(ty: &Type) -> bool {
 }
 
 /// The owned type as a user would write it: `String` for `&str`.
-pub(super) fn spelling(ty: &Type) -> Type {
-    rewrite(ty, &mut |ty| target(ty).map(owned_spelling))
+pub(super) fn canonical(ty: &Type) -> Type {
+    rewrite(ty, &mut |ty| target(ty).map(owned_canonical))
 }
 
-/// Like [`spelling`], but takes the referent type: `String` for `str`.
-pub(super) fn owned_spelling(target: &Type) -> Type {
-    match spelling(bare(target)) {
+/// Like [`canonical`], but takes the referent type: `String` for `str`.
+pub(super) fn owned_canonical(target: &Type) -> Type {
+    match canonical(ungrouped(target)) {
         Type::Slice(slice) => {
             let item = slice.elem;
             parse_quote!(Vec<#item>)
@@ -55,7 +55,7 @@ pub(super) fn sent(ty: &Type) -> Type {
 }
 
 pub(super) fn owned_sent(target: &Type) -> Type {
-    match bare(target) {
+    match ungrouped(target) {
         Type::Slice(slice) if borrows(target) => {
             let item = sent(&slice.elem);
             parse_quote!(::std::vec::Vec<#item>)
@@ -63,14 +63,14 @@ pub(super) fn owned_sent(target: &Type) -> Type {
         _ if borrows(target) => sent(target),
         _ => {
             let borrowed = as_borrowed(target);
-            parse_quote_spanned!(at(target.span())=> #borrowed::Owned)
+            parse_quote_spanned!(generated_span(target.span())=> #borrowed::Owned)
         }
     }
 }
 
 /// The `Lends` implementation that converts the referent type to and from its owned form.
 pub(super) fn as_borrowed(target: &Type) -> TokenStream {
-    let is_cloned = match bare(target) {
+    let is_cloned = match ungrouped(target) {
         Type::Slice(slice) => is_primitive(&slice.elem),
         Type::Path(path) if path.path.is_ident("str") => true,
         other => is_primitive(other),
@@ -80,7 +80,7 @@ pub(super) fn as_borrowed(target: &Type) -> TokenStream {
     } else {
         quote!({ __nebula::code(|| <__nebula::BorrowProbe<#target>>::NEW.nebula_code()) })
     };
-    quote_spanned!(at(target.span())=> <__nebula::Code<#code> as __nebula::Lends<#target>>)
+    quote_spanned!(generated_span(target.span())=> <__nebula::Code<#code> as __nebula::Lends<#target>>)
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -108,7 +108,7 @@ pub(super) fn lend(ty: &Type, name: &Ident) -> Option<TokenStream> {
         return Some(quote!(let #name = #inner; let #name = &#name;));
     }
     if let Some(inner) = only_argument(ty, "Option").and_then(reference_to_borrowed) {
-        let is_slice = matches!(bare(inner), Type::Slice(_));
+        let is_slice = matches!(ungrouped(inner), Type::Slice(_));
         let borrow = if is_slice { quote!(as_deref) } else { quote!(as_ref) };
         let inner = lent(&parse_quote!(Option<#inner>), quote!(&#name))?;
         return Some(quote!(let #name = #inner; let #name = #option::#borrow(&#name);));
@@ -118,7 +118,7 @@ pub(super) fn lend(ty: &Type, name: &Ident) -> Option<TokenStream> {
 }
 
 fn reference_to_borrowed(ty: &Type) -> Option<&Type> {
-    let Type::Reference(reference) = bare(ty) else { return None };
+    let Type::Reference(reference) = ungrouped(ty) else { return None };
     Some(&*reference.elem).filter(|inner| borrows(inner))
 }
 
@@ -130,7 +130,7 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
     if let Some(target) = target(ty) {
         let borrowed = as_borrowed(target);
         let is_cow = last_segment(ty).is_some();
-        let span = at(target.span());
+        let span = generated_span(target.span());
         return match direction {
             Direction::Copy if borrows(target) => convert(target, &quote!(&**#value), direction),
             Direction::Copy => Some(quote_spanned!(span=> #borrowed::copy(&**#value))),
@@ -142,21 +142,21 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
         };
     }
     let [key, item] = ["key", "item"].map(|name| Ident::new(name, Span::mixed_site()));
-    let each = |ty, name: &Ident| convert(ty, &quote!(#name), direction);
+    let convert_variable = |ty, name: &Ident| convert(ty, &quote!(#name), direction);
     let collect = |collection: TokenStream, closure: TokenStream| {
         quote!(::core::iter::Iterator::collect::<#collection>(::core::iter::Iterator::map(
             ::core::iter::IntoIterator::into_iter(#value),
             #closure,
         )))
     };
-    match bare(ty) {
+    match ungrouped(ty) {
         Type::Slice(slice) => {
-            let each = each(&slice.elem, &item)?;
-            Some(collect(quote!(::std::vec::Vec<_>), quote!(|#item| #each)))
+            let converted = convert_variable(&slice.elem, &item)?;
+            Some(collect(quote!(::std::vec::Vec<_>), quote!(|#item| #converted)))
         }
         Type::Array(array) => {
-            let each = each(&array.elem, &item)?;
-            Some(quote!((#value).each_ref().map(|#item| #each)))
+            let converted = convert_variable(&array.elem, &item)?;
+            Some(quote!((#value).each_ref().map(|#item| #converted)))
         }
         Type::Tuple(tuple) => {
             let fields = tuple.elems.iter().enumerate().map(|(index, ty)| {
@@ -173,17 +173,17 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
             collection.segments.last_mut()?.arguments = PathArguments::None;
             match type_arguments(last)[..] {
                 [inner] if last.ident == "Option" => {
-                    let each = each(inner, &item)?;
-                    Some(quote!(::core::option::Option::as_ref(#value).map(|#item| #each)))
+                    let converted = convert_variable(inner, &item)?;
+                    Some(quote!(::core::option::Option::as_ref(#value).map(|#item| #converted)))
                 }
                 [inner] if is_collection => {
-                    let each = each(inner, &item)?;
-                    Some(collect(quote!(#collection<_>), quote!(|#item| #each)))
+                    let converted = convert_variable(inner, &item)?;
+                    Some(collect(quote!(#collection<_>), quote!(|#item| #converted)))
                 }
                 [key_type, inner] if is_collection => {
-                    let each_key = each(key_type, &key)?;
-                    let each = each(inner, &item)?;
-                    let closure = quote!(|(#key, #item)| (#each_key, #each));
+                    let converted_key = convert_variable(key_type, &key)?;
+                    let converted = convert_variable(inner, &item)?;
+                    let closure = quote!(|(#key, #item)| (#converted_key, #converted));
                     Some(collect(quote!(#collection<_, _>), closure))
                 }
                 _ => None,

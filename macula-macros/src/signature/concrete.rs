@@ -11,7 +11,7 @@ use syn::{
 
 use super::walk::rewrite;
 use crate::recover::CompileErrors;
-use crate::syntax::{bare, kind_of, type_arguments};
+use crate::syntax::{generic_kind, type_arguments, ungrouped};
 
 /// `Key = u64`, or `KeyOf<Self> = u64`.
 pub(crate) struct Binding {
@@ -44,7 +44,7 @@ impl Parse for Binding {
 
 /// A trait with concrete types.
 #[derive(Default)]
-pub(crate) struct Concrete {
+pub(crate) struct ConcreteTypes {
     /// The type parameters in declaration order, each with its first bound.
     parameters: Vec<(Binding, Option<syn::Path>)>,
     pub(crate) associated: Vec<Binding>,
@@ -52,7 +52,7 @@ pub(crate) struct Concrete {
     aliases: Vec<Binding>,
 }
 
-impl Concrete {
+impl ConcreteTypes {
     /// Returns `None` if a type parameter of the trait is left unspecified.
     pub(crate) fn read(
         item: &ItemTrait,
@@ -63,15 +63,16 @@ impl Concrete {
         let mut parameters = Vec::new();
         for parameter in &item.generics.params {
             let GenericParam::Type(parameter) = parameter else {
-                let kind = kind_of(parameter);
+                let kind = generic_kind(parameter);
                 errors.at(parameter, format!("a service cannot have {kind} parameters"));
                 return None;
             };
             let name = &parameter.ident;
             let Some(index) = bindings.iter().position(|binding| binding.name == *name) else {
-                let all = item.generics.type_params().map(|it| format!("{} = String", it.ident));
-                let all = all.collect::<Vec<_>>().join(", ");
-                let advice = format!("specify each with `#[service(types = \"{all}\")]`");
+                let example =
+                    item.generics.type_params().map(|it| format!("{} = String", it.ident));
+                let example = example.collect::<Vec<_>>().join(", ");
+                let advice = format!("specify each with `#[service(types = \"{example}\")]`");
                 errors.at(
                     name,
                     format!("the type parameters of a service must have concrete types; {advice}"),
@@ -164,7 +165,7 @@ impl Concrete {
 }
 
 fn is_self(ty: &Type) -> bool {
-    matches!(bare(ty), Type::Path(it) if it.path.is_ident("Self"))
+    matches!(ungrouped(ty), Type::Path(it) if it.path.is_ident("Self"))
 }
 
 /// The `Name` of `Self::Name` or `<Self as Trait>::Name`.
@@ -186,7 +187,8 @@ pub(super) fn alias_name(path: &TypePath) -> Option<&Ident> {
 /// The trait that `T::Name` is assumed to refer to: the first bound of `T` that is not a common
 /// marker trait.
 fn first_bound(item: &ItemTrait, name: &Ident) -> Option<syn::Path> {
-    let own = item.generics.type_params().filter(|it| it.ident == *name).flat_map(|it| &it.bounds);
+    let inline_bounds =
+        item.generics.type_params().filter(|it| it.ident == *name).flat_map(|it| &it.bounds);
     let predicates = item.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
     let in_clause = predicates.filter_map(|predicate| match predicate {
         WherePredicate::Type(predicate) => {
@@ -195,7 +197,7 @@ fn first_bound(item: &ItemTrait, name: &Ident) -> Option<syn::Path> {
         }
         _ => None,
     });
-    own.chain(in_clause.flatten()).find_map(|bound| {
+    inline_bounds.chain(in_clause.flatten()).find_map(|bound| {
         let TypeParamBound::Trait(bound) = bound else { return None };
         let last = &bound.path.segments.last()?.ident;
         let is_marker = ["Send", "Sync", "Sized", "Clone", "Debug"].iter().any(|it| last == it);

@@ -9,11 +9,11 @@ use super::walk::{
 };
 use super::{borrowed, sendable, streams};
 use crate::recover::CompileErrors;
-use crate::syntax::{self, bare, last_segment, reply_type};
+use crate::syntax::{self, last_segment, reply_type, ungrouped};
 
 /// The async form of a method.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Style {
+pub(crate) enum AsyncStyle {
     AsyncFn,
     /// The method returns `impl Future`.
     Future,
@@ -25,10 +25,10 @@ pub(crate) enum Style {
 
 /// The output type of an awaited method.
 pub(crate) struct Reply {
-    pub(crate) style: Style,
+    pub(crate) style: AsyncStyle,
     /// The declared type, with named lifetimes erased.
     pub(crate) declared: Type,
-    pub(crate) spelling: Type,
+    pub(crate) canonical: Type,
     /// The reply type with any stream replaced by a nameable type. The compiler decides how errors
     /// and items are sent.
     pub(crate) sent: Type,
@@ -54,9 +54,9 @@ impl Reply {
             Some(_) => with_value(&declared, &owned(value)),
             None => declared.clone(),
         };
-        let spelling = streams::unboxed(&owned(borrowed::spelling));
+        let canonical = streams::unboxed(&owned(borrowed::canonical));
         let sent = with_lifetimes(&streams::nameable(&owned(borrowed::sent)), "static");
-        Self { style, declared, spelling, sent, copy }
+        Self { style, declared, canonical, sent, copy }
     }
 
     /// The variable that holds the return value in the dispatcher.
@@ -66,13 +66,13 @@ impl Reply {
 
     /// Whether the reply is syntactically known to be neither a `Result` nor a stream.
     pub(crate) fn is_plain(&self) -> bool {
-        is_plain(&self.spelling)
+        is_plain(&self.canonical)
     }
 
     /// Whether the reply is a stream, or `None` if the syntax does not reveal that.
     pub(crate) fn is_stream(&self) -> Option<bool> {
-        let result = result_arguments(&self.spelling).filter(|_| self.is_result());
-        if streams::opaque_item(result.map_or(&self.spelling, |(value, _)| value)).is_some() {
+        let result = result_arguments(&self.canonical).filter(|_| self.is_result());
+        if streams::opaque_item(result.map_or(&self.canonical, |(value, _)| value)).is_some() {
             return Some(true);
         }
         (self.is_plain() || result.is_some_and(|(value, _)| is_plain(value))).then_some(false)
@@ -85,8 +85,8 @@ impl Reply {
 
     /// The `E` of `Result<T, E>`.
     pub(crate) fn error(&self) -> Option<&Type> {
-        last_segment(&self.spelling).filter(|last| last.ident == "Result")?;
-        result_arguments(&self.spelling)?.1
+        last_segment(&self.canonical).filter(|last| last.ident == "Result")?;
+        result_arguments(&self.canonical)?.1
     }
 
     /// Whether the reply may be a stream that borrows from the service or the arguments.
@@ -98,20 +98,23 @@ impl Reply {
     }
 }
 
-fn style(sig: &Signature, errors: &mut CompileErrors) -> (Style, Type) {
+fn style(sig: &Signature, errors: &mut CompileErrors) -> (AsyncStyle, Type) {
     let returned = reply_type(&sig.output, sig.ident.span());
     if sig.asyncness.is_some() {
-        return (Style::AsyncFn, returned);
+        return (AsyncStyle::AsyncFn, returned);
     }
     if let Some(output) = impl_bound(&returned, "Future").and_then(associated_type) {
-        return (Style::Future, output.clone());
+        return (AsyncStyle::Future, output.clone());
     }
     if let Some(output) = boxed(&returned, "Future") {
-        return (Style::BoxedFuture, output.clone());
+        return (AsyncStyle::BoxedFuture, output.clone());
     }
     if last_segment(&returned).is_some_and(|last| last.ident.to_string().ends_with("Future")) {
         let future = with_lifetimes(&returned, "static");
-        return (Style::BoxedFuture, parse_quote!(<#future as ::core::future::Future>::Output));
+        return (
+            AsyncStyle::BoxedFuture,
+            parse_quote!(<#future as ::core::future::Future>::Output),
+        );
     }
     if streams::reply_item(&returned).is_none() && !streams::is_named_stream(&returned) {
         let name = &sig.ident;
@@ -124,7 +127,7 @@ fn style(sig: &Signature, errors: &mut CompileErrors) -> (Style, Type) {
             ),
         );
     }
-    (Style::Stream, returned)
+    (AsyncStyle::Stream, returned)
 }
 
 /// Whether a type such as `Rows<'_>` may be the alias of a stream.
@@ -165,7 +168,7 @@ fn copy_value(declared: &Type, value: &Type, errors: &mut CompileErrors) -> Opti
         sendable::must_be_owned(value, "a reply", errors);
         return None;
     };
-    sendable::check(&borrowed::spelling(value), "a reply", true, errors);
+    sendable::check(&borrowed::canonical(value), "a reply", true, errors);
     Some(match result_arguments(declared) {
         Some(_) => quote!(::core::result::Result::map(#reply, |#reply| #copy)),
         None => copy,
@@ -179,7 +182,7 @@ fn with_value(ty: &Type, value: &Type) -> Type {
     }
     // The first type that is visited is the `Result` itself.
     let mut visited = 0;
-    rewrite(bare(ty), &mut |_| {
+    rewrite(ungrouped(ty), &mut |_| {
         visited += 1;
         (visited == 2).then(|| value.clone())
     })
@@ -187,7 +190,7 @@ fn with_value(ty: &Type, value: &Type) -> Type {
 
 fn is_plain(ty: &Type) -> bool {
     let is_container = |name| last_segment(ty).is_some_and(|last| last.ident == name);
-    matches!(bare(ty), Type::Tuple(_))
+    matches!(ungrouped(ty), Type::Tuple(_))
         || is_container("Option")
         || is_container("Vec")
         || syntax::is_primitive(ty)

@@ -6,57 +6,58 @@ use super::borrowed;
 use super::concrete::{alias_name, associated_name};
 use super::walk::{associated_type, bound};
 use crate::recover::CompileErrors;
-use crate::syntax::{self, bare};
+use crate::syntax::{self, ungrouped};
 
-/// Checks an owned type and the types inside it. `what` names the type's role in messages, such as
-/// `an argument`. If `sized` is false, the type is behind a pointer, as in `Box<str>`.
-pub(super) fn check(ty: &Type, what: &str, sized: bool, errors: &mut CompileErrors) {
-    match bare(ty) {
-        Type::Reference(_) => must_be_owned(ty, what, errors),
-        Type::ImplTrait(opaque) => opaque_type(opaque, what, errors),
+/// Checks an owned type and the types inside it. `subject` names the type's role in messages, such
+/// as `an argument`. If `sized` is false, the type is behind a pointer, as in `Box<str>`.
+pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileErrors) {
+    match ungrouped(ty) {
+        Type::Reference(_) => must_be_owned(ty, subject, errors),
+        Type::ImplTrait(opaque) => opaque_type(opaque, subject, errors),
         Type::TraitObject(object) if bound(&object.bounds, "Stream").is_some() => {
-            errors.at(object, format!("{what} cannot contain a stream; {STREAM_PLACES}"));
+            errors.at(object, format!("{subject} cannot contain a stream; {STREAM_POSITION_RULE}"));
         }
         // A `dyn Error` may be the error type of a `Result` alias.
         Type::TraitObject(object) if bound(&object.bounds, "Error").is_some() => {}
-        Type::TraitObject(object) => errors
-            .at(object, format!("{what} cannot be a trait object; use a concrete type or an enum")),
+        Type::TraitObject(object) => errors.at(
+            object,
+            format!("{subject} cannot be a trait object; use a concrete type or an enum"),
+        ),
         Type::Infer(ty) => {
-            errors.at(ty, format!("{what} cannot use the placeholder `_`; specify the type"))
+            errors.at(ty, format!("{subject} cannot use the placeholder `_`; specify the type"))
         }
-        Type::FnPtr(ty) => {
-            errors.at(ty, format!("{what} cannot be a function pointer, which is not serializable"))
-        }
+        Type::FnPtr(ty) => errors
+            .at(ty, format!("{subject} cannot be a function pointer, which is not serializable")),
         Type::Ptr(ty) => {
-            errors.at(ty, format!("{what} cannot be a raw pointer, which is not serializable"))
+            errors.at(ty, format!("{subject} cannot be a raw pointer, which is not serializable"))
         }
         Type::Never(ty) => {
-            errors.at(ty, format!("{what} cannot have the type `!`, which has no values"))
+            errors.at(ty, format!("{subject} cannot have the type `!`, which has no values"))
         }
-        Type::Slice(slice) if !sized => check(&slice.elem, what, true, errors),
+        Type::Slice(slice) if !sized => check(&slice.elem, subject, true, errors),
         Type::Slice(slice) => {
             let item = syntax::readable(&slice.elem);
             errors.at(
                 slice,
-                format!("{what} must have a size known at compile time; write `Vec<{item}>`"),
+                format!("{subject} must have a size known at compile time; write `Vec<{item}>`"),
             );
         }
-        Type::Array(array) => check(&array.elem, what, true, errors),
-        Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| check(ty, what, true, errors)),
-        Type::Path(path) => check_path(path, what, sized, errors),
+        Type::Array(array) => check(&array.elem, subject, true, errors),
+        Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| check(ty, subject, true, errors)),
+        Type::Path(path) => check_path(path, subject, sized, errors),
         _ => {}
     }
 }
 
-const STREAM_PLACES: &str = "a stream is only allowed as a whole argument, as the return type, \
+const STREAM_POSITION_RULE: &str = "a stream is only allowed as a whole argument, as the return type, \
  or as the `Ok` type of a returned `Result`";
 
-pub(super) fn must_be_owned(ty: &Type, what: &str, errors: &mut CompileErrors) {
-    let owned = syntax::readable(&borrowed::spelling(ty));
-    errors.at(ty, format!("{what} of this type cannot be borrowed; write `{owned}`"));
+pub(super) fn must_be_owned(ty: &Type, subject: &str, errors: &mut CompileErrors) {
+    let owned = syntax::readable(&borrowed::canonical(ty));
+    errors.at(ty, format!("{subject} of this type cannot be borrowed; write `{owned}`"));
 }
 
-fn opaque_type(opaque: &TypeImplTrait, what: &str, errors: &mut CompileErrors) {
+fn opaque_type(opaque: &TypeImplTrait, subject: &str, errors: &mut CompileErrors) {
     match bound(&opaque.bounds, "Stream") {
         Some(stream) if associated_type(stream).is_none() => {
             errors.at(
@@ -64,11 +65,13 @@ fn opaque_type(opaque: &TypeImplTrait, what: &str, errors: &mut CompileErrors) {
                 "the item type of a stream must be specified; write `impl Stream<Item = T>`",
             );
         }
-        Some(_) => errors.at(opaque, format!("{what} cannot contain a stream; {STREAM_PLACES}")),
+        Some(_) => {
+            errors.at(opaque, format!("{subject} cannot contain a stream; {STREAM_POSITION_RULE}"))
+        }
         None => errors.at(
             opaque,
             format!(
-                "{what} must have a type known to both nodes; replace `impl Trait` with a \
+                "{subject} must have a type known to both nodes; replace `impl Trait` with a \
                  concrete type"
             ),
         ),
@@ -76,7 +79,7 @@ fn opaque_type(opaque: &TypeImplTrait, what: &str, errors: &mut CompileErrors) {
 }
 
 /// Rejects `Self`, `Self::Name` and `Alias<Self>`. Returns whether the path is one of them.
-pub(super) fn rejects_self(path: &TypePath, what: &str, errors: &mut CompileErrors) -> bool {
+pub(super) fn rejects_self(path: &TypePath, subject: &str, errors: &mut CompileErrors) -> bool {
     const REPLACE: &str = "replace `Self` with a concrete type";
     let is_container =
         |name: &Ident| ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|it| name == it);
@@ -97,28 +100,29 @@ pub(super) fn rejects_self(path: &TypePath, what: &str, errors: &mut CompileErro
     errors.with_cause(
         &advice,
         path,
-        format!("{what} must have a type known to both nodes; {advice}"),
+        format!("{subject} must have a type known to both nodes; {advice}"),
     );
     true
 }
 
-fn check_path(path: &TypePath, what: &str, sized: bool, errors: &mut CompileErrors) {
-    if rejects_self(path, what, errors) {
+fn check_path(path: &TypePath, subject: &str, sized: bool, errors: &mut CompileErrors) {
+    if rejects_self(path, subject, errors) {
         return;
     }
     if sized && path.path.is_ident("str") {
-        errors.at(path, format!("{what} must have a size known at compile time; write `String`"));
+        errors
+            .at(path, format!("{subject} must have a size known at compile time; write `String`"));
     }
     for segment in &path.path.segments {
         let PathArguments::AngleBracketed(arguments) = &segment.arguments else { continue };
         let sized = ["Option", "Result", "Vec"].iter().any(|name| segment.ident == name);
         for argument in &arguments.args {
             match argument {
-                GenericArgument::Type(ty) => check(ty, what, sized, errors),
+                GenericArgument::Type(ty) => check(ty, subject, sized, errors),
                 GenericArgument::Lifetime(lifetime) if lifetime.ident != "static" => errors.at(
                     lifetime,
                     format!(
-                        "{what} is deserialized on another node, so `{}` cannot borrow; use a type \
+                        "{subject} is deserialized on another node, so `{}` cannot borrow; use a type \
                          that owns its fields",
                         segment.ident
                     ),

@@ -5,7 +5,7 @@ use quote::ToTokens as _;
 use syn::punctuated::Punctuated;
 use syn::{GenericArgument, Path, PathArguments, PathSegment, Token, Type, TypeParamBound};
 
-use crate::syntax::{bare, last_segment, type_arguments};
+use crate::syntax::{last_segment, type_arguments, ungrouped};
 
 pub(crate) type Bounds = Punctuated<TypeParamBound, Token![+]>;
 type Replace<'f> = dyn FnMut(&Type) -> Option<Type> + 'f;
@@ -13,47 +13,47 @@ type Replace<'f> = dyn FnMut(&Type) -> Option<Type> + 'f;
 /// Rewrites the outermost types for which `replace` returns a replacement.
 pub(crate) fn rewrite(ty: &Type, replace: &mut Replace<'_>) -> Type {
     let mut ty = ty.clone();
-    in_type(&mut ty, replace);
+    rewrite_type(&mut ty, replace);
     ty
 }
 
-fn in_type(ty: &mut Type, replace: &mut Replace<'_>) {
+fn rewrite_type(ty: &mut Type, replace: &mut Replace<'_>) {
     if let Some(replacement) = replace(ty) {
         *ty = replacement;
         return;
     }
     match ty {
-        Type::Array(array) => in_type(&mut array.elem, replace),
-        Type::Group(group) => in_type(&mut group.elem, replace),
-        Type::Paren(paren) => in_type(&mut paren.elem, replace),
-        Type::Reference(reference) => in_type(&mut reference.elem, replace),
-        Type::Slice(slice) => in_type(&mut slice.elem, replace),
-        Type::Tuple(tuple) => tuple.elems.iter_mut().for_each(|ty| in_type(ty, replace)),
-        Type::ImplTrait(opaque) => in_bounds(&mut opaque.bounds, replace),
-        Type::TraitObject(object) => in_bounds(&mut object.bounds, replace),
+        Type::Array(array) => rewrite_type(&mut array.elem, replace),
+        Type::Group(group) => rewrite_type(&mut group.elem, replace),
+        Type::Paren(paren) => rewrite_type(&mut paren.elem, replace),
+        Type::Reference(reference) => rewrite_type(&mut reference.elem, replace),
+        Type::Slice(slice) => rewrite_type(&mut slice.elem, replace),
+        Type::Tuple(tuple) => tuple.elems.iter_mut().for_each(|ty| rewrite_type(ty, replace)),
+        Type::ImplTrait(opaque) => rewrite_bounds(&mut opaque.bounds, replace),
+        Type::TraitObject(object) => rewrite_bounds(&mut object.bounds, replace),
         Type::Path(path) => {
-            path.qself.iter_mut().for_each(|qself| in_type(&mut qself.ty, replace));
-            in_path(&mut path.path, replace);
+            path.qself.iter_mut().for_each(|qself| rewrite_type(&mut qself.ty, replace));
+            rewrite_path(&mut path.path, replace);
         }
         _ => {}
     }
 }
 
-fn in_bounds(bounds: &mut Bounds, replace: &mut Replace<'_>) {
+fn rewrite_bounds(bounds: &mut Bounds, replace: &mut Replace<'_>) {
     for bound in bounds {
         if let TypeParamBound::Trait(bound) = bound {
-            in_path(&mut bound.path, replace);
+            rewrite_path(&mut bound.path, replace);
         }
     }
 }
 
-fn in_path(path: &mut Path, replace: &mut Replace<'_>) {
+fn rewrite_path(path: &mut Path, replace: &mut Replace<'_>) {
     for segment in &mut path.segments {
         let PathArguments::AngleBracketed(arguments) = &mut segment.arguments else { continue };
         for argument in &mut arguments.args {
             match argument {
-                GenericArgument::Type(ty) => in_type(ty, replace),
-                GenericArgument::AssocType(assoc) => in_type(&mut assoc.ty, replace),
+                GenericArgument::Type(ty) => rewrite_type(ty, replace),
+                GenericArgument::AssocType(assoc) => rewrite_type(&mut assoc.ty, replace),
                 _ => {}
             }
         }
@@ -111,7 +111,7 @@ pub(crate) fn bound<'b>(bounds: &'b Bounds, name: &str) -> Option<&'b PathSegmen
 
 /// The named bound of an `impl Trait` type.
 pub(crate) fn impl_bound<'t>(ty: &'t Type, name: &str) -> Option<&'t PathSegment> {
-    let Type::ImplTrait(opaque) = bare(ty) else { return None };
+    let Type::ImplTrait(opaque) = ungrouped(ty) else { return None };
     bound(&opaque.bounds, name)
 }
 
@@ -137,7 +137,9 @@ pub(crate) fn only_argument<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
 pub(crate) fn boxed<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
     only_argument(ty, &format!("Box{name}")).or_else(|| {
         let pinned = only_argument(ty, "Pin").unwrap_or(ty);
-        let Type::TraitObject(object) = bare(only_argument(pinned, "Box")?) else { return None };
+        let Type::TraitObject(object) = ungrouped(only_argument(pinned, "Box")?) else {
+            return None;
+        };
         associated_type(bound(&object.bounds, name)?)
     })
 }

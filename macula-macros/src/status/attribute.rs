@@ -7,13 +7,13 @@ use syn::{Attribute, Lit, LitStr, Meta, Path};
 use crate::options::{AttrOption, options};
 use crate::recover::CompileErrors;
 
-const OF_CASE: &str = "code, public, name, message, transparent";
-const OF_TYPE: &str = "crate";
-const OF_FIELD: &str = "data";
+const CASE_OPTIONS: &str = "code, public, name, message, transparent";
+const TYPE_OPTIONS: &str = "crate";
+const FIELD_OPTIONS: &str = "data";
 /// The maximum length of a status code. Must match nebula's limit.
-const CODE_BYTES: usize = 64;
+const MAX_CODE_BYTES: usize = 64;
 /// The longest key that nebula keeps when it truncates a status.
-const KEY_BYTES: usize = 64;
+const MAX_KEY_BYTES: usize = 64;
 
 /// The options of a variant or a struct.
 #[derive(Default)]
@@ -52,21 +52,24 @@ pub(super) fn take_crate(
     options: &mut Vec<AttrOption>,
     errors: &mut CompileErrors,
 ) -> Option<Path> {
-    let at = options.iter().position(|option| option.name == "crate")?;
-    options.remove(at).path(errors)
+    let index = options.iter().position(|option| option.name == "crate")?;
+    options.remove(index).path(errors)
 }
 
 /// Reports all remaining options as errors, because an enum accepts only `crate`.
 pub(super) fn reject_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
     for option in options {
-        unknown(option, "an enum", OF_TYPE, errors);
+        unknown(option, "an enum", TYPE_OPTIONS, errors);
     }
 }
 
 /// Reads the options of a variant or a struct.
-pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> CaseOptions {
+pub(super) fn parse_case_options(
+    options: &[AttrOption],
+    errors: &mut CompileErrors,
+) -> CaseOptions {
     let mut case = CaseOptions::default();
-    let all = options.len();
+    let option_count = options.len();
     let mut bad_code = false;
     for option in options {
         match option.name.unraw().to_string().as_str() {
@@ -74,21 +77,21 @@ pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> Ca
                 case.http = http(option, errors);
                 bad_code = case.http.is_none();
             }
-            "public" => case.public = word(option, errors),
+            "public" => case.public = flag_ident(option, errors),
             "name" => case.name = option.text("not_found", code_error, errors),
             "message" => case.message = option.text("No such user", message_error, errors),
-            "transparent" => case.transparent = word(option, errors),
-            _ => unknown(option, "a variant", OF_CASE, errors),
+            "transparent" => case.transparent = flag_ident(option, errors),
+            _ => unknown(option, "a variant", CASE_OPTIONS, errors),
         }
     }
     match (&case.transparent, &case.public) {
-        (Some(word), _) if all > 1 => errors.at(
-            word,
+        (Some(keyword), _) if option_count > 1 => errors.at(
+            keyword,
             "`transparent` cannot be combined with other options, because the name, HTTP code \
              and message come from the field",
         ),
-        (None, Some(word)) if case.http.is_none() && !bad_code => {
-            errors.at(word, "`public` requires an HTTP status code; write `code = 404, public`")
+        (None, Some(keyword)) if case.http.is_none() && !bad_code => {
+            errors.at(keyword, "`public` requires an HTTP status code; write `code = 404, public`")
         }
         _ => {}
     }
@@ -96,14 +99,14 @@ pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> Ca
 }
 
 /// Reads the option of a field: the word `data`, and its optional key.
-pub(super) fn for_field(
+pub(super) fn parse_field_options(
     options: &[AttrOption],
     errors: &mut CompileErrors,
 ) -> Option<(Ident, Option<LitStr>)> {
     let mut data = None;
     for option in options {
         if option.name != "data" {
-            unknown(option, "a field", OF_FIELD, errors);
+            unknown(option, "a field", FIELD_OPTIONS, errors);
         } else if option.value.is_none() {
             data = Some((option.name.clone(), None));
         } else if let Some(key) = option.text("id", key_error, errors) {
@@ -115,11 +118,11 @@ pub(super) fn for_field(
 
 /// Returns why `text` is not a valid code, or `None` if it is valid.
 pub(super) fn code_error(text: &str) -> Option<String> {
-    let fine = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '.');
-    let is_code = (1..=CODE_BYTES).contains(&text.len()) && text.chars().all(fine);
+    let is_valid = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '.');
+    let is_code = (1..=MAX_CODE_BYTES).contains(&text.len()) && text.chars().all(is_valid);
     (!is_code).then(|| {
         format!(
-            "invalid status name {text:?}: expected 1 to {CODE_BYTES} characters from `a` to \
+            "invalid status name {text:?}: expected 1 to {MAX_CODE_BYTES} characters from `a` to \
              `z`, digits, `_`, `-` and `.`"
         )
     })
@@ -137,13 +140,13 @@ fn message_error(text: &str) -> Option<String> {
 }
 
 fn key_error(text: &str) -> Option<String> {
-    let fine = (1..=KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
-    (!fine).then(|| {
-        format!("a data key must be 1 to {KEY_BYTES} bytes long, without control characters")
+    let is_valid = (1..=MAX_KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
+    (!is_valid).then(|| {
+        format!("a data key must be 1 to {MAX_KEY_BYTES} bytes long, without control characters")
     })
 }
 
-fn word(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> {
+fn flag_ident(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> {
     option.flag(errors).then(|| option.name.clone())
 }
 
@@ -165,13 +168,17 @@ fn http(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
             None
         }
         _ => {
-            option.lacks("an HTTP status code; write `code = 404`", errors);
+            option.report_expected("an HTTP status code; write `code = 404`", errors);
             None
         }
     }
 }
 
-fn unknown(option: &AttrOption, place: &str, known: &str, errors: &mut CompileErrors) {
-    let elsewhere = [(OF_CASE, "on a variant"), (OF_TYPE, "on the type"), (OF_FIELD, "on a field")];
-    option.unknown(&format!("`#[status]` on {place}"), known, &elsewhere, errors);
+fn unknown(option: &AttrOption, target: &str, known: &str, errors: &mut CompileErrors) {
+    let elsewhere = [
+        (CASE_OPTIONS, "on a variant"),
+        (TYPE_OPTIONS, "on the type"),
+        (FIELD_OPTIONS, "on a field"),
+    ];
+    option.unknown(&format!("`#[status]` on {target}"), known, &elsewhere, errors);
 }

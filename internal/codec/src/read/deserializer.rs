@@ -31,7 +31,7 @@ macro_rules! leaves {
                 Ok(value)
             }
             let $reader = self;
-            if $reader.is_plain && let Some(value) = $fast {
+            if $reader.is_fast_path && let Some(value) = $fast {
                 return visitor.$visit(value);
             }
             cold_path();
@@ -49,7 +49,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         }
         // serde buffers the input of `flatten`, `tag` and `untagged`, and decodes it out of sight.
         if type_name::<V>().starts_with("serde::") {
-            dropped_fields::suspect();
+            dropped_fields::mark_suspect();
         }
         match cbor::take_inline(&mut self.bytes)? {
             CborToken::Unsigned(number) => visitor.visit_u64(number),
@@ -147,7 +147,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let is_some = if self.is_plain
+        let is_some = if self.is_fast_path
             && let Some(is_some) = self.try_flag()
         {
             is_some
@@ -210,7 +210,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     #[inline]
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
-        if self.is_plain {
+        if self.is_fast_path {
             if is_byte_array::<V>() {
                 return visit_each_byte(self.chunks::<1>(length)?.as_flattened(), visitor);
             }
@@ -249,7 +249,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        if !self.is_plain {
+        if !self.is_fast_path {
             cold_path();
             if !self.is_postcard() {
                 return self.named_fields(fields.len(), visitor);
@@ -305,7 +305,7 @@ impl<'de> ValueReader<'de> {
     fn not_self_describing(&mut self) -> ReadError {
         let reason = "type requires a self-describing format";
         if let Some(probe) = &mut self.probe {
-            probe.give_up(reason);
+            probe.fail(reason);
         }
         ReadError::new(reason)
     }

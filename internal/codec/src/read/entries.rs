@@ -13,46 +13,51 @@ use crate::cbor::{self, CborToken};
 pub(super) struct EntryReader<'r, 'de> {
     reader: &'r mut ValueReader<'de>,
     /// The number of remaining entries, or zero if the length is indefinite.
-    left: usize,
+    remaining: usize,
     /// Whether the entries continue until an end marker.
-    is_open: bool,
+    is_indefinite: bool,
     /// The input from the start of the last key.
-    from_key: &'de [u8],
+    last_key_input: &'de [u8],
 }
 
 impl<'r, 'de> EntryReader<'r, 'de> {
     #[inline]
     pub(super) fn new(reader: &'r mut ValueReader<'de>, length: Option<usize>) -> Self {
-        Self { reader, left: length.unwrap_or(0), is_open: length.is_none(), from_key: &[] }
+        Self {
+            reader,
+            remaining: length.unwrap_or(0),
+            is_indefinite: length.is_none(),
+            last_key_input: &[],
+        }
     }
 
     /// Whether another entry follows.
     #[inline]
     fn has_next(&mut self) -> bool {
-        if self.left > 0 {
-            self.left -= 1;
+        if self.remaining > 0 {
+            self.remaining -= 1;
             return true;
         }
-        if self.is_open
+        if self.is_indefinite
             && let [cbor::BREAK, rest @ ..] = self.reader.bytes
         {
             self.reader.bytes = rest;
-            self.is_open = false;
+            self.is_indefinite = false;
         }
-        self.is_open
+        self.is_indefinite
     }
 
     /// The number of remaining entries, if the input is long enough for them.
     #[inline]
     fn plausible_length(&self) -> Option<usize> {
-        (!self.is_open && self.left <= self.reader.bytes.len()).then_some(self.left)
+        (!self.is_indefinite && self.remaining <= self.reader.bytes.len()).then_some(self.remaining)
     }
 
     /// Adds the last key to the path of an error in its value.
     #[cold]
-    fn within_key(&mut self, error: ReadError) -> ReadError {
-        match (self.reader.format, cbor::take(&mut self.from_key)) {
-            (Format::Cbor, Ok(CborToken::Text(field))) => error.within(field),
+    fn add_key_to_path(&mut self, error: ReadError) -> ReadError {
+        match (self.reader.format, cbor::take(&mut self.last_key_input)) {
+            (Format::Cbor, Ok(CborToken::Text(field))) => error.in_field(field),
             _ => error,
         }
     }
@@ -90,13 +95,13 @@ impl<'de> de::MapAccess<'de> for EntryReader<'_, 'de> {
         if !self.has_next() {
             return Ok(None);
         }
-        self.from_key = self.reader.bytes;
+        self.last_key_input = self.reader.bytes;
         seed.deserialize(&mut *self.reader).map(Some)
     }
 
     #[inline(never)]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
-        seed.deserialize(&mut *self.reader).map_err(|error| self.within_key(error))
+        seed.deserialize(&mut *self.reader).map_err(|error| self.add_key_to_path(error))
     }
 
     #[inline]
@@ -145,9 +150,9 @@ impl VariantReader<'_, '_> {
 
     /// Reports the variant's kind (unit, newtype, tuple or struct) to the type probe.
     #[inline]
-    fn set_form(&mut self, form: &'static str, names: &'static [&'static str]) {
+    fn set_variant_kind(&mut self, kind: &'static str, names: &'static [&'static str]) {
         if let Some(probe) = &mut self.reader.probe {
-            probe.set_form(form, names);
+            probe.set_variant_kind(kind, names);
         }
     }
 }
@@ -157,7 +162,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
 
     #[inline]
     fn unit_variant(mut self) -> Result<()> {
-        self.set_form("unit", &[]);
+        self.set_variant_kind("unit", &[]);
         if self.has_content && !self.reader.is_postcard() {
             de::Deserialize::deserialize(self.reader)
         } else {
@@ -167,7 +172,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(mut self, seed: S) -> Result<S::Value> {
         self.check_content("a variant with content")?;
-        self.set_form("newtype", &[]);
+        self.set_variant_kind("newtype", &[]);
         let value = seed.deserialize(self.reader.descend()?)?;
         self.reader.ascend();
         Ok(value)
@@ -175,7 +180,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
 
     fn tuple_variant<V: Visitor<'de>>(mut self, length: usize, visitor: V) -> Result<V::Value> {
         self.check_content("a variant with content")?;
-        self.set_form("tuple", &[]);
+        self.set_variant_kind("tuple", &[]);
         match self.reader.format {
             Format::Postcard => self.reader.entries(length, visitor),
             Format::Cbor => self.reader.cbor_list(visitor),
@@ -188,7 +193,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
         visitor: V,
     ) -> Result<V::Value> {
         self.check_content("a variant with fields")?;
-        self.set_form("struct", fields);
+        self.set_variant_kind("struct", fields);
         match self.reader.format {
             Format::Postcard => self.reader.entries(fields.len(), visitor),
             Format::Cbor => self.reader.named_fields(fields.len(), visitor),

@@ -5,9 +5,9 @@ use std::fmt;
 use serde::de::{self, Expected, Unexpected};
 
 /// The maximum lengths of a reason, of a field name, and of the path to a field, in bytes.
-const MAX_REASON: usize = 512;
-const MAX_FIELD: usize = 64;
-const MAX_PATH: usize = 256;
+const MAX_REASON_BYTES: usize = 512;
+const MAX_FIELD_BYTES: usize = 64;
+const MAX_PATH_BYTES: usize = 256;
 
 /// A decoding error, with the path to the field.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -21,7 +21,7 @@ struct Details {
     path: String,
     /// Whether this is a type mismatch: every value with these fields would be rejected, not just
     /// this one.
-    is_other_type: bool,
+    is_type_mismatch: bool,
 }
 
 impl ReadError {
@@ -30,24 +30,24 @@ impl ReadError {
     pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         // The reason may quote a string of any length.
-        reason.truncate(reason.floor_char_boundary(MAX_REASON));
-        Self(Box::new(Details { reason, path: String::new(), is_other_type: false }))
+        reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
+        Self(Box::new(Details { reason, path: String::new(), is_type_mismatch: false }))
     }
 
     fn type_mismatch(reason: impl Into<String>) -> Self {
         let mut error = Self::new(reason);
-        error.0.is_other_type = true;
+        error.0.is_type_mismatch = true;
         error
     }
 
     /// Whether this is a type mismatch, as opposed to an invalid value of the expected type.
-    pub(crate) fn is_other_type(&self) -> bool {
-        self.0.is_other_type
+    pub(crate) fn is_type_mismatch(&self) -> bool {
+        self.0.is_type_mismatch
     }
 
     /// Unexpected end of input.
     #[cold]
-    pub(crate) fn end() -> Self {
+    pub(crate) fn unexpected_end() -> Self {
         Self::new("unexpected end of input")
     }
 
@@ -57,9 +57,9 @@ impl ReadError {
     }
 
     /// Adds the enclosing field to the path.
-    pub(super) fn within(mut self, field: &str) -> Self {
-        if self.0.path.len() < MAX_PATH {
-            let field = &field[..field.floor_char_boundary(MAX_FIELD)];
+    pub(super) fn in_field(mut self, field: &str) -> Self {
+        if self.0.path.len() < MAX_PATH_BYTES {
+            let field = &field[..field.floor_char_boundary(MAX_FIELD_BYTES)];
             let dot = if self.0.path.is_empty() { "" } else { "." };
             self.0.path = format!("{field}{dot}{}", self.0.path);
         }

@@ -51,9 +51,9 @@ pub(super) fn read_next<T: DeserializeOwned>(reader: &mut ValueReader<'_>) -> Re
 pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u8], &[u8])>> {
     if format == Format::Postcard {
         if let Some((length @ 0..=0x7f, rest)) = bytes.split_first()
-            && let Some(short) = rest.split_at_checked(usize::from(*length))
+            && let Some(split) = rest.split_at_checked(usize::from(*length))
         {
-            return Ok(Some(short));
+            return Ok(Some(split));
         }
         let mut reader = ValueReader::new(bytes, format);
         return Ok(Some((reader.slice()?, reader.bytes)));
@@ -77,10 +77,10 @@ pub(crate) struct ValueReader<'de> {
     bytes: &'de [u8],
     format: Format,
     /// Whether the format is postcard and there is no probe: the only test on the fast paths.
-    is_plain: bool,
+    is_fast_path: bool,
     depth: usize,
     /// The remaining budget of elements that the lists of this message may declare.
-    elements: usize,
+    element_budget: usize,
     /// The number of entries that the innermost struct has ignored.
     ignored: usize,
     probe: Option<Box<TypeProbe>>,
@@ -90,7 +90,7 @@ impl ValueReader<'static> {
     /// Creates a reader that decodes a probe's samples.
     pub(super) fn probing(probe: Box<TypeProbe>) -> Self {
         let reader = Self::new(&[], Format::Postcard);
-        Self { is_plain: false, elements: usize::MAX, probe: Some(probe), ..reader }
+        Self { is_fast_path: false, element_budget: usize::MAX, probe: Some(probe), ..reader }
     }
 
     /// Returns the probe with the types that it has recorded.
@@ -102,9 +102,9 @@ impl ValueReader<'static> {
 impl<'de> ValueReader<'de> {
     #[inline]
     fn new(bytes: &'de [u8], format: Format) -> Self {
-        let is_plain = format == Format::Postcard;
-        let elements = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
-        Self { bytes, format, is_plain, depth: 0, elements, ignored: 0, probe: None }
+        let is_fast_path = format == Format::Postcard;
+        let element_budget = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
+        Self { bytes, format, is_fast_path, depth: 0, element_budget, ignored: 0, probe: None }
     }
 
     /// Starts a scalar.
@@ -172,9 +172,9 @@ impl<'de> ValueReader<'de> {
     #[inline]
     fn length(&mut self) -> Result<usize> {
         let length = self.varint(u64::BITS)? as usize;
-        match self.elements.checked_sub(length) {
-            Some(left) => {
-                self.elements = left;
+        match self.element_budget.checked_sub(length) {
+            Some(remaining) => {
+                self.element_budget = remaining;
                 Ok(length)
             }
             None => Err(ReadError::new("invalid list length: exceeds the input size")),
@@ -220,7 +220,7 @@ impl<'de> ValueReader<'de> {
         let value = self.map(length, visitor)?;
         let ignored = std::mem::replace(&mut self.ignored, outer);
         if ignored > 0 && length.is_none_or(|length| length < names + ignored) {
-            dropped_fields::suspect();
+            dropped_fields::mark_suspect();
         }
         Ok(value)
     }

@@ -18,7 +18,7 @@ impl<'de> ValueReader<'de> {
     #[inline]
     pub(super) fn packed<V: Visitor<'de>>(&mut self, length: usize) -> Result<Option<V::Value>> {
         let mut value: Option<V::Value> = None;
-        if is_from_serde::<V>() && self.is_plain {
+        if is_from_serde::<V>() && self.is_fast_path {
             if let Ok(value) = cast!(&mut value, &mut Option<Vec<u8>>) {
                 *value = Some(self.chunks::<1>(length)?.as_flattened().to_vec());
             } else if let Ok(value) = cast!(&mut value, &mut Option<Vec<f32>>) {
@@ -60,9 +60,9 @@ pub(super) fn is_byte_array<'de, V: Visitor<'de>>() -> bool {
 /// Passes `bytes` to the visitor as a list.
 #[inline]
 pub(super) fn visit_each_byte<'de, V: Visitor<'de>>(bytes: &[u8], visitor: V) -> Result<V::Value> {
-    let mut each = SeqDeserializer::new(bytes.iter().copied());
-    let value = visitor.visit_seq(&mut each)?;
-    each.end()?;
+    let mut elements = SeqDeserializer::new(bytes.iter().copied());
+    let value = visitor.visit_seq(&mut elements)?;
+    elements.end()?;
     Ok(value)
 }
 
@@ -84,7 +84,9 @@ mod tests {
             if is_byte_array::<V>() {
                 return visit_each_byte(&[0], visitor);
             }
-            ValueReader::new(&[0; 8], Format::Postcard).packed::<V>(1)?.ok_or_else(ReadError::end)
+            ValueReader::new(&[0; 8], Format::Postcard)
+                .packed::<V>(1)?
+                .ok_or_else(ReadError::unexpected_end)
         }
 
         serde::forward_to_deserialize_any! {

@@ -81,7 +81,7 @@ impl<'de> ValueReader<'de> {
     /// Starts an `Option`, and returns whether it is `Some`.
     pub(super) fn option_tag(&mut self) -> Result<bool> {
         match (self.format, self.bytes.first()) {
-            (_, None) => Err(ReadError::end()),
+            (_, None) => Err(ReadError::unexpected_end()),
             (Format::Cbor, Some(&(cbor::NULL | cbor::SOME))) => Ok(self.byte()? == cbor::SOME),
             (Format::Cbor, Some(_)) => Ok(true),
             (Format::Postcard, _) => self
@@ -144,7 +144,7 @@ impl<'de> ValueReader<'de> {
     pub(super) fn character(&mut self) -> Result<char> {
         let mut chars = self.text()?.chars();
         match (chars.next(), chars.next()) {
-            (Some(one), None) => Ok(one),
+            (Some(character), None) => Ok(character),
             _ => Err(ReadError::new("invalid `char`: expected exactly one character")),
         }
     }
@@ -205,9 +205,9 @@ fn exact_f32(item: CborToken<'_>) -> Result<f32> {
         return Ok(number);
     }
     let number = exact_f64(item)?;
-    let short = number as f32;
-    if f64::from(short) == number || number.is_nan() {
-        Ok(short)
+    let narrowed = number as f32;
+    if f64::from(narrowed) == number || number.is_nan() {
+        Ok(narrowed)
     } else {
         Err(ReadError::new("cannot convert number to `f32` without loss of precision"))
     }

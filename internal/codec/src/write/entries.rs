@@ -11,9 +11,9 @@ use crate::{Format, MAX_DEPTH, cbor};
 pub(crate) struct EntryWriter<'w, 'o> {
     writer: &'w mut ValueWriter<'o>,
     /// The number of entries that may still be written.
-    left: usize,
+    remaining: usize,
     /// Whether the length is indefinite, so that an end marker follows the entries.
-    is_open: bool,
+    is_indefinite: bool,
     /// The depth to restore, which has less latency than decrementing it.
     outer_depth: usize,
 }
@@ -23,51 +23,59 @@ impl<'w, 'o> ValueWriter<'o> {
     #[inline]
     pub(super) fn entries(
         &'w mut self,
-        kind: u8,
+        major_type: u8,
         length: Option<usize>,
     ) -> Result<EntryWriter<'w, 'o>> {
         let Some(length) = length else {
-            self.indefinite_head(kind)?;
+            self.indefinite_head(major_type)?;
             return self.enter(if self.depth < MAX_DEPTH { usize::MAX } else { 0 }, true);
         };
-        self.length(kind, length);
+        self.length(major_type, length);
         self.enter(length, false)
     }
 
     /// Starts a tuple or a struct. Postcard does not write the number of fields.
     #[inline]
-    pub(super) fn fields(&'w mut self, kind: u8, fields: usize) -> Result<EntryWriter<'w, 'o>> {
-        let mut is_open = false;
+    pub(super) fn fields(
+        &'w mut self,
+        major_type: u8,
+        fields: usize,
+    ) -> Result<EntryWriter<'w, 'o>> {
+        let mut is_indefinite = false;
         if self.format == Format::Cbor {
             cold_path();
             // serde does not count omitted fields.
-            is_open = kind == cbor::MAP && self.marks_omitted;
-            if is_open {
+            is_indefinite = major_type == cbor::MAP && self.marks_omitted;
+            if is_indefinite {
                 self.marker(cbor::MAP_INDEFINITE);
             } else {
-                self.head(kind, fields as u64);
+                self.head(major_type, fields as u64);
             }
         }
-        self.enter(fields, is_open)
+        self.enter(fields, is_indefinite)
     }
 
     /// Descends once for all entries. A value without entries may be at the maximum depth.
     #[inline]
-    fn enter(&'w mut self, left: usize, is_open: bool) -> Result<EntryWriter<'w, 'o>> {
-        if self.depth >= MAX_DEPTH && left > 0 {
+    fn enter(&'w mut self, remaining: usize, is_indefinite: bool) -> Result<EntryWriter<'w, 'o>> {
+        if self.depth >= MAX_DEPTH && remaining > 0 {
             return Err(WriteError::too_deep());
         }
         let outer_depth = self.depth;
         self.depth += 1;
-        Ok(EntryWriter { writer: self, left, is_open, outer_depth })
+        Ok(EntryWriter { writer: self, remaining, is_indefinite, outer_depth })
     }
 
-    fn indefinite_head(&mut self, kind: u8) -> Result {
+    fn indefinite_head(&mut self, major_type: u8) -> Result {
         if self.format == Format::Postcard {
             let reason = "the length of a list or map is unknown";
             return Err(WriteError::NeedsNames(reason.to_owned()).into());
         }
-        self.marker(if kind == cbor::MAP { cbor::MAP_INDEFINITE } else { cbor::ARRAY_INDEFINITE });
+        self.marker(if major_type == cbor::MAP {
+            cbor::MAP_INDEFINITE
+        } else {
+            cbor::ARRAY_INDEFINITE
+        });
         Ok(())
     }
 
@@ -103,26 +111,30 @@ impl EntryWriter<'_, '_> {
     /// Counts an entry.
     #[inline]
     fn begin(&mut self) -> Result {
-        if self.left == 0 {
-            return Err(if self.is_open { WriteError::too_deep() } else { wrong_entry_count() });
+        if self.remaining == 0 {
+            return Err(if self.is_indefinite {
+                WriteError::too_deep()
+            } else {
+                wrong_entry_count()
+            });
         }
-        self.left -= 1;
+        self.remaining -= 1;
         Ok(())
     }
 
     /// Returns the buffer, to which the caller must append all entries.
     #[inline]
     pub(super) fn bulk(&mut self) -> &mut Vec<u8> {
-        self.left = 0;
+        self.remaining = 0;
         self.writer.out.flush()
     }
 
     #[inline(always)]
     fn finish(self) -> Result {
         self.writer.depth = self.outer_depth;
-        if self.is_open {
+        if self.is_indefinite {
             self.writer.marker(cbor::BREAK);
-        } else if self.left > 0 {
+        } else if self.remaining > 0 {
             return Err(wrong_entry_count());
         }
         Ok(())

@@ -76,17 +76,17 @@ impl<'o> ValueWriter<'o> {
 
     /// Writes a number or a length, which has this major type in CBOR.
     #[inline(never)]
-    fn head(&mut self, kind: u8, number: u64) {
+    fn head(&mut self, major_type: u8, number: u64) {
         match self.format {
             Format::Postcard => self.out.varint(number),
-            Format::Cbor => put_head(kind, number, self.out.flush()),
+            Format::Cbor => put_head(major_type, number, self.out.flush()),
         }
     }
 
     #[inline]
-    fn length(&mut self, kind: u8, length: usize) {
+    fn length(&mut self, major_type: u8, length: usize) {
         if !self.out.try_short(length) {
-            self.head(kind, length as u64);
+            self.head(major_type, length as u64);
         }
     }
 
@@ -133,9 +133,9 @@ impl<'o> ValueWriter<'o> {
     }
 
     /// Writes a number in CBOR: with this major type if it fits into 64 bits, else with the tag.
-    fn big(&mut self, kind: u8, tag: u8, number: u128) {
+    fn bignum(&mut self, major_type: u8, tag: u8, number: u128) {
         match u64::try_from(number) {
-            Ok(short) => put_head(kind, short, self.out.flush()),
+            Ok(short) => put_head(major_type, short, self.out.flush()),
             Err(_) => {
                 self.out.flush().push(tag);
                 put_head(cbor::BYTES, 16, self.out.flush());
@@ -151,11 +151,11 @@ impl<'o> ValueWriter<'o> {
     }
 
     #[inline(never)]
-    fn general_string(&mut self, kind: u8, bytes: &[u8]) {
+    fn general_string(&mut self, major_type: u8, bytes: &[u8]) {
         let out = self.out.flush();
         match self.format {
             Format::Postcard => varint::put(bytes.len() as u64, out),
-            Format::Cbor => put_head(kind, bytes.len() as u64, out),
+            Format::Cbor => put_head(major_type, bytes.len() as u64, out),
         }
         out.extend_from_slice(bytes);
     }

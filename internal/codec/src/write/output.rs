@@ -102,15 +102,15 @@ impl<'o> Output<'o> {
 #[inline]
 fn copy_short(from: &[u8], to: &mut [u8]) {
     #[inline]
-    fn ends<const N: usize>(from: &[u8], to: &mut [u8]) {
+    fn copy_head_and_tail<const N: usize>(from: &[u8], to: &mut [u8]) {
         let last = from.len() - N;
         to[..N].copy_from_slice(&from[..N]);
         to[last..].copy_from_slice(&from[last..]);
     }
     match from.len() {
-        4..8 => ends::<4>(from, to),
-        8..16 => ends::<8>(from, to),
-        16..=32 => ends::<16>(from, to),
+        4..8 => copy_head_and_tail::<4>(from, to),
+        8..16 => copy_head_and_tail::<8>(from, to),
+        16..=32 => copy_head_and_tail::<16>(from, to),
         _ => to.copy_from_slice(from),
     }
 }

@@ -10,7 +10,7 @@ use std::fmt;
 use serde::ser::{Impossible, Serialize, Serializer};
 
 /// Spare capacity for the fields after a list, so that they do not reallocate a large buffer.
-const SPARE: usize = 256;
+const SPARE_CAPACITY: usize = 256;
 
 /// Returns the size of an element in postcard, if `I` iterates over a slice of fixed-size numbers.
 #[inline]
@@ -44,7 +44,7 @@ fn fill(numbers: impl Iterator<Item: Serialize>, width: usize, out: &mut [u8]) {
 fn append_zeros(length: usize, out: &mut Vec<u8>) -> &mut [u8] {
     let start = out.len();
     if out.capacity() - start < length {
-        out.reserve(length + SPARE.min(length));
+        out.reserve(length + SPARE_CAPACITY.min(length));
     }
     out.resize(start + length, 0);
     &mut out[start..]

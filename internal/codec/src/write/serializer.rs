@@ -51,7 +51,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     fn serialize_u128(self, number: u128) -> Result {
         match self.format {
             Format::Postcard => varint::put(number, self.out.flush()),
-            Format::Cbor => self.big(cbor::UNSIGNED, cbor::BIG, number),
+            Format::Cbor => self.bignum(cbor::UNSIGNED, cbor::BIGNUM, number),
         }
         Ok(())
     }
@@ -62,9 +62,9 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
                 varint::put(((number << 1) ^ (number >> 127)) as u128, self.out.flush())
             }
             Format::Cbor if number < 0 => {
-                self.big(cbor::NEGATIVE, cbor::BIG_NEGATIVE, !number as u128);
+                self.bignum(cbor::NEGATIVE, cbor::NEGATIVE_BIGNUM, !number as u128);
             }
-            Format::Cbor => self.big(cbor::UNSIGNED, cbor::BIG, number as u128),
+            Format::Cbor => self.bignum(cbor::UNSIGNED, cbor::BIGNUM, number as u128),
         }
         Ok(())
     }

@@ -3,9 +3,9 @@
 use serde_json::{Map, Value, json};
 
 /// The maximum length of a definition's name.
-const MAX_NAME: usize = 64;
+const MAX_NAME_CHARS: usize = 64;
 /// The identity prefix of an enum with `tag` and `content`.
-pub(super) const ADJACENT: &str = "adjacently tagged enum ";
+pub(super) const ADJACENTLY_TAGGED: &str = "adjacently tagged enum ";
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Kind {
@@ -56,7 +56,7 @@ impl ExpectedType {
 
     /// Describes a type that called the deserializer, from the Rust type names of its visitor and
     /// value, and its serde name.
-    pub(super) fn asked(kind: Kind, (visitor, value): (&str, &str), name: &str) -> Self {
+    pub(super) fn from_request(kind: Kind, (visitor, value): (&str, &str), name: &str) -> Self {
         let path = value.split('<').next().unwrap_or(value);
         let is_renamed = path.rsplit("::").next() != Some(name);
         let identity = format!("{visitor} {name} {kind:?}");
@@ -66,8 +66,8 @@ impl ExpectedType {
 
     /// Describes a type that rejected the probe, by parsing the `expecting` message of serde's
     /// visitors.
-    pub(super) fn expected(text: &str) -> Self {
-        let starts = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start));
+    pub(super) fn from_expecting(text: &str) -> Self {
+        let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| text.starts_with(prefix));
         let last = text.rsplit(' ').next().unwrap_or(text);
         let kind = match text {
             "unit" => Kind::Null,
@@ -78,13 +78,13 @@ impl ExpectedType {
             "string or map" => Kind::Enum(None),
             "variant identifier" => Kind::Identifier,
             "an empty array" => Kind::Tuple(Some(0)),
-            _ if starts(&["unit struct ", "unit variant "]) => Kind::Null,
-            _ if starts(&["a tuple of size ", "an array of length "]) => {
+            _ if has_prefix(&["unit struct ", "unit variant "]) => Kind::Null,
+            _ if has_prefix(&["a tuple of size ", "an array of length "]) => {
                 Kind::Tuple(last.parse().ok())
             }
-            _ if starts(&["tuple struct ", "tuple variant"]) => Kind::Tuple(None),
-            _ if starts(&["struct ", "internally tagged enum ", ADJACENT]) => {
-                let name = if starts(&["struct variant"]) { "" } else { last };
+            _ if has_prefix(&["tuple struct ", "tuple variant"]) => Kind::Tuple(None),
+            _ if has_prefix(&["struct ", "internally tagged enum ", ADJACENTLY_TAGGED]) => {
+                let name = if has_prefix(&["struct variant"]) { "" } else { last };
                 let name = pascal_case(name);
                 let identity = text.to_owned();
                 return Self { kind: Kind::Object(None), name, identity, is_unique: false };
@@ -118,13 +118,13 @@ fn without_paths(ty: &str) -> String {
 pub fn pascal_case(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     let letters = words.flat_map(|word| {
-        word.char_indices().map(|(at, c)| if at == 0 { c.to_ascii_uppercase() } else { c })
+        word.char_indices().map(|(index, c)| if index == 0 { c.to_ascii_uppercase() } else { c })
     });
-    letters.take(MAX_NAME).collect()
+    letters.take(MAX_NAME_CHARS).collect()
 }
 
 /// The schema of a scalar kind.
-pub(super) fn schema_of(kind: Kind) -> Option<Value> {
+pub(super) fn scalar_schema(kind: Kind) -> Option<Value> {
     Some(match kind {
         Kind::Null => json!({ "type": "null" }),
         Kind::Bool => json!({ "type": "boolean" }),
@@ -140,8 +140,7 @@ pub(super) fn schema_of(kind: Kind) -> Option<Value> {
 }
 
 fn integer(bits: u32, is_signed: bool) -> Value {
-    let (least, most): (Option<Value>, Option<Value>) = match (64_u32.checked_sub(bits), is_signed)
-    {
+    let (min, max): (Option<Value>, Option<Value>) = match (64_u32.checked_sub(bits), is_signed) {
         (Some(shift), true) => (Some((i64::MIN >> shift).into()), Some((i64::MAX >> shift).into())),
         (Some(shift), false) => (Some(0.into()), Some((u64::MAX >> shift).into())),
         // A `Value` cannot hold 128-bit bounds.
@@ -151,8 +150,8 @@ fn integer(bits: u32, is_signed: bool) -> Value {
     let keywords = [
         ("type", Some("integer".into())),
         ("format", Some(format.into())),
-        ("minimum", least),
-        ("maximum", most),
+        ("minimum", min),
+        ("maximum", max),
     ];
     let mut schema = Map::new();
     schema

@@ -1,4 +1,4 @@
-//! Probes whether a type accepts a sample value at one nested position (a `Place`).
+//! Probes whether a type accepts a sample value at one nested position.
 //!
 //! The enclosing value contains only the path to that position, so it is usually rejected as a
 //! whole. The deserializer observes how the type handles the sample, unless serde buffers it first
@@ -8,10 +8,10 @@
 
 use std::rc::Rc;
 
+use crate::expected_type::pascal_case;
 use crate::notes::{self, Note, Observations, Refusal};
 use crate::reader::SampleReader;
 use crate::sample::{END, Sample};
-use crate::wanted::pascal_case;
 
 /// Deserializes a value of the type. If given a buffer, also serializes the value into it as JSON.
 pub(super) type ReadValue<'r> =
@@ -39,17 +39,17 @@ enum AcceptanceProof {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Place {
+pub(super) struct Position {
     steps: Vec<Rc<Step>>,
     /// The depth of the innermost value whose deserialization is directly observable.
-    watched: usize,
-    /// The `untagged` enums between the value at depth `watched` and this place.
+    observed: usize,
+    /// The `untagged` enums between the value at depth `observed` and this position.
     pub(super) untagged: Vec<String>,
     /// A fallback name for an unnamed type, derived from the enclosing names.
     pub(super) name: String,
 }
 
-impl Place {
+impl Position {
     /// Returns the position of a nested part. `name` may be empty.
     pub(super) fn child(&self, step: Step, name: &str) -> Self {
         let mut child = self.clone();
@@ -71,10 +71,10 @@ impl Place {
     }
 
     /// The same position, marked as directly observable. `None` if serde is known to buffer it.
-    pub(super) fn watched(&self) -> Option<Self> {
-        let watched = self.steps.len();
-        (self.watched + 1 >= watched).then(|| Self {
-            watched,
+    pub(super) fn observed(&self) -> Option<Self> {
+        let observed = self.steps.len();
+        (self.observed + 1 >= observed).then(|| Self {
+            observed,
             untagged: Vec::new(),
             ..self.clone()
         })
@@ -82,56 +82,59 @@ impl Place {
 
     /// Builds the enclosing value with `sample` at this position, and the errors that prove
     /// acceptance.
-    fn surround(&self, mut sample: Sample) -> (Sample, Vec<AcceptanceProof>) {
-        let mut signs = Vec::new();
+    fn embed(&self, mut sample: Sample) -> (Sample, Vec<AcceptanceProof>) {
+        let mut proofs = Vec::new();
         for (depth, step) in self.steps.iter().enumerate().rev() {
-            if depth + 1 == self.watched {
-                sample = Sample::Watched(Rc::new(sample));
+            if depth + 1 == self.observed {
+                sample = Sample::Observed(Rc::new(sample));
             }
             // The first duplicate field aborts deserialization.
-            let needs_sign = depth >= self.watched && !signs.contains(&AcceptanceProof::Duplicate);
+            let needs_proof =
+                depth >= self.observed && !proofs.contains(&AcceptanceProof::Duplicate);
             sample = match &**step {
                 Step::Some => Sample::Some(Rc::new(sample)),
                 Step::Item => Sample::list([sample]),
-                Step::Element(before) => {
-                    signs.extend(needs_sign.then_some(AcceptanceProof::TooShort(before.len() + 1)));
-                    Sample::list(before.iter().cloned().chain([sample]))
+                Step::Element(preceding) => {
+                    proofs.extend(
+                        needs_proof.then_some(AcceptanceProof::TooShort(preceding.len() + 1)),
+                    );
+                    Sample::list(preceding.iter().cloned().chain([sample]))
                 }
                 Step::Key => {
-                    signs.extend(needs_sign.then_some(AcceptanceProof::End));
+                    proofs.extend(needs_proof.then_some(AcceptanceProof::End));
                     Sample::map([(sample, Sample::Char(END))])
                 }
-                Step::Field(before, key) if needs_sign => {
-                    signs.push(AcceptanceProof::Duplicate);
-                    let twice = [(key.clone(), sample), (key.clone(), Sample::Null)];
-                    Sample::map(before.iter().cloned().chain(twice))
+                Step::Field(preceding, key) if needs_proof => {
+                    proofs.push(AcceptanceProof::Duplicate);
+                    let duplicated = [(key.clone(), sample), (key.clone(), Sample::Null)];
+                    Sample::map(preceding.iter().cloned().chain(duplicated))
                 }
-                Step::Field(before, key) | Step::Value(before, key) => {
-                    Sample::map(before.iter().cloned().chain([(key.clone(), sample)]))
+                Step::Field(preceding, key) | Step::Value(preceding, key) => {
+                    Sample::map(preceding.iter().cloned().chain([(key.clone(), sample)]))
                 }
             };
         }
-        (if self.watched == 0 { Sample::Watched(Rc::new(sample)) } else { sample }, signs)
+        (if self.observed == 0 { Sample::Observed(Rc::new(sample)) } else { sample }, proofs)
     }
 
     pub(super) fn offer(
         &self,
         sample: Sample,
         read: &mut ReadValue<'_>,
-        mut written: Option<&mut Vec<u8>>,
+        mut serialized: Option<&mut Vec<u8>>,
     ) -> Observations {
-        let (whole, signs) = self.surround(sample);
-        let mut watch = notes::record(&mut || {
-            let _ = SampleReader::new(&whole).read(&whole, |from| read(from, written.take()));
+        let (root, proofs) = self.embed(sample);
+        let mut observations = notes::record(&mut || {
+            let _ = SampleReader::new(&root).read(&root, |reader| read(reader, serialized.take()));
         });
-        let is_sign = |note: &Note| match note {
-            Note::Duplicate(_) => signs.contains(&AcceptanceProof::Duplicate),
-            Note::TooShort(length) => signs.contains(&AcceptanceProof::TooShort(*length)),
-            Note::End => signs.contains(&AcceptanceProof::End),
+        let is_proof = |note: &Note| match note {
+            Note::Duplicate(_) => proofs.contains(&AcceptanceProof::Duplicate),
+            Note::TooShort(length) => proofs.contains(&AcceptanceProof::TooShort(*length)),
+            Note::End => proofs.contains(&AcceptanceProof::End),
             _ => false,
         };
-        watch.is_accepted &= !signs.contains(&AcceptanceProof::Duplicate);
-        watch.is_accepted |= watch.notes.iter().any(is_sign);
-        watch
+        observations.is_accepted &= !proofs.contains(&AcceptanceProof::Duplicate);
+        observations.is_accepted |= observations.notes.iter().any(is_proof);
+        observations
     }
 }
