@@ -14,15 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::key_text::Safe;
 use macula::rpc::Headers;
-use macula::text::Safe;
 use macula::{IncidentCause, IncidentKind};
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
+use super::actors::{ActorTable, Actors, MailboxWaiter, key_hash, not_hosted_here, take_slot};
 use super::claim::KeyClaim;
-use super::objects::{Actors, ObjectTable, Waiting, not_hosted_here, place, take_slot};
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
 use crate::contract::limits::TIMEOUT_MAX;
@@ -49,9 +49,9 @@ pub(super) struct ActivationRequest {
 
 impl ActivationRequest {
     pub(super) fn for_calls<'w, T: Send + 'static>(
-        waiters: impl Iterator<Item = &'w Waiting<T>>,
+        waiters: impl Iterator<Item = &'w MailboxWaiter<T>>,
     ) -> Self {
-        let mut calls = waiters.filter_map(Waiting::call).peekable();
+        let mut calls = waiters.filter_map(MailboxWaiter::call).peekable();
         let headers = calls.peek().map(|first| first.headers.clone()).unwrap_or_default();
         Self { headers, latest_deadline: calls.map(|call| call.deadline).max() }
     }
@@ -61,39 +61,40 @@ impl ActivationRequest {
 /// otherwise passes the actor, or the next attempt to activate it, on to them.
 struct Activation<T: Send + 'static> {
     turn: Turn<T>,
-    objects: Arc<Actors<T>>,
+    actors: Arc<Actors<T>>,
     rejection: Option<Refusal>,
 }
 
 impl<T: Send + 'static> Turn<T> {
     /// Starts to activate the actor of a turn that has none.
     pub(super) fn activate(self, request: ActivationRequest) {
-        let Some(objects) = self.objects.clone() else { return };
-        objects.spawn(Activation::new(self, &objects).run(request).map(drop).boxed());
+        let Some(actors) = self.actors.clone() else { return };
+        actors.spawn(Activation::new(self, &actors).run(request).map(drop).boxed());
     }
 }
 
 impl<T: Send + 'static> Actors<T> {
     /// Activates the actor of a moved key without a call, unless it exists.
     pub(super) fn reactivate(self: &Arc<Self>, key: &str) {
-        let Some(site) = self.site() else { return };
+        let Some(hosting) = self.hosting() else { return };
         // Each pending reactivation holds one reference.
-        if Arc::strong_count(&site.reactivations) > site.settings.max_objects {
+        if Arc::strong_count(&hosting.reactivations) > hosting.settings.max_objects {
             return;
         }
-        let objects = Arc::clone(self);
+        let actors = Arc::clone(self);
         let key = key.to_owned();
-        let permits = site.reactivations.clone();
+        let permits = hosting.reactivations.clone();
         let reactivate = async move {
             let mut backoff = REACTIVATION_BACKOFF;
             for retry in 0..=MAX_REACTIVATION_RETRIES {
                 sleep(if retry == 0 { Duration::ZERO } else { backoff.next_delay() }).await;
                 let _permit = permits.acquire().await;
-                let reserve =
-                    |table: &mut ObjectTable<T>| table.reserve(&key, place(&key, table.settings()));
-                let Some(id) = objects.with_table(reserve) else { return };
-                let turn = Turn::new(Arc::clone(&objects), id, None);
-                if !Activation::new(turn, &objects).run(ActivationRequest::default()).await {
+                let reserve = |table: &mut ActorTable<T>| {
+                    table.reserve(&key, placement_hash(&key, table.settings()))
+                };
+                let Some(id) = actors.with_table(reserve) else { return };
+                let turn = Turn::new(Arc::clone(&actors), id, None);
+                if !Activation::new(turn, &actors).run(ActivationRequest::default()).await {
                     return;
                 }
             }
@@ -103,30 +104,30 @@ impl<T: Send + 'static> Actors<T> {
 }
 
 impl<T: Send + 'static> Activation<T> {
-    fn new(turn: Turn<T>, objects: &Arc<Actors<T>>) -> Self {
-        Self { turn, objects: Arc::clone(objects), rejection: Some(not_hosted_here()) }
+    fn new(turn: Turn<T>, actors: &Arc<Actors<T>>) -> Self {
+        Self { turn, actors: Arc::clone(actors), rejection: Some(not_hosted_here()) }
     }
 
     /// Returns whether the activation has failed for a reason that may be transient.
     async fn run(mut self, request: ActivationRequest) -> bool {
-        let objects = Arc::clone(&self.objects);
+        let actors = Arc::clone(&self.actors);
         let id = self.turn.id;
-        let Some(key) = objects.with_table(|table| table.begin_claim(id)) else { return false };
+        let Some(key) = actors.with_table(|table| table.begin_claim(id)) else { return false };
         let now = Instant::now();
-        let timeout = objects.table.lock().settings().activation_timeout;
+        let timeout = actors.table.lock().settings().activation_timeout;
         let deadline = match timeout {
             Some(timeout) => now + timeout.min(TIMEOUT_MAX),
             None => request.latest_deadline.unwrap_or(now).max(now + MIN_DEFAULT_TIMEOUT),
         };
-        let load = load(&objects, (id, &key), deadline, request.headers).boxed();
+        let load = load(&actors, (id, &key), deadline, request.headers).boxed();
         self.rejection = match timeout_at(deadline, load).await {
             Ok(Ok(actor)) => {
-                self.turn.object = Some(Box::new(actor));
+                self.turn.actor = Some(Box::new(actor));
                 None
             }
             // Calls that arrived later still have time for another attempt.
             Ok(Err(Refusal::Expired)) | Err(_) => {
-                objects.report_failure(
+                actors.report_failure(
                     &key,
                     IncidentCause::Timeout,
                     &activation_failed("timed out"),
@@ -138,35 +139,35 @@ impl<T: Send + 'static> Activation<T> {
         match &self.rejection {
             Some(Refusal::Overloaded { .. }) => true,
             Some(refusal) => refusal.activation_failure().is_some(),
-            None => self.turn.object.is_none(),
+            None => self.turn.actor.is_none(),
         }
     }
 }
 
 async fn load<T: Send + 'static>(
-    objects: &Arc<Actors<T>>,
-    (id, text): (u32, &Arc<str>),
+    actors: &Arc<Actors<T>>,
+    (id, key_text): (u32, &Arc<str>),
     deadline: Instant,
     headers: Headers,
 ) -> Result<ActiveActor<T>, Refusal> {
-    let lock = KeyClaim { objects, id, key: text }.win().await?;
-    let _slot = take_slot(&objects.loaders, &headers, deadline).await?;
+    let lock = KeyClaim { actors, id, key: key_text }.acquire().await?;
+    let _slot = take_slot(&actors.loaders, &headers, deadline).await?;
     let token = lock.as_ref().map(|lock| lock.token());
-    let key = ActorKey(Key::of_actor(Arc::clone(text), token, objects));
-    let scope = objects.scope(text, deadline, headers);
-    let own = key.0.clone();
-    let make = async { (objects.make)(own).await };
-    match supervise(scope, (deadline, lock.clone()), make).await {
+    let key = ActorKey(Key::for_actor(Arc::clone(key_text), token, actors));
+    let scope = actors.scope(key_text, deadline, headers);
+    let loader_key = key.0.clone();
+    let loader = async { (actors.loader)(loader_key).await };
+    match supervise(scope, (deadline, lock.clone()), loader).await {
         Ok(Ok(value)) => Ok(ActiveActor { value, is_single_use: key.0.is_discarded(), key, lock }),
         Ok(Err(refusal)) => {
-            objects.report_failure(text, IncidentCause::LoaderFailed, &refusal);
+            actors.report_failure(key_text, IncidentCause::LoaderFailed, &refusal);
             Err(refusal)
         }
         Err(Interruption::TimedOut) => Err(Refusal::Expired),
         Err(Interruption::LostLock) => Err(not_hosted_here()),
         Err(panicked) => {
             let refusal = activation_failed(format_args!("the loader {panicked}"));
-            objects.report_failure(text, IncidentCause::LoaderPanicked, &refusal);
+            actors.report_failure(key_text, IncidentCause::LoaderPanicked, &refusal);
             Err(refusal)
         }
     }
@@ -180,14 +181,14 @@ pub(super) fn activation_failed(cause: impl std::fmt::Display) -> Refusal {
 impl<T: Send + 'static> Drop for Activation<T> {
     fn drop(&mut self) {
         let Some(refusal) = &self.rejection else { return };
-        let denies = self.objects.table.lock().settings().denies_on_loader_failure;
+        let denies = self.actors.table.lock().settings().denies_on_loader_failure;
         let refusal = match refusal.activation_failure() {
             Some(reason) if denies => Refusal::Failed(reason.to_owned()),
             _ => refusal.clone(),
         };
         let id = self.turn.id;
         let waiters =
-            self.objects.with_table(|table| Some(table.entry(id)?.mailbox.take()?.take_all()));
+            self.actors.with_table(|table| Some(table.entry(id)?.mailbox.take()?.take_all()));
         for waiter in waiters.into_iter().flatten() {
             let _ = waiter.sender.send(Err(refusal.clone()));
         }
@@ -195,14 +196,19 @@ impl<T: Send + 'static> Drop for Activation<T> {
 }
 
 impl<T: Send + 'static> Actors<T> {
-    /// Logs and records a failure of the loader. A `Status` is none.
+    /// Logs and records a failure of the loader. A `Status` does not count as one.
     fn report_failure(&self, key: &str, cause: IncidentCause, refusal: &Refusal) {
-        let (Some(site), Some(reason)) = (self.site(), refusal.activation_failure()) else {
+        let (Some(hosting), Some(reason)) = (self.hosting(), refusal.activation_failure()) else {
             return;
         };
-        let service = site.host.service();
-        site.mesh.note_incident_with_cause(IncidentKind::ActivationFailed, cause, service, reason);
-        if site.failure_log.lock().may_log(Instant::now()).is_some() {
+        let service = hosting.host.service();
+        hosting.mesh.note_incident_with_cause(
+            IncidentKind::ActivationFailed,
+            cause,
+            service,
+            reason,
+        );
+        if hosting.failure_log.lock().may_log(Instant::now()).is_some() {
             let key = Safe(key);
             let reason = Safe(reason);
             tracing::warn!(target: "nebula::keyed::objects", service, %key, %reason, "activation failed");

@@ -16,39 +16,39 @@ use macula::rpc::RpcError;
 use nebula_util::backoff::Backoff;
 use tokio::time::{sleep, timeout};
 
+use super::actors::{Actors, not_hosted_here};
 use super::exchange::Message;
 use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
 use super::logic::peers::PeerLiveness;
-use super::objects::{Actors, not_hosted_here};
-use super::upkeep::Site;
+use super::upkeep::Hosting;
 use crate::contract::sticky_key::StickyKey;
 use crate::lock::{Lock, LockError};
 use crate::service::plugin::Refusal;
 
-/// How often a claim checks a peer that has not answered yet. It polls because the mesh has no event
-/// for a connection that becomes suspect.
+/// How often a claim checks a peer that has not answered yet. It polls because the mesh has no
+/// event for a connection that becomes suspect.
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The backoff before a peer is queried again.
 const QUERY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// A claim on a key, made by the activation that has exclusive access to the key.
 pub(super) struct KeyClaim<'c, T: Send + 'static> {
-    pub(super) objects: &'c Actors<T>,
+    pub(super) actors: &'c Actors<T>,
     pub(super) id: u32,
     pub(super) key: &'c str,
 }
 
 impl<T: Send + 'static> KeyClaim<'_, T> {
     /// Returns once the actor may be activated, with its lock if it needs one.
-    pub(super) async fn win(&self) -> Result<Option<Arc<Lock>>, Refusal> {
-        if self.ask_all(false).await? {
+    pub(super) async fn acquire(&self) -> Result<Option<Arc<Lock>>, Refusal> {
+        if self.query_peers(false).await? {
             return Ok(None);
         }
-        let keep_asking = async {
+        let keep_querying = async {
             loop {
-                let _ = timeout(CLAIM_RESTART_TIMEOUT, self.refused()).await;
-                self.objects.with_table(|table| table.begin_claim(self.id));
-                if let Err(refusal) = self.ask_all(false).await {
+                let _ = timeout(CLAIM_RESTART_TIMEOUT, self.rejected()).await;
+                self.actors.with_table(|table| table.begin_claim(self.id));
+                if let Err(refusal) = self.query_peers(false).await {
                     return refusal;
                 }
             }
@@ -56,26 +56,26 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         let lock = tokio::select! {
             biased;
             lock = self.lock() => lock?,
-            refusal = keep_asking => return Err(refusal),
+            refusal = keep_querying => return Err(refusal),
         };
-        self.ask_all(true).await?;
+        self.query_peers(true).await?;
         Ok(Some(lock))
     }
 
     /// Queries peers until all have agreed. Returns whether the actor may be activated, which is
     /// false if it still needs its lock.
-    async fn ask_all(&self, has_lock: bool) -> Result<bool, Refusal> {
+    async fn query_peers(&self, has_lock: bool) -> Result<bool, Refusal> {
         loop {
-            let changed = self.objects.table_changed.notified();
-            match self.objects.with_table(|table| table.claim(self.id, has_lock)) {
-                Claim::Make => return Ok(true),
+            let changed = self.actors.table_changed.notified();
+            match self.actors.with_table(|table| table.claim(self.id, has_lock)) {
+                Claim::Activate => return Ok(true),
                 Claim::Lock => return Ok(false),
-                Claim::Refuse => return Err(not_hosted_here()),
+                Claim::Reject => return Err(not_hosted_here()),
                 Claim::Wait => changed.await,
                 Claim::Ask(peers, question) => {
-                    let site = self.objects.site().ok_or_else(not_hosted_here)?;
-                    let ask = |peer| self.ask(&site, peer, question);
-                    let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
+                    let hosting = self.actors.hosting().ok_or_else(not_hosted_here)?;
+                    let query = |peer| self.query(&hosting, peer, question);
+                    let mut answers: FuturesUnordered<_> = peers.into_iter().map(query).collect();
                     while answers.next().await.transpose()?.is_some() {}
                 }
             }
@@ -83,26 +83,32 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     }
 
     /// Queries one peer until it agrees or is lost.
-    async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
+    async fn query(
+        &self,
+        hosting: &Hosting,
+        peer: NodeId,
+        question: Question,
+    ) -> Result<(), Refusal> {
         let mut backoff = QUERY_BACKOFF;
         let is_lost =
-            |contact| self.objects.with_table(|table| table.unanswered(self.id, peer, contact));
+            |liveness| self.actors.with_table(|table| table.skip_if_lost(self.id, peer, liveness));
         let watch = async || {
             loop {
-                if self.is_refused() {
+                if self.is_rejected() {
                     return Err(not_hosted_here());
                 }
-                if is_lost(site.contact(peer)) {
+                if is_lost(hosting.liveness(peer)) {
                     return Ok(());
                 }
                 sleep(LIVENESS_POLL_INTERVAL).await;
             }
         };
-        let ask = async {
+        let query = async {
             loop {
-                match site.send::<Answer<NodeId>>(peer, Message::Claim(self.key, question)).await {
+                match hosting.send::<Answer<NodeId>>(peer, Message::Claim(self.key, question)).await
+                {
                     Ok(answer) => {
-                        self.objects.with_table(|it| it.answered(self.id, peer, question, &answer));
+                        self.actors.with_table(|it| it.on_answer(self.id, peer, question, &answer));
                         match answer.verdict {
                             Verdict::Free => return Ok(()),
                             Verdict::Mine => return Err(not_hosted_here()),
@@ -111,13 +117,13 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                     }
                     // A node answers until its last actor is deactivated, even during shutdown.
                     Err(RpcError::UnknownMethod | RpcError::Draining) => {
-                        self.objects.with_table(|table| table.pass_over(self.id, peer));
+                        self.actors.with_table(|table| table.mark_agreed(self.id, peer));
                         return Ok(());
                     }
-                    Err(RpcError::Malformed(why)) => {
+                    Err(RpcError::Malformed(reason)) => {
                         let node = peer.short();
                         return Err(Refusal::Failed(format!(
-                            "cannot claim the key from node {node}: {why}"
+                            "cannot claim the key from node {node}: {reason}"
                         )));
                     }
                     Err(_) => {}
@@ -127,19 +133,19 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         };
         tokio::select! {
             biased;
-            ended = watch() => ended,
-            ended = ask => ended,
+            result = watch() => result,
+            result = query => result,
         }
     }
 
-    fn is_refused(&self) -> bool {
-        self.objects.with_table(|table| table.is_refused(self.id))
+    fn is_rejected(&self) -> bool {
+        self.actors.with_table(|table| table.is_rejected(self.id))
     }
 
-    async fn refused(&self) {
+    async fn rejected(&self) {
         loop {
-            let changed = self.objects.table_changed.notified();
-            if self.is_refused() {
+            let changed = self.actors.table_changed.notified();
+            if self.is_rejected() {
                 return;
             }
             changed.await;
@@ -149,35 +155,35 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     /// Returns the lock of the key's shard. All actors of the shard share the lock, which is
     /// released when the last actor is dropped.
     async fn lock(&self) -> Result<Arc<Lock>, Refusal> {
-        let site = self.objects.site().ok_or_else(not_hosted_here)?;
-        let part = StickyKey::of(self.key).part();
-        let held = site.locks.get(part).ok_or_else(not_hosted_here)?;
-        let _alone = held.taking.lock().await;
-        if let Some(lock) = held.lock.lock().upgrade().filter(|lock| lock.is_held()) {
+        let hosting = self.actors.hosting().ok_or_else(not_hosted_here)?;
+        let shard = StickyKey::of(self.key).part();
+        let shard_lock = hosting.locks.get(shard).ok_or_else(not_hosted_here)?;
+        let _guard = shard_lock.acquiring.lock().await;
+        if let Some(lock) = shard_lock.lock.lock().upgrade().filter(|lock| lock.is_held()) {
             return Ok(lock);
         }
-        let node = site.host.node().ok_or_else(not_hosted_here)?;
-        let lock = match node.lock(format!("{}/{part}", site.host.service())).await {
+        let node = hosting.host.node().ok_or_else(not_hosted_here)?;
+        let lock = match node.lock(format!("{}/{shard}", hosting.host.service())).await {
             Ok(lock) => Arc::new(lock),
             Err(error @ (LockError::Unavailable { .. } | LockError::NodeStopped)) => {
                 return Err(Refusal::Unavailable(error.to_string()));
             }
             Err(error) => return Err(Refusal::Failed(error.to_string())),
         };
-        *held.lock.lock() = Arc::downgrade(&lock);
+        *shard_lock.lock.lock() = Arc::downgrade(&lock);
         Ok(lock)
     }
 }
 
-impl Site {
+impl Hosting {
     #[inline]
-    fn contact(&self, peer: NodeId) -> PeerLiveness {
+    fn liveness(&self, peer: NodeId) -> PeerLiveness {
         match self.mesh.peer(&peer) {
-            state if state.suspect => PeerLiveness::Silent,
+            state if state.suspect => PeerLiveness::Unresponsive,
             state if state.connected || self.mesh.view().node(&peer).is_some() => {
                 PeerLiveness::Alive
             }
-            _ => PeerLiveness::NoMember,
+            _ => PeerLiveness::NotMember,
         }
     }
 }

@@ -18,10 +18,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::actors::{Actors, key_hash};
 use super::logic::claims::Question;
-use super::logic::handoff::MAX_STRAYS;
-use super::objects::{Actors, place};
-use super::upkeep::Site;
+use super::logic::handoff::MAX_MISPLACED_KEYS;
+use super::upkeep::Hosting;
 use crate::client::key::check_key;
 use crate::contract::sticky_key::StickyKey;
 
@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages handled concurrently. The queue has the same capacity.
 const MAX_CONCURRENT_MESSAGES: usize = 1024;
 /// The size of the largest message, which is a full [`Message::Strays`].
-const MAX_BYTES: usize = 300 * MAX_STRAYS;
+const MAX_BYTES: usize = 300 * MAX_MISPLACED_KEYS;
 
 /// A request is a postcard-encoded pair: whether the sender's service is exclusive, and one of
 /// these messages.
@@ -61,7 +61,7 @@ fn method_id(hidden_name: &str) -> u64 {
     StickyKey::of(hidden_name).weight(&NodeId::from_bytes([0; 32]))
 }
 
-impl Site {
+impl Hosting {
     pub(super) async fn send<R: DeserializeOwned>(
         &self,
         to: NodeId,
@@ -84,42 +84,42 @@ impl Site {
     }
 }
 
-pub(super) fn service<T: Send + 'static>(objects: &Arc<Actors<T>>, name: &str) -> rpc::Service {
+pub(super) fn service<T: Send + 'static>(actors: &Arc<Actors<T>>, name: &str) -> rpc::Service {
     let method = rpc::Method::new(
         "ask",
         method_id(name),
         VERSION,
         Gate::new(MAX_CONCURRENT_MESSAGES, MAX_CONCURRENT_MESSAGES),
     );
-    rpc::Service::new(name, [method], Arc::new(ClaimHandler(Arc::downgrade(objects))))
+    rpc::Service::new(name, [method], Arc::new(ClaimHandler(Arc::downgrade(actors))))
 }
 
 struct ClaimHandler<T: Send + 'static>(Weak<Actors<T>>);
 
 impl<T: Send + 'static> ClaimHandler<T> {
     fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, HandlerError> {
-        let objects = self.0.upgrade().ok_or(HandlerError::Draining)?;
-        let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
+        let actors = self.0.upgrade().ok_or(HandlerError::Draining)?;
+        let malformed = |reason: &str| HandlerError::Malformed(reason.to_owned());
         let (is_exclusive, message) = read(body).ok_or_else(|| malformed("unknown message"))?;
-        objects.read_status();
-        let settings = objects.table.lock().settings();
+        actors.read_status();
+        let settings = actors.table.lock().settings();
         if is_exclusive != settings.is_exclusive {
             return Err(malformed("only one of the two nodes has `.exclusive()`"));
         }
-        let written = match message {
+        let encoded = match message {
             Message::Claim(key, question) => {
-                let key = (key, place(key, settings));
-                postcard::to_stdvec(&objects.with_table(|table| table.answer(from, key, question)))
+                let key = (key, placement_hash(key, settings));
+                postcard::to_stdvec(&actors.with_table(|table| table.answer(from, key, question)))
             }
-            Message::Strays(keys) => {
-                postcard::to_stdvec(&objects.with_table(|table| table.had(from, &keys)))
-            }
+            Message::Strays(keys) => postcard::to_stdvec(
+                &actors.with_table(|table| table.on_misplaced_report(from, &keys)),
+            ),
             Message::Activate(key) => {
-                objects.reactivate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?);
+                actors.reactivate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?);
                 Ok(Vec::new())
             }
         };
-        written.map(Bytes::from).map_err(|error| HandlerError::Unwritable(error.to_string()))
+        encoded.map(Bytes::from).map_err(|error| HandlerError::Unwritable(error.to_string()))
     }
 }
 

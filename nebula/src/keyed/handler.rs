@@ -20,7 +20,7 @@ use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking_method};
 use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
-use super::objects::{Actors, Entering};
+use super::actors::{Actors, CallAdmission};
 use super::supervise::{in_scope, lock_lost};
 use super::turn::Turn;
 use crate::context::trace::KEY_HEADER;
@@ -38,8 +38,8 @@ const MAX_REASON_BYTES: usize = 512;
 /// The method takes the arguments only once it has exclusive access to the actor, so that an
 /// in-process caller can still fail over to another node if the call is rejected.
 pub(super) struct KeyedHandler<T: Send + 'static> {
-    pub(super) objects: Arc<Actors<T>>,
-    pub(super) entering: Option<Entering<T>>,
+    pub(super) actors: Arc<Actors<T>>,
+    pub(super) admission: Option<CallAdmission<T>>,
     pub(super) running: Option<RunningMethod>,
     pub(super) cx: Context,
     pub(super) method: u16,
@@ -60,7 +60,7 @@ pub(super) struct RunningMethod {
 impl RunningMethod {
     fn poll<T: Send + 'static>(
         &mut self,
-        objects: &Actors<T>,
+        actors: &Actors<T>,
         task: &mut Task<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
@@ -73,7 +73,7 @@ impl RunningMethod {
         }
         let lock = self.lock.clone();
         let limit = self.limit;
-        let stopped = objects.site().map(|site| site.stopped.clone());
+        let stopped = actors.hosting().map(|hosting| hosting.stopped.clone());
         let stop = async move {
             tokio::select! {
                 biased;
@@ -100,16 +100,16 @@ impl<T: Send + 'static> KeyedHandler<T> {
         task: &mut Task<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<RunningMethod, Box<Failure>>> {
-        let admitted = match self.entering.take() {
-            Some(Entering::Now(turn, slot)) => Ok((turn, slot)),
-            Some(Entering::Later(mut waiting)) => match waiting.poll_unpin(task) {
+        let admitted = match self.admission.take() {
+            Some(CallAdmission::Now(turn, slot)) => Ok((turn, slot)),
+            Some(CallAdmission::Later(mut waiting)) => match waiting.poll_unpin(task) {
                 Poll::Ready(admitted) => admitted,
                 Poll::Pending => {
-                    self.entering = Some(Entering::Later(waiting));
+                    self.admission = Some(CallAdmission::Later(waiting));
                     return Poll::Pending;
                 }
             },
-            Some(Entering::Rejected(refusal)) => Err(refusal),
+            Some(CallAdmission::Rejected(refusal)) => Err(refusal),
             None => return Poll::Ready(Err(RpcError::Aborted.into())),
         };
         let (turn, _slot) = admitted.map_err(|refusal| self.rejected(refusal))?;
@@ -140,8 +140,8 @@ impl<T: Send + 'static> KeyedHandler<T> {
 
     /// A stream cannot continue without its other end.
     fn outlives_caller(&self) -> bool {
-        !self.objects.cancels_with_caller()
-            && self.objects.info.at(self.method).is_some_and(|method| !method.has_streams())
+        !self.actors.cancels_with_caller()
+            && self.actors.info.at(self.method).is_some_and(|method| !method.has_streams())
     }
 
     /// Moves the method to a task, which runs it until the call's deadline.
@@ -154,23 +154,23 @@ impl<T: Send + 'static> KeyedHandler<T> {
             return;
         }
         let key = self.cx.header(KEY_HEADER).unwrap_or_default().to_owned();
-        let scope = self.objects.scope(&key, control.deadline(), self.cx.inherited_headers());
-        let objects = Arc::clone(&self.objects);
-        let info = objects.info.at(self.method);
+        let scope = self.actors.scope(&key, control.deadline(), self.cx.inherited_headers());
+        let actors = Arc::clone(&self.actors);
+        let info = actors.info.at(self.method);
         let task = async move {
-            let method = poll_fn(|task| running.poll(&objects, task, &mut *values));
+            let method = poll_fn(|task| running.poll(&actors, task, &mut *values));
             let method = tokio::time::timeout_at(control.deadline(), in_scope(scope, method));
             if let Ok(Err(panicked)) = method.await {
                 let key = Safe(&key);
                 let method = info.map(|info| info.method_name());
                 tracing::error!(
                     target: "nebula::keyed::objects",
-                    service = objects.info.service_name(), method, %key, cause = %panicked,
+                    service = actors.info.service_name(), method, %key, cause = %panicked,
                     "an actor's method failed after its caller had left"
                 );
             }
         };
-        self.objects.spawn(match info.filter(|method| method.is_spawned()) {
+        self.actors.spawn(match info.filter(|method| method.is_spawned()) {
             Some(method) => run_blocking_method(method.wire_id(), task).boxed(),
             None => task.boxed(),
         });
@@ -189,7 +189,7 @@ impl<T: Send + 'static> ErasedHandlerFuture for KeyedHandler<T> {
             Some(running) => running,
             None => ready!(this.poll_start(task, values))?,
         };
-        let polled = running.poll(&this.objects, task, values);
+        let polled = running.poll(&this.actors, task, values);
         match &polled {
             Poll::Pending => this.running = Some(running),
             Poll::Ready(Err(failure)) if matches!(**failure, Failure::Rpc(RpcError::Aborted)) => {

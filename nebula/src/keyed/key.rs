@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use tokio_util::sync::CancellationToken;
 
-use super::objects::Actors;
+use super::actors::Actors;
 use crate::error::{Error, Result};
 use crate::lock::FencingToken;
 use crate::node::Node;
@@ -38,7 +38,7 @@ struct KeyState {
     is_discarded: AtomicBool,
     deactivated: CancellationToken,
     /// `None` for a detached key. These references are weak, and are only read.
-    home: Option<AssertUnwindSafe<(Host, Weak<dyn Any + Send + Sync>)>>,
+    owner: Option<AssertUnwindSafe<(Host, Weak<dyn Any + Send + Sync>)>>,
 }
 
 impl Key {
@@ -48,27 +48,27 @@ impl Key {
         Self::new(text.into(), None, None)
     }
 
-    pub(super) fn of_actor<T: Send + 'static>(
+    pub(super) fn for_actor<T: Send + 'static>(
         text: Arc<str>,
         token: Option<FencingToken>,
-        objects: &Arc<Actors<T>>,
+        actors: &Arc<Actors<T>>,
     ) -> Self {
-        let actors: Weak<Actors<T>> = Arc::downgrade(objects);
-        Self::new(text, token, objects.site().map(|site| (site.host.clone(), actors as _)))
+        let weak: Weak<Actors<T>> = Arc::downgrade(actors);
+        Self::new(text, token, actors.hosting().map(|hosting| (hosting.host.clone(), weak as _)))
     }
 
     #[inline]
     fn new(
         text: Arc<str>,
         token: Option<FencingToken>,
-        home: Option<(Host, Weak<dyn Any + Send + Sync>)>,
+        owner: Option<(Host, Weak<dyn Any + Send + Sync>)>,
     ) -> Self {
         Self(Arc::new(KeyState {
             text,
             token,
             is_discarded: AtomicBool::new(false),
             deactivated: CancellationToken::new(),
-            home: home.map(AssertUnwindSafe),
+            owner: owner.map(AssertUnwindSafe),
         }))
     }
 
@@ -88,21 +88,21 @@ impl Key {
     /// The key is [detached](Self::detached), or the node has stopped.
     #[inline]
     pub fn node(&self) -> Result<Node> {
-        let home = self.0.home.as_ref();
-        let home = home.ok_or_else(|| Error::msg("a detached key has no node"))?;
-        home.0.0.node().ok_or_else(|| Error::msg("the node has stopped"))
+        let owner = self.0.owner.as_ref();
+        let owner = owner.ok_or_else(|| Error::msg("a detached key has no node"))?;
+        owner.0.0.node().ok_or_else(|| Error::msg("the node has stopped"))
     }
 
     /// The current [configuration](nebula::Service::config) of the actor's service. `None` if it
     /// has none of this type, or if the key has no [node](Self::node).
     pub fn config<C: Send + Sync + 'static>(&self) -> Option<Arc<C>> {
-        let (host, _) = &self.0.home.as_ref()?.0;
+        let (host, _) = &self.0.owner.as_ref()?.0;
         host.node()?.service(host.service())?.config()
     }
 
     #[inline]
     pub(super) fn actors(&self) -> Option<Arc<dyn Any + Send + Sync>> {
-        self.0.home.as_ref()?.0.1.upgrade()
+        self.0.owner.as_ref()?.0.1.upgrade()
     }
 
     /// Cancelled when the actor has been dropped, or its loader has failed.

@@ -110,7 +110,7 @@
 //! another node meanwhile. Their timers wait until it is ready.
 
 // Control flow: the generated `key(..)` sets a header and a policy (`client/key.rs`). On the
-// server, `objects.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`), without using a
+// server, `actors.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`), without using a
 // plugin hook. `handler.rs` waits for exclusive access (`turn.rs`) and then for a slot, runs the
 // method, and moves it to a task if the caller leaves. If the actor is not active, `activation.rs`
 // spawns a task that claims the key from the other nodes (`claim.rs`, `exchange.rs`,
@@ -122,13 +122,13 @@
 // programs without keyed services.
 
 mod activation;
+pub(crate) mod actors;
 mod claim;
 pub(crate) mod exchange;
 mod handler;
 mod key;
 pub(crate) mod logic;
 pub(crate) mod node;
-pub(crate) mod objects;
 pub(crate) mod report;
 mod supervise;
 mod timer;

@@ -15,9 +15,9 @@ use crate::client::handle::Handle;
 use crate::client::key::EXCLUSIVE_METADATA;
 use crate::contract::ServiceInfo;
 use crate::keyed::activation::activation_failed;
+use crate::keyed::actors::{Actors, CallAdmission, LoaderFn};
 use crate::keyed::handler::KeyedHandler;
 use crate::keyed::logic::table::Settings;
-use crate::keyed::objects::{Actors, Entering, Make};
 use crate::keyed::turn::Turn;
 use crate::keyed::upkeep::KeyedPlugin;
 use crate::keyed::{Key, LeaveReason};
@@ -101,17 +101,17 @@ impl Service {
         K: From<Key>,
         E: Display + 'static,
     {
-        let make: Make<T> = Box::new(move |key| {
-            make(key.into()).map(|made| made.map_err(activation_error)).boxed()
+        let make: LoaderFn<T> = Box::new(move |key| {
+            make(key.into()).map(|loaded| loaded.map_err(activation_error)).boxed()
         });
         let info = <T::Provider as Described<S>>::info();
-        let objects = Arc::new(Actors::new(info, make, T::Provider::leave));
+        let actors = Arc::new(Actors::new(info, make, T::Provider::leave));
         let queue = info.queue_len().map(|queue| (queue as usize).max(MIN_DEFAULT_MAILBOX));
         let mailbox = queue.unwrap_or(Settings::DEFAULT.mailbox);
         let settings = Arc::new(Mutex::new(Settings { mailbox, ..Settings::DEFAULT }));
-        let mut service = Self::from_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&objects)));
+        let mut service = Self::from_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&actors)));
         service.keyed = Some(Arc::clone(&settings) as _);
-        service.plugin(KeyedPlugin { objects, settings, began: Instant::now() })
+        service.plugin(KeyedPlugin { actors, settings, started_at: Instant::now() })
     }
 
     /// Sets the maximum number of actors of a [keyed](Self::keyed) service on this node: 100,000 by
@@ -259,17 +259,17 @@ fn activation_error<E: Display + 'static>(error: E) -> Refusal {
 impl<S: Contract> Handle<S> {
     /// Creates a handle that calls this actor in-process, for any key.
     pub fn local_object<T: ServeKeyed<S>>(object: T) -> Self {
-        let objects = Arc::new(Actors::single(
+        let actors = Arc::new(Actors::single(
             <T::Provider as Described<S>>::info(),
             object,
             T::Provider::leave,
         ));
-        Self::without_node(KeyedDispatch::<S, T>::erase(objects))
+        Self::without_node(KeyedDispatch::<S, T>::erase(actors))
     }
 }
 
 struct KeyedDispatch<S, T: Send + 'static> {
-    objects: Weak<Actors<T>>,
+    actors: Weak<Actors<T>>,
     /// Keeps the actors alive, unless this is a [weak reference](Dispatch::lent).
     _owner: Option<Arc<Actors<T>>>,
     service: PhantomData<fn() -> S>,
@@ -277,11 +277,7 @@ struct KeyedDispatch<S, T: Send + 'static> {
 
 impl<S: 'static, T: ServeKeyed<S>> KeyedDispatch<S, T> {
     fn erase(owner: Arc<Actors<T>>) -> Arc<dyn Dispatch> {
-        Arc::new(Self {
-            objects: Arc::downgrade(&owner),
-            _owner: Some(owner),
-            service: PhantomData,
-        })
+        Arc::new(Self { actors: Arc::downgrade(&owner), _owner: Some(owner), service: PhantomData })
     }
 }
 
@@ -297,14 +293,14 @@ impl<S: 'static, T: ServeKeyed<S>> Dispatch for KeyedDispatch<S, T> {
     fn dispatch(&self, method: u16, input: &mut Input<'_>) -> Started {
         let start = T::Provider::dispatch;
         let Some(cx) = input.context() else { return start(Turn::NONE, method, input) };
-        let Some(objects) = self.objects.upgrade() else { return Started(DispatchResult::Gone) };
-        let entering = Some(objects.enter(cx, method).unwrap_or_else(Entering::Rejected));
+        let Some(actors) = self.actors.upgrade() else { return Started(DispatchResult::Gone) };
+        let admission = Some(actors.enter(cx, method).unwrap_or_else(CallAdmission::Rejected));
         let Some(cx) = input.take_context() else { return input.unknown() };
-        let handler = KeyedHandler { objects, entering, running: None, cx, method, start };
+        let handler = KeyedHandler { actors, admission, running: None, cx, method, start };
         Started(DispatchResult::Handler(Box::pin(handler)))
     }
 
     fn lent(&self) -> Arc<dyn Dispatch> {
-        Arc::new(Self { objects: self.objects.clone(), _owner: None, service: PhantomData })
+        Arc::new(Self { actors: self.actors.clone(), _owner: None, service: PhantomData })
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::LeaveReason;
-use super::objects::Actors;
+use super::actors::Actors;
 
 /// Maximum number of actors in one report.
 const MAX_LISTED: usize = 1000;
@@ -46,15 +46,15 @@ pub struct ObjectReport {
 pub(crate) struct ActorList(pub(crate) Weak<dyn ErasedActors>);
 
 impl ActorList {
-    pub(super) fn new<T: Send + 'static>(objects: &Arc<Actors<T>>) -> Self {
-        Self(Arc::<Actors<T>>::downgrade(objects))
+    pub(super) fn new<T: Send + 'static>(actors: &Arc<Actors<T>>) -> Self {
+        Self(Arc::<Actors<T>>::downgrade(actors))
     }
 }
 
 /// Type-erased access to the actors of a service.
 pub(crate) trait ErasedActors: Send + Sync {
-    /// Lists up to `most` actors, or only the actor of `key`.
-    fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport;
+    /// Lists up to `limit` actors, or only the actor of `key`.
+    fn report(&self, key: Option<&str>, limit: usize) -> ObjectsReport;
 
     /// The number of actors, including those that are activating or deactivating.
     fn count(&self) -> usize;
@@ -65,21 +65,21 @@ pub(crate) trait ErasedActors: Send + Sync {
     /// Starts to deactivate an actor as if its idle timeout had expired. Returns whether the actor
     /// exists.
     #[allow(dead_code, reason = "only the feature `testing` uses it")]
-    fn end(&self, key: &str) -> bool;
+    fn deactivate(&self, key: &str) -> bool;
 }
 
 impl<T: Send + 'static> ErasedActors for Actors<T> {
-    fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport {
+    fn report(&self, key: Option<&str>, limit: usize) -> ObjectsReport {
         let table = self.table.lock();
         let now = table.now();
-        let most = most.min(MAX_LISTED);
+        let limit = limit.min(MAX_LISTED);
         let wanted = table.entries().filter(|entry| key.is_none_or(|key| *entry.key == *key));
         let mut ranked: Vec<_> = wanted
-            .map(|entry| ((Reverse(entry.recent_calls(now).0), entry.unused(now)), entry))
+            .map(|entry| ((Reverse(entry.recent_calls(now).0), entry.idle_time(now)), entry))
             .collect();
-        if ranked.len() > most {
-            ranked.select_nth_unstable_by_key(most, |(rank, _)| *rank);
-            ranked.truncate(most);
+        if ranked.len() > limit {
+            ranked.select_nth_unstable_by_key(limit, |(rank, _)| *rank);
+            ranked.truncate(limit);
         }
         ranked.sort_unstable_by_key(|(rank, entry)| (*rank, &entry.key));
         let busiest = ranked.into_iter().map(|((Reverse(calls), idle), entry)| ObjectReport {
@@ -101,9 +101,9 @@ impl<T: Send + 'static> ErasedActors for Actors<T> {
         self.table.lock().settings().is_best_effort_at_shutdown
     }
 
-    fn end(&self, key: &str) -> bool {
+    fn deactivate(&self, key: &str) -> bool {
         self.with_table(|table| {
-            table.find(key).map(|id| table.end(id, LeaveReason::Idle)).is_some()
+            table.find(key).map(|id| table.deactivate(id, LeaveReason::Idle)).is_some()
         })
     }
 }

@@ -14,7 +14,7 @@ use macula::text::Safe;
 use nebula_util::panics::panic_message;
 use tokio::time::{Instant, timeout_at};
 
-use super::objects::Actors;
+use super::actors::Actors;
 use crate::context::HandlerScope;
 use crate::context::trace::KEY_HEADER;
 use crate::lock::Lock;
@@ -40,10 +40,10 @@ impl fmt::Display for Interruption {
 impl<T: Send + 'static> Actors<T> {
     /// Runs `work` in a task until the service stops.
     pub(super) fn spawn(&self, work: BoxFuture<'static, ()>) {
-        match self.site() {
-            Some(site) => {
-                let work = site.stopped.clone().run_until_cancelled_owned(work);
-                site.runtime.spawn(work.map(drop).boxed());
+        match self.hosting() {
+            Some(hosting) => {
+                let work = hosting.stopped.clone().run_until_cancelled_owned(work);
+                hosting.runtime.spawn(work.map(drop).boxed());
             }
             None if self.is_single => crate::client::calling_node::spawn(work),
             None => drop(work),
@@ -55,7 +55,7 @@ impl<T: Send + 'static> Actors<T> {
     pub(super) fn scope(&self, key: &str, deadline: Instant, mut headers: Headers) -> HandlerScope {
         headers.insert_optional(KEY_HEADER, key);
         let mut scope = HandlerScope::new(DeadlineBudget::fixed(deadline), None, headers);
-        scope.set_service(self.site().map_or(self.info, |site| site.info));
+        scope.set_service(self.hosting().map_or(self.info, |hosting| hosting.info));
         scope
     }
 }
@@ -69,8 +69,8 @@ pub(super) async fn supervise<R>(
     tokio::select! {
         biased;
         () = lock_lost(lock) => Err(Interruption::LostLock),
-        ended = timeout_at(deadline, in_scope(scope, work)) => {
-            ended.unwrap_or(Err(Interruption::TimedOut))
+        result = timeout_at(deadline, in_scope(scope, work)) => {
+            result.unwrap_or(Err(Interruption::TimedOut))
         }
     }
 }

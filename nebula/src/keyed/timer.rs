@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::Key;
+use super::actors::Actors;
 use super::logic::table::TICK;
-use super::objects::Actors;
 use super::supervise::supervise;
 use super::turn::Turn;
 use crate::contract::limits::TIMEOUT_DEFAULT;
@@ -110,21 +110,21 @@ impl Key {
     {
         let key = self.clone();
         let stop = self.deactivated().child_token();
-        let Some(objects) = self.actors() else { return Timer(stop) };
-        let Ok(objects) = objects.downcast::<Actors<T>>() else {
+        let Some(actors) = self.actors() else { return Timer(stop) };
+        let Ok(actors) = actors.downcast::<Actors<T>>() else {
             panic!("cannot start a timer: the actor of this key is not a `{}`", type_name::<T>())
         };
         let timer = Timer(stop.clone());
-        let actors = Arc::clone(&objects);
+        let owner = Arc::clone(&actors);
         let start = Instant::now();
         let run = async move {
             let mut next = start.checked_add(delay);
             while let Some(due) = next {
-                let Some(turn) = stop.run_until_cancelled(actors.turn_at(due, &key)).await else {
+                let Some(turn) = stop.run_until_cancelled(owner.turn_at(due, &key)).await else {
                     return;
                 };
                 if !stop.is_cancelled() {
-                    actors.fire(turn, &key, &method).await;
+                    owner.fire(turn, &key, &method).await;
                 }
                 next = period.and_then(|period| {
                     let missed =
@@ -133,7 +133,7 @@ impl Key {
                 });
             }
         };
-        objects.spawn(run.boxed());
+        actors.spawn(run.boxed());
         timer
     }
 }
@@ -144,9 +144,9 @@ impl<T: Send + 'static> Actors<T> {
         sleep_until(due).await;
         loop {
             let turn = self.enter_for_timer(key).await;
-            let is_own =
-                |turn: &Turn<T>| turn.object.as_ref().is_some_and(|it| it.key.0.is_same(key));
-            if let Some(turn) = turn.filter(|turn| turn.is_ready() && is_own(turn)) {
+            let is_same_activation =
+                |turn: &Turn<T>| turn.actor.as_ref().is_some_and(|it| it.key.0.is_same(key));
+            if let Some(turn) = turn.filter(|turn| turn.is_ready() && is_same_activation(turn)) {
                 return turn;
             }
             // The service is not ready, or the actor is about to be deactivated.

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::Key;
 use super::activation::ActivationRequest;
+use super::actors::{ActorTable, Actors, MailboxWaiter};
 use super::logic::mailbox::{RunTime, Waiter as _};
-use super::objects::{Actors, ObjectTable, Waiting};
 use crate::lock::Lock;
 
 /// An active actor. Fields are dropped in this order, so the lock is released last.
@@ -41,9 +41,9 @@ impl<T> ActiveActor<T> {
 /// to the next queued call. If that happens between [`begin`](Self::begin) and [`end`](Self::end),
 /// the actor may be inconsistent, so it is dropped too.
 pub struct Turn<T: Send + 'static> {
-    pub(super) objects: Option<Arc<Actors<T>>>,
+    pub(super) actors: Option<Arc<Actors<T>>>,
     pub(super) id: u32,
-    pub(super) object: Option<Box<ActiveActor<T>>>,
+    pub(super) actor: Option<Box<ActiveActor<T>>>,
     is_mutating: bool,
     /// The method and its start, if the call has waited. Other calls read no clock.
     pub(super) timed: Option<(u16, Instant)>,
@@ -52,30 +52,26 @@ pub struct Turn<T: Send + 'static> {
 /// What follows a turn.
 enum NextTurn<T: Send + 'static> {
     /// The waiter gets the actor. Holds the expected run time of its method.
-    Grant(Waiting<T>, Box<ActiveActor<T>>, RunTime),
+    Grant(MailboxWaiter<T>, Box<ActiveActor<T>>, RunTime),
     Activate(ActivationRequest),
 }
 
 impl<T: Send + 'static> Turn<T> {
     /// A placeholder for a dispatcher that starts no method.
     pub(crate) const NONE: Self =
-        Self { objects: None, id: 0, object: None, is_mutating: false, timed: None };
+        Self { actors: None, id: 0, actor: None, is_mutating: false, timed: None };
 
-    pub(super) fn new(
-        objects: Arc<Actors<T>>,
-        id: u32,
-        object: Option<Box<ActiveActor<T>>>,
-    ) -> Self {
-        Self { objects: Some(objects), id, object, is_mutating: false, timed: None }
+    pub(super) fn new(actors: Arc<Actors<T>>, id: u32, actor: Option<Box<ActiveActor<T>>>) -> Self {
+        Self { actors: Some(actors), id, actor, is_mutating: false, timed: None }
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.object.as_ref().is_some_and(|object| object.is_usable())
+        self.actor.as_ref().is_some_and(|actor| actor.is_usable())
     }
 
     /// The lock that must be held while the actor's code runs.
     pub(super) fn lock(&self) -> Option<Arc<Lock>> {
-        self.object.as_ref()?.lock.clone()
+        self.actor.as_ref()?.lock.clone()
     }
 
     /// Returns the actor, to run a `&mut self` method on it.
@@ -86,7 +82,7 @@ impl<T: Send + 'static> Turn<T> {
 
     /// Returns the actor, to run a `&self` method on it. The actor survives its interruption.
     pub fn begin_shared(&mut self) -> &mut T {
-        let actor = self.object.as_mut().expect("the actor is activated before a method starts");
+        let actor = self.actor.as_mut().expect("the actor is activated before a method starts");
         actor.is_single_use = false;
         &mut actor.value
     }
@@ -98,8 +94,8 @@ impl<T: Send + 'static> Turn<T> {
 
     /// Drops the actor, whose destructor may panic.
     pub(super) fn drop_actor(&mut self) {
-        let object = self.object.take();
-        if catch_unwind(AssertUnwindSafe(|| drop(object))).is_err() {
+        let actor = self.actor.take();
+        if catch_unwind(AssertUnwindSafe(|| drop(actor))).is_err() {
             tracing::error!(
                 target: "nebula::keyed::objects",
                 "actor of a keyed service panicked in `drop`"
@@ -107,39 +103,37 @@ impl<T: Send + 'static> Turn<T> {
         }
     }
 
-    fn finish(&mut self, table: &mut ObjectTable<T>) -> Option<NextTurn<T>> {
-        if let Some((method, began)) = self.timed
+    fn finish(&mut self, table: &mut ActorTable<T>) -> Option<NextTurn<T>> {
+        if let Some((method, started_at)) = self.timed
             && let Some(mailbox) = &mut table.entry(self.id)?.mailbox
         {
-            mailbox.add_run_time(method, began.elapsed(), self.is_mutating);
+            mailbox.add_run_time(method, started_at.elapsed(), self.is_mutating);
         }
-        let (waiter, object) = table.finish(self.id, self.object.take())?;
+        let (waiter, actor) = table.finish(self.id, self.actor.take())?;
         let mailbox = table.entry(self.id)?.mailbox.get_or_insert_default();
-        let Some(object) = object else {
+        let Some(actor) = actor else {
             mailbox.push_front(waiter);
             return Some(NextTurn::Activate(ActivationRequest::for_calls(mailbox.waiters())));
         };
-        let run_time = waiter.demand().map(|(method, _)| mailbox.run_time(method));
-        Some(NextTurn::Grant(waiter, object, run_time.unwrap_or_default()))
+        let run_time = waiter.method_and_timeout().map(|(method, _)| mailbox.run_time(method));
+        Some(NextTurn::Grant(waiter, actor, run_time.unwrap_or_default()))
     }
 }
 
 impl<T: Send + 'static> Drop for Turn<T> {
     fn drop(&mut self) {
-        let Some(objects) = self.objects.take() else { return };
+        let Some(actors) = self.actors.take() else { return };
         if self.is_mutating || !self.is_ready() {
             self.drop_actor();
         }
-        match objects.with_table(|table| self.finish(table)) {
+        match actors.with_table(|table| self.finish(table)) {
             None => {}
-            Some(NextTurn::Grant(waiter, object, run_time)) => {
+            Some(NextTurn::Grant(waiter, actor, run_time)) => {
                 // If the call was just cancelled, dropping the guard admits the next waiter.
-                let turn = Self::new(objects, self.id, Some(object));
+                let turn = Self::new(actors, self.id, Some(actor));
                 let _ = waiter.sender.send(Ok((turn, run_time)));
             }
-            Some(NextTurn::Activate(request)) => {
-                Self::new(objects, self.id, None).activate(request)
-            }
+            Some(NextTurn::Activate(request)) => Self::new(actors, self.id, None).activate(request),
         }
     }
 }

@@ -31,8 +31,8 @@ const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Durati
 /// Announces this node's interests to all publishers and waits for their acknowledgements. Dropping
 /// the future does not cancel the announcement.
 pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
-    let tell = |to: NodeRef| spawn(node, announce_to(Arc::clone(topic), node.clone(), to.id));
-    join_all(others_serving(node, PUBLISHER).into_iter().map(tell)).await;
+    let notify = |to: NodeRef| spawn(node, announce_to(Arc::clone(topic), node.clone(), to.id));
+    join_all(others_serving(node, PUBLISHER).into_iter().map(notify)).await;
 }
 
 /// Announces this node's interests to a publisher, unless it is up to date. Returns once the
@@ -44,9 +44,9 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
     let mut announced = link.announced.lock().await;
     loop {
         let sessions = link.sessions.load(Ordering::SeqCst);
-        let known = match announced.filter(|told| told.sessions == sessions) {
+        let known = match announced.filter(|announcement| announcement.sessions == sessions) {
             Some(AnnouncedInterests { position: None, .. }) => return,
-            told => told.and_then(|told| told.position),
+            announcement => announcement.and_then(|announcement| announcement.position),
         };
         let Some((mut update, position)) = topic.subscribers.read().interests.since(known) else {
             return;
@@ -55,7 +55,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
         match &mut update.only {
             // Send no key filter, because the publisher would compare keys of different types. The
             // announcement is resent when the publisher opens a session.
-            only if !link.has_same_keys.load(Ordering::SeqCst) => *only = None,
+            only if !link.has_same_key_type.load(Ordering::SeqCst) => *only = None,
             // Also match the empty key: the event type may be unkeyed in the publisher's program.
             Some(keys) if update.replaces => keys.push(Interest::Key(Bytes::new())),
             _ => {}
@@ -87,9 +87,10 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     let client = EventSourceClient::new(node);
     let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
     // A publisher replies once it has this node's record.
-    let tell = async |publisher: NodeRef| {
-        let told = client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
-        if let Err(error) = told.no_wait().await {
+    let notify = async |publisher: NodeRef| {
+        let announcement =
+            client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
+        if let Err(error) = announcement.no_wait().await {
             tracing::debug!(
                 target: "nebula::pubsub::announce",
                 %error,
@@ -97,8 +98,8 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
             );
         }
     };
-    let told = join_all(others_serving(node, PUBLISHER).into_iter().map(tell));
-    let _ = timeout(ANNOUNCE_TIMEOUT, told).await;
+    let announcement = join_all(others_serving(node, PUBLISHER).into_iter().map(notify));
+    let _ = timeout(ANNOUNCE_TIMEOUT, announcement).await;
 }
 
 /// Announces this node's interests to publishers that join or rejoin, and forgets departed
@@ -108,8 +109,8 @@ pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
     while watch.changed().await.is_some() {
         for topic in hub.topics_where(|topic| topic.subscribers.read().len() > 0) {
             topic.forget_departed_publishers(&node);
-            let owned = node.clone();
-            spawn(&node, async move { announce(&topic, &owned).await });
+            let task_node = node.clone();
+            spawn(&node, async move { announce(&topic, &task_node).await });
         }
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
         }
     };
     let mut calls = FuturesUnordered::new();
-    let mut questions = FuturesUnordered::new();
+    let mut probes = FuturesUnordered::new();
     let mut workers = WorkerBalancer::default();
     let mut health = WorkerHealth::new(&node, topic.info.name, &group);
     let start = |worker: WorkerId, job, workers: &mut WorkerBalancer, health: &WorkerHealth| {
@@ -62,18 +62,23 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
         workers.ejected = health.ejected();
         dispatch(&client, queue, worker, job, tracked)
     };
-    let find = |workers: &mut WorkerBalancer, health: &mut WorkerHealth| {
-        let at_once = |one: &ServiceInstance| one.metadata.get(CONCURRENCY_METADATA)?.parse().ok();
-        let id = |one: &ServiceInstance| WorkerId { node: one.node, started: one.started };
+    let refresh_workers = |workers: &mut WorkerBalancer, health: &mut WorkerHealth| {
+        let max_concurrent =
+            |instance: &ServiceInstance| instance.metadata.get(CONCURRENCY_METADATA)?.parse().ok();
+        let id = |instance: &ServiceInstance| WorkerId {
+            node: instance.node,
+            started: instance.started,
+        };
         let found = node.cluster().instances(&service);
-        workers.set(&found.iter().map(|one| (id(one), at_once(one))).collect());
+        workers
+            .set(&found.iter().map(|instance| (id(instance), max_concurrent(instance))).collect());
         health.set_workers(&found);
     };
     let mut versions = node.mesh().watch_view();
     versions.mark_unchanged();
-    find(&mut workers, &mut health);
+    refresh_workers(&mut workers, &mut health);
     // The deadline at which the queue closes, unless a worker joins first.
-    let mut ends_at = None;
+    let mut close_at = None;
     loop {
         workers.ejected = health.ejected();
         loop {
@@ -103,13 +108,13 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             (group.has_workers, group.queue.has_next(), group.queue.has_unreadable())
         });
         let Some((has_workers, mut has_next, has_unreadable)) = state else { return };
-        ends_at = if has_workers {
+        close_at = if has_workers {
             None
         } else {
-            ends_at.or_else(|| Some(Instant::now() + WORKER_TIMEOUT))
+            close_at.or_else(|| Some(Instant::now() + WORKER_TIMEOUT))
         };
-        let end = async {
-            match ends_at {
+        let close_timer = async {
+            match close_at {
                 Some(at) => sleep_until(at).await,
                 None => pending().await,
             }
@@ -118,36 +123,36 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             let next = |group: &mut WorkerGroup| {
                 (group.queue.take(), group.queue.has_next(), group.queue.is_half_empty())
             };
-            let Some((job, has_more, has_room)) = queue.with(next) else { return };
+            let Some((job, has_more, has_capacity)) = queue.with(next) else { return };
             has_next = has_more;
             let Some(job) = job else { continue };
-            if has_room {
+            if has_capacity {
                 topic.notify_changed();
             }
             calls.push(start(worker, job, &mut workers, &health));
         }
         if has_next || has_unreadable {
-            questions.extend(workers.probe_busy().map(|worker| probe(&client, worker)));
-        } else if !questions.is_empty() {
+            probes.extend(workers.probe_busy().map(|worker| probe(&client, worker)));
+        } else if !probes.is_empty() {
             // Cancel the probes, so that no worker reserves a slot for this node any more.
-            questions.clear();
+            probes.clear();
             workers.clear_probes();
         }
         tokio::select! {
-            Some(JobOutcome { worker, has_room, length, job }) = calls.next() => {
-                workers.finished(worker, has_room);
+            Some(JobOutcome { worker, has_capacity, length, job }) = calls.next() => {
+                workers.finished(worker, has_capacity);
                 queue.with(|group| match job {
-                    Some(job) => group.queue.put_back(job),
+                    Some(job) => group.queue.requeue(job),
                     None => group.queue.finish(length),
                 });
                 topic.notify_changed();
             }
-            Some((worker, has_room)) = questions.next() => workers.answered(worker, has_room),
-            Ok(()) = versions.changed() => find(&mut workers, &mut health),
+            Some((worker, has_capacity)) = probes.next() => workers.on_reply(worker, has_capacity),
+            Ok(()) = versions.changed() => refresh_workers(&mut workers, &mut health),
             () = wake.notified() => {}
-            () = end => {
+            () = close_timer => {
                 let Some(left) = topic.outbox.lock().close_unused_group(&group) else { continue };
-                topic.update_needs();
+                topic.refresh_cached_flags();
                 if left > 0 {
                     let event = topic.info.name;
                     tracing::warn!(
@@ -161,8 +166,8 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 topic.notify_changed();
                 // Drain the calls in flight. The queue is closed, so their events are not
                 // redelivered.
-                while let Some(given) = calls.next().await {
-                    given.job.into_iter().for_each(GroupJob::give_up);
+                while let Some(outcome) = calls.next().await {
+                    outcome.job.into_iter().for_each(GroupJob::abandon);
                 }
                 return;
             }
@@ -189,8 +194,8 @@ impl GroupQueueHandle<'_> {
 
 /// Long-polls a busy worker until it is free. Returns whether it is free.
 async fn probe(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
-    let question = client.handle_idempotent(Bytes::from_static(CAPACITY_PROBE));
-    match question.to(worker.node).no_wait().timeout(PROBE_TIMEOUT).await {
+    let call = client.handle_idempotent(Bytes::from_static(CAPACITY_PROBE));
+    match call.to(worker.node).no_wait().timeout(PROBE_TIMEOUT).await {
         Ok(HandleReply::Busy) => (worker, false),
         Ok(_) => (worker, true),
         Err(_) => {
@@ -204,7 +209,7 @@ async fn probe(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool)
 struct JobOutcome {
     worker: WorkerId,
     /// Whether the worker may have capacity for another event.
-    has_room: bool,
+    has_capacity: bool,
     /// The length of the event.
     length: usize,
     /// The event, if it must be redelivered: it definitely was not handled, or is idempotent.
@@ -221,7 +226,7 @@ async fn dispatch(
 ) -> JobOutcome {
     let length = job.event.len();
     if job.receipt.as_ref().is_some_and(|receipt| !receipt.begin()) {
-        return JobOutcome { worker, has_room: true, length, job: None };
+        return JobOutcome { worker, has_capacity: true, length, job: None };
     }
     let info = queue.topic.info;
     let group = queue.group;
@@ -257,9 +262,9 @@ async fn dispatch(
         }
         Err(error) if error.executed() != Executed::No => {
             // The handler keeps running after the deadline.
-            let is_over = matches!(error, CallError::Deadline(_));
+            let timed_out = matches!(error, CallError::Deadline(_));
             lost = Some(error);
-            Err(UnansweredJob::MayHaveRun { is_over })
+            Err(UnansweredJob::MayHaveRun { timed_out })
         }
         Err(error) => {
             tracing::debug!(
@@ -270,8 +275,8 @@ async fn dispatch(
             Err(UnansweredJob::NotRun)
         }
     };
-    let has_room = !matches!(answer, Ok(HandleReply::Busy) | Err(_));
-    let job = job.answered(worker, answer, info.idempotent);
+    let has_capacity = !matches!(answer, Ok(HandleReply::Busy) | Err(_));
+    let job = job.on_reply(worker, answer, info.idempotent);
     if let (None, Some(error)) = (&job, lost) {
         tracing::warn!(
             target: "nebula::pubsub::group_sender",
@@ -281,5 +286,5 @@ async fn dispatch(
             "event outcome unknown: worker may have failed"
         );
     }
-    JobOutcome { worker, has_room, length, job }
+    JobOutcome { worker, has_capacity, length, job }
 }

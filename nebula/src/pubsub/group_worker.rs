@@ -56,18 +56,18 @@ pub struct JoinGroup<'n, E> {
     group: String,
     /// Whether options were set that groups do not support.
     has_options: bool,
-    at_once: u32,
+    max_concurrent: u32,
     event: PhantomData<fn() -> E>,
 }
 
 impl<'n, E: Event> JoinGroup<'n, E> {
     pub(super) fn new(node: &'n Node, group: String, has_options: bool) -> Self {
-        Self { node, group, has_options, at_once: 1, event: PhantomData }
+        Self { node, group, has_options, max_concurrent: 1, event: PhantomData }
     }
 
     /// Sets how many events this worker handles concurrently. The default is one.
     pub fn concurrency(mut self, events: u32) -> Self {
-        self.at_once = events.max(1);
+        self.max_concurrent = events.max(1);
         self
     }
 
@@ -90,7 +90,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let handle = Arc::new(handle);
         let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
         let worker = WorkerService {
-            slots: WorkerSlots::new(self.at_once),
+            slots: WorkerSlots::new(self.max_concurrent),
             event: E::INFO.name,
             handle: Box::new(move |body, publisher, cx| {
                 let event = super::event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
@@ -164,7 +164,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
             let concurrency = self.worker.slots.count().to_string();
             // On stop, wait for the worker to finish its in-flight events.
             let stop = StopHook::new("FinishEvents", &self.worker.slots, |slots, _| async move {
-                slots.all_free().await;
+                slots.drained().await;
                 Ok(())
             });
             let service = Service::new(self.worker).name(self.name);
@@ -215,25 +215,25 @@ impl WorkerService {
             None => return HandleReply::Busy,
         };
         if *body == *CAPACITY_PROBE {
-            return if self.slots.keep(publisher.id).await {
+            return if self.slots.reserve(publisher.id).await {
                 HandleReply::Unreadable("no event".to_owned())
             } else {
                 HandleReply::Busy
             };
         }
-        let is_older = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;
-        let Some(slot) = self.slots.take(publisher.id, is_older).await else {
+        let is_legacy = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;
+        let Some(slot) = self.slots.take(publisher.id, is_legacy).await else {
             return HandleReply::Busy;
         };
-        let handled = match (self.handle)(body, publisher, cx) {
-            Ok(handled) => handled,
+        let handler = match (self.handle)(body, publisher, cx) {
+            Ok(handler) => handler,
             Err(error) => return HandleReply::Unreadable(error),
         };
         // Spawned, so that the handler is not aborted if the publisher leaves.
-        let mut handled = tokio::spawn(slot.run(handled).boxed());
+        let mut handler = tokio::spawn(slot.run(handler).boxed());
         let result = loop {
             tokio::select! {
-                result = &mut handled => break result,
+                result = &mut handler => break result,
                 () = sleep(DEADLINE_CHECK_INTERVAL) => {
                     if cx.remaining() <= LEGACY_HANDLER_TIMEOUT {
                         // After the last extension, the call times out at its deadline.

@@ -18,7 +18,9 @@ use super::group_sender::call_workers;
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
 use super::logic::outbox::EventDestination;
-use super::logic::subscribing_nodes::{SubscribingNodes, group_of, read_subscribing_nodes};
+use super::logic::subscribing_nodes::{
+    SubscribingNodes, read_subscribing_nodes, split_group_service,
+};
 use super::topic::Topic;
 use super::transfer::send_events;
 use crate::builtin::{DIRECTORY_TIMEOUT, StopHook, other_services_stopped, spawn};
@@ -56,7 +58,7 @@ impl EventHub {
 
     /// The topic for events of the type `E`.
     pub(super) fn topic<E: Event>(&self, node: &Node) -> Result<Arc<Topic>, SameName> {
-        self.topic_of::<E>(E::INFO, || {
+        self.get_or_create_topic::<E>(E::INFO, || {
             #[cfg(feature = "json")]
             super::schemas::register_type::<E>(node);
             Topic::new::<E>(node)
@@ -64,16 +66,16 @@ impl EventHub {
     }
 
     /// The topic with the name and version of `info`, whose local event type is `E`.
-    pub(super) fn topic_of<E: Event>(
+    pub(super) fn get_or_create_topic<E: Event>(
         &self,
         info: EventInfo,
-        make: impl FnOnce() -> Topic,
+        create: impl FnOnce() -> Topic,
     ) -> Result<Arc<Topic>, SameName> {
         let name = (info.name, info.version);
         let known = self.topics.read().get(&name).cloned();
         let topic = known.unwrap_or_else(|| {
             // Created outside the lock, because this runs application code.
-            let topic = Arc::new(make());
+            let topic = Arc::new(create());
             Arc::clone(self.topics.write().entry(name).or_insert(topic))
         });
         if topic.type_id != TypeId::of::<E>() {
@@ -91,9 +93,10 @@ impl EventHub {
 
     /// Creates the queue of a group that has a new worker on this node.
     pub(super) fn add_local_worker(&self, node: &Node, worker: &str) {
-        let is_its =
-            |topic: &&Arc<Topic>| group_of(worker).is_some_and(|(event, _)| event == topic.service);
-        if let Some(topic) = self.published().iter().find(is_its) {
+        let is_worker_topic = |topic: &&Arc<Topic>| {
+            split_group_service(worker).is_some_and(|(event, _)| event == topic.service)
+        };
+        if let Some(topic) = self.published().iter().find(is_worker_topic) {
             load_subscribing_nodes(topic, node);
         }
     }
@@ -107,7 +110,7 @@ impl EventHub {
     }
 
     /// Waits until all events are sent.
-    async fn sent(&self) {
+    async fn flushed(&self) {
         for topic in self.published() {
             loop {
                 let changed = topic.changed.notified();
@@ -181,15 +184,22 @@ async fn follow_directory(hub: Arc<EventHub>, node: Node) {
 
 /// Sets the receivers of a topic from this version of the directory, and spawns tasks for new
 /// receivers.
-fn set_subscribing_nodes(topic: &Arc<Topic>, node: &Node, version: u64, now: &SubscribingNodes) {
-    let new = topic.outbox.lock().set_subscribing_nodes(version, now, topic.types);
-    topic.update_needs();
+fn set_subscribing_nodes(
+    topic: &Arc<Topic>,
+    node: &Node,
+    version: u64,
+    current: &SubscribingNodes,
+) {
+    let new = topic.outbox.lock().set_subscribing_nodes(version, current, topic.types);
+    topic.refresh_cached_flags();
     for (destination, wake) in new {
         let topic = Arc::clone(topic);
-        let owned = node.clone();
+        let task_node = node.clone();
         match destination {
-            EventDestination::Node(peer) => spawn(node, send_events(topic, owned, peer, wake)),
-            EventDestination::Group(group) => spawn(node, call_workers(topic, owned, group, wake)),
+            EventDestination::Node(peer) => spawn(node, send_events(topic, task_node, peer, wake)),
+            EventDestination::Group(group) => {
+                spawn(node, call_workers(topic, task_node, group, wake))
+            }
         };
     }
     topic.notify_changed();
@@ -223,7 +233,7 @@ impl EventSource for PublisherService {
         // Without a topic, the reply depends on the caller's record, which may not have arrived.
         let (topic, group) = loop {
             versions.mark_unchanged();
-            if let Some((event, group)) = group_of(&event)
+            if let Some((event, group)) = split_group_service(&event)
                 && let Some(topic) = self.topic(event)
             {
                 break (topic, Some(group));
@@ -263,11 +273,15 @@ impl EventSource for PublisherService {
         let caller = cx.caller()?;
         let peer =
             topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
-        let peer = peer.filter(|peer| !peer.is_older);
+        let peer = peer.filter(|peer| !peer.is_legacy);
         let has_other_keys =
             peer.as_ref().is_some_and(|peer| peer.common_type(topic.types).is_none());
-        let knows_origins = peer.as_ref().is_some_and(|peer| peer.knows_origins);
-        Some(topic.kept_events(wanted.filter(|_| !has_other_keys), peer.is_some(), knows_origins))
+        let supports_origins = peer.as_ref().is_some_and(|peer| peer.supports_origins);
+        Some(topic.retained_events(
+            wanted.filter(|_| !has_other_keys),
+            peer.is_some(),
+            supports_origins,
+        ))
     }
 }
 
@@ -279,14 +293,14 @@ impl Topic {
         let peer = outbox.peers.get_mut(&node);
         if let Some(peer) = peer.filter(|peer| peer.subscribing_node.since >= update.since) {
             let other = &peer.subscribing_node;
-            let may_confuse = other.is_older && other.types.event != self.types.event;
-            if may_confuse
+            let may_mismatch = other.is_legacy && other.types.event != self.types.event;
+            if may_mismatch
                 && self.has_keys
                 && update.only.as_ref().is_some_and(|keys| !keys.is_empty())
             {
                 self.warn_key_mismatch(&other.node);
             }
-            if !other.is_older && other.common_type(self.types).is_none() {
+            if !other.is_legacy && other.common_type(self.types).is_none() {
                 // The subscriber does not know yet that its keys have a different type.
                 update.only = None;
             }
@@ -298,7 +312,7 @@ impl Topic {
 
     /// Warns once that a subscribing node compares keys whose types may differ.
     fn warn_key_mismatch(&self, node: &NodeRef) {
-        if !self.has_warned_of_keys.swap(true, Ordering::Relaxed) {
+        if !self.has_logged_key_mismatch.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 target: "nebula::pubsub::hub",
                 event = self.info.name, %node,
@@ -310,11 +324,11 @@ impl Topic {
     }
 
     /// The retained events of this node for the wanted keys.
-    pub(super) fn kept_events(
+    pub(super) fn retained_events(
         &self,
         wanted: Option<Vec<Interest>>,
-        knows_times: bool,
-        knows_origins: bool,
+        supports_timestamps: bool,
+        supports_origins: bool,
     ) -> KeptEvents {
         let mut filter = KeyFilter::default();
         filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
@@ -323,10 +337,15 @@ impl Topic {
         let run = outbox.run();
         let next = outbox.next();
         drop(outbox);
-        if !knows_origins {
+        if !supports_origins {
             events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());
         }
-        KeptEvents { run, next, events: frames::write_all(&events, knows_times).into(), forgotten }
+        KeptEvents {
+            run,
+            next,
+            events: frames::write_all(&events, supports_timestamps).into(),
+            forgotten,
+        }
     }
 }
 
@@ -341,7 +360,7 @@ async fn flush_on_shutdown(hub: Arc<EventHub>, node: Option<Node>) -> crate::err
     let Some(node) = node else { return Ok(()) };
     // Running handlers may still publish.
     other_services_stopped(&node).await;
-    if timeout(SEND_TIMEOUT, hub.sent()).await.is_err() {
+    if timeout(SEND_TIMEOUT, hub.flushed()).await.is_err() {
         let unsent = hub.published().into_iter().filter(|topic| !topic.outbox.lock().is_idle());
         let unsent: Vec<_> = unsent.map(|topic| topic.info.name).collect();
         tracing::warn!(

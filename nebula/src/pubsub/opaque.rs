@@ -14,7 +14,7 @@ use super::event::{Event, EventInfo, NoKey};
 use super::hub::{EventHub, SameName};
 use super::logic::frames::{self, EncodedEvent, EventFrame, Origin};
 use super::logic::interest::KeySelection;
-use super::logic::key_bytes::MAX_KEY;
+use super::logic::key_bytes::MAX_KEY_BYTES;
 use super::logic::outbox::{Delivery, OutgoingEvent};
 use super::logic::sequence::OrderedBatch;
 use super::logic::subscribing_nodes::EventTypeKeys;
@@ -74,8 +74,8 @@ impl OpaqueEvent {
     }
 
     fn encode(&self, time: u64) -> Result<EncodedEvent, PublishError> {
-        if self.key.len() > MAX_KEY {
-            return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY });
+        if self.key.len() > MAX_KEY_BYTES {
+            return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY_BYTES });
         }
         if self.size() > MAX_EVENT_BYTES {
             return Err(PublishError::TooLarge { bytes: self.size(), limit: MAX_EVENT_BYTES });
@@ -171,7 +171,7 @@ impl OpaqueEvents {
         let known = hub.topics_where(|topic| topic.info.name == name).pop();
         let name = known.map_or_else(|| &*name.to_owned().leak(), |topic| topic.info.name);
         let info = EventInfo::new(name, 1);
-        let topic = hub.topic_of::<OpaqueEvent>(info, || {
+        let topic = hub.get_or_create_topic::<OpaqueEvent>(info, || {
             let mut topic = Topic::new::<OpaqueEvent>(node);
             topic.info = info;
             topic.service = info.service();
@@ -207,7 +207,7 @@ impl OpaqueEvents {
     ) -> Result<Subscription<OpaqueEvent>, SubscribeError> {
         let subscribe = Subscribe::new(&self.node).buffer(buffer).from_others();
         let topic = Arc::clone(&self.topic);
-        subscribe.begin_on(|_| Ok(topic)).await
+        subscribe.subscribe_to(|_| Ok(topic)).await
     }
 
     /// Publishes an event with this node as its publisher.
@@ -291,13 +291,13 @@ impl OpaqueEvents {
         let now = Instant::now();
         let wait = wait.min(DEFAULT_TIMEOUT);
         let cluster = self.cluster.as_deref();
-        let isolates = self.node.server().has_overload_protection;
+        let isolates_receivers = self.node.server().has_overload_protection;
         let republish = async {
             for (waits, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
                 loop {
                     let changed = self.topic.changed.notified();
                     if let Some(dropped) =
-                        self.topic.republish(event, cluster, delivery, waits, isolates)?
+                        self.topic.republish(event, cluster, delivery, waits, isolates_receivers)?
                     {
                         return Ok(dropped);
                     }
@@ -382,12 +382,13 @@ impl Topic {
         cluster: Option<&str>,
         delivery: Delivery,
         waits: bool,
-        isolates: bool,
+        isolates_receivers: bool,
     ) -> Result<Option<u64>, PublishError> {
         let is_retained = delivery == Delivery::Retained;
-        // A live event supersedes this cluster's earlier events, whatever the other cluster's clock.
+        // A live event supersedes this cluster's earlier events, whatever the other cluster's
+        // clock.
         let time = match event.time {
-            1.. if !is_retained => self.time_of_next(&event.key),
+            1.. if !is_retained => self.next_timestamp(&event.key),
             time => time,
         };
         let named = event.encode(time)?;
@@ -396,7 +397,7 @@ impl Topic {
             return Err(PublishError::NodeStopped);
         }
         let length = named.len() + MAX_IMPORT_OVERHEAD;
-        let must_wait = if isolates {
+        let must_wait = if isolates_receivers {
             outbox.delays_import(&event.key, length, waits)
         } else {
             !outbox.fits(&event.key, length, waits)

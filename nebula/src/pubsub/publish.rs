@@ -17,7 +17,7 @@ use super::error::{NotReceived, PublishError};
 use super::event::Event;
 use super::hub::{EventHub, start_publishing};
 use super::logic::frames::EncodedEvent;
-use super::logic::key_bytes::{MAX_KEY, encode_key, key_bytes};
+use super::logic::key_bytes::{MAX_KEY_BYTES, encode_key, key_bytes};
 use super::logic::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
 use super::logic::receipt::DeliveryOutcome;
 use super::subscribers::SharedEvent;
@@ -101,8 +101,8 @@ impl<'n, E: Event> Publish<'n, E> {
         self
     }
 
-    /// Waits until all subscribers have the event in their buffers, and one worker of each group has
-    /// handled it.
+    /// Waits until all subscribers have the event in their buffers, and one worker of each group
+    /// has handled it.
     ///
     /// The [timeout](Self::timeout) covers both the wait for a worker and its handler. If no worker
     /// has started by then, the event is removed from the queue, and the error says so.
@@ -187,14 +187,14 @@ fn publish_now<E: Event>(
         }
     };
     let topic = &topic.0;
-    let later = |event: SharedEvent| {
+    let defer = |event: SharedEvent| {
         let topic = Arc::clone(topic);
         let encode = encode_shared::<E>;
         PendingPublish { topic, event, encode, options }
     };
-    let needs_time = options.acknowledged || options.at_least > 0;
-    if needs_time || !topic.is_published() || are_spans_enabled() {
-        return Ok(Err(later(Arc::new(event))));
+    let must_wait = options.acknowledged || options.at_least > 0;
+    if must_wait || !topic.is_published() || are_spans_enabled() {
+        return Ok(Err(defer(Arc::new(event))));
     }
     let trace = TraceContext::current();
     let needed = topic.needed_encodings();
@@ -205,14 +205,14 @@ fn publish_now<E: Event>(
     let waits = options.waits;
     if !topic.has_subscribers() {
         return Ok(match topic.publish(&outgoing, None, trace, waits, false) {
-            Ok((queued, here)) => Ok(Published::new(&queued, here)),
-            Err(_) => Err(later(Arc::new(event))),
+            Ok((queued, local_deliveries)) => Ok(Published::new(&queued, local_deliveries)),
+            Err(_) => Err(defer(Arc::new(event))),
         });
     }
     let event: SharedEvent = Arc::new(event);
     Ok(match topic.publish(&outgoing, Some(&event), trace, waits, false) {
-        Ok((queued, here)) => Ok(Published::new(&queued, here)),
-        Err(_) => Err(later(event)),
+        Ok((queued, local_deliveries)) => Ok(Published::new(&queued, local_deliveries)),
+        Err(_) => Err(defer(event)),
     })
 }
 
@@ -253,8 +253,8 @@ pub(super) async fn ensure_publishing(
 ) -> Result<(), PublishError> {
     if !topic.is_published() {
         let begin = start_publishing(EventHub::for_node(node), Arc::clone(topic), node.clone());
-        let begun = timeout_at(deadline, run_in_task(node, begin)).await;
-        begun.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
+        let started = timeout_at(deadline, run_in_task(node, begin)).await;
+        started.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
     }
     Ok(())
 }
@@ -288,8 +288,8 @@ impl PendingPublish {
             Err(error) => return Err(drop_invalid(self.event, error)),
         };
         self.wait_for_subscribers(&outgoing.key, deadline).await?;
-        let (queued, here) = self.wait_for_capacity(outgoing, trace, deadline).await?;
-        let published = Published::new(&queued, here);
+        let (queued, local_deliveries) = self.wait_for_capacity(outgoing, trace, deadline).await?;
+        let published = Published::new(&queued, local_deliveries);
         wait_for_receipts(queued, deadline).await?;
         Ok(published)
     }
@@ -303,7 +303,7 @@ impl PendingPublish {
         let wanted = self.options.at_least;
         loop {
             let changed = self.topic.changed.notified();
-            let found = self.topic.count_wanting(key);
+            let found = self.topic.count_receivers(key);
             if found >= wanted {
                 return Ok(());
             }
@@ -354,8 +354,8 @@ async fn wait_for_receipts(queued: PublishSummary, deadline: Instant) -> Result<
 }
 
 impl Published {
-    fn new(queued: &PublishSummary, here: usize) -> Self {
-        let nodes = queued.nodes + usize::from(here > 0);
+    fn new(queued: &PublishSummary, local_deliveries: usize) -> Self {
+        let nodes = queued.nodes + usize::from(local_deliveries > 0);
         Self { nodes, groups: queued.groups, dropped: queued.dropped }
     }
 }
@@ -370,7 +370,8 @@ fn encode<E: Event>(
     trace: Option<TraceContext>,
 ) -> Result<OutgoingEvent, PublishError> {
     let key = |out: &mut Vec<u8>| encode_key(event.key(), out);
-    let time = if topic.info.keep_last { topic.time_of_next(&key_bytes(event.key())?) } else { 0 };
+    let time =
+        if topic.info.keep_last { topic.next_timestamp(&key_bytes(event.key())?) } else { 0 };
     let encode = |format| {
         let body = |out: &mut Vec<u8>| codec::encode_into(event, format, out);
         EncodedEvent::encode(format, trace, time, key, body)
@@ -385,8 +386,8 @@ fn encode<E: Event>(
         Some(encoded) => encoded.key(),
         None => key_bytes(event.key())?.into(),
     };
-    if key.len() > MAX_KEY {
-        return Err(PublishError::KeyTooLarge { bytes: key.len(), limit: MAX_KEY });
+    if key.len() > MAX_KEY_BYTES {
+        return Err(PublishError::KeyTooLarge { bytes: key.len(), limit: MAX_KEY_BYTES });
     }
     let outgoing = OutgoingEvent { key, compact, named };
     match outgoing.len() {

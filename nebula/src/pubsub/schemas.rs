@@ -18,17 +18,21 @@ struct EventSchemas(Mutex<BTreeMap<(&'static str, u32), LazySchema>>);
 
 /// Records that the node publishes or receives events of this type.
 pub(super) fn register_type<E: Event>(node: &Node) {
-    note(node, E::INFO, || standalone_schema::<E>(E::derived_schema()));
+    register_schema(node, E::INFO, || standalone_schema::<E>(E::derived_schema()));
 }
 
-fn note(node: &Node, info: EventInfo, find: fn() -> Value) {
-    let all = node.extensions().get_or_insert_with(EventSchemas::default);
-    all.0.lock().entry((info.name, info.version)).or_insert_with(|| Arc::new(LazyLock::new(find)));
+fn register_schema(node: &Node, info: EventInfo, infer: fn() -> Value) {
+    let schemas = node.extensions().get_or_insert_with(EventSchemas::default);
+    schemas
+        .0
+        .lock()
+        .entry((info.name, info.version))
+        .or_insert_with(|| Arc::new(LazyLock::new(infer)));
 }
 
 /// The schema of the highest version of the events with this name.
 pub(crate) async fn event_schema(node: &Node, name: &str) -> Option<Value> {
-    let all = node.extensions().get::<EventSchemas>()?;
-    let schema = Arc::clone(all.0.lock().iter().rfind(|((it, _), _)| *it == name)?.1);
+    let schemas = node.extensions().get::<EventSchemas>()?;
+    let schema = Arc::clone(schemas.0.lock().iter().rfind(|((it, _), _)| *it == name)?.1);
     node.runtime().spawn_blocking(move || (**schema).clone()).await.ok()
 }

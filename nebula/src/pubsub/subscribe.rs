@@ -22,7 +22,7 @@ use super::hub::EventHub;
 use super::logic::buffer::{BufferedEvent, Missed, MissedReason};
 use super::logic::frames;
 use super::logic::interest::{Interest, KeySelection};
-use super::logic::key_bytes::{MAX_KEY, has_fixed_order, key_bytes};
+use super::logic::key_bytes::{MAX_KEY_BYTES, has_deterministic_encoding, key_bytes};
 use super::logic::keys::Pattern;
 use super::subscribers::LocalSubscription;
 use super::subscription::Subscription;
@@ -60,7 +60,7 @@ pub struct Subscribe<'n, E, Keys = AllKeys> {
     wanted: Result<KeySelection, SubscribeError>,
     buffer: usize,
     is_lossless: bool,
-    skips_own: bool,
+    excludes_local: bool,
     kind: PhantomData<fn() -> (E, Keys)>,
 }
 
@@ -80,7 +80,7 @@ impl<'n, E: Event> Subscribe<'n, E> {
             wanted,
             buffer: DEFAULT_BUFFER_CAPACITY,
             is_lossless: false,
-            skips_own: false,
+            excludes_local: false,
             kind: PhantomData,
         }
     }
@@ -91,7 +91,7 @@ impl<'n, E: Event> Subscribe<'n, E> {
     /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
         let has_options =
-            self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.skips_own;
+            self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.excludes_local;
         JoinGroup::new(self.node, name.into(), has_options)
     }
 }
@@ -102,12 +102,12 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     where
         E: KeyedEvent,
     {
-        self.also(key.with_key(|key| {
+        self.add_interest(key.with_key(|key| {
             let bytes = key_bytes(key)?;
-            if bytes.len() > MAX_KEY {
-                return Err(SubscribeError::KeyTooLarge { limit: MAX_KEY });
+            if bytes.len() > MAX_KEY_BYTES {
+                return Err(SubscribeError::KeyTooLarge { limit: MAX_KEY_BYTES });
             }
-            if !has_fixed_order(key) {
+            if !has_deterministic_encoding(key) {
                 let key_type = std::any::type_name::<E::Key>();
                 return Err(SubscribeError::UnorderedKey { event: E::INFO.name, key_type });
             }
@@ -133,7 +133,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         E: KeyedEvent,
         E::Key: TextKey,
     {
-        self.also(match pattern.parse::<Pattern>() {
+        self.add_interest(match pattern.parse::<Pattern>() {
             Ok(pattern) if pattern.has_wildcards() => Ok(Interest::Pattern(pattern.to_string())),
             // All string keys are encoded like a `String`.
             Ok(pattern) => codec::encode(&pattern.to_string(), Format::Postcard)
@@ -165,11 +165,14 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
     /// Excludes the events that this node publishes itself.
     pub fn from_others(mut self) -> Self {
-        self.skips_own = true;
+        self.excludes_local = true;
         self
     }
 
-    fn also(self, interest: Result<Interest, SubscribeError>) -> Subscribe<'n, E, SomeKeys> {
+    fn add_interest(
+        self,
+        interest: Result<Interest, SubscribeError>,
+    ) -> Subscribe<'n, E, SomeKeys> {
         let mut subscribe: Subscribe<'n, E, SomeKeys> = self.with_keys();
         match (&mut subscribe.wanted, interest) {
             (Ok(KeySelection::Only(interests)), Ok(interest)) => drop(interests.insert(interest)),
@@ -181,25 +184,25 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
     /// Switches the typestate to `SomeKeys`.
     fn with_keys(self) -> Subscribe<'n, E, SomeKeys> {
-        let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
+        let Self { node, wanted, buffer, is_lossless, excludes_local, .. } = self;
         let wanted = wanted.map(|wanted| match wanted {
             KeySelection::Everything => KeySelection::Only(Default::default()),
             only => only,
         });
-        Subscribe { node, wanted, buffer, is_lossless, skips_own, kind: PhantomData }
+        Subscribe { node, wanted, buffer, is_lossless, excludes_local, kind: PhantomData }
     }
 
     /// Returns a future that resolves the topic by calling `topic`, and subscribes to it.
-    pub(super) fn begin_on(
+    pub(super) fn subscribe_to(
         self,
         topic: impl FnOnce(&Node) -> Result<Arc<Topic>, SubscribeError> + Send + 'static,
     ) -> BoxFuture<'n, Result<Subscription<E>, SubscribeError>> {
-        let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
+        let Self { node, wanted, buffer, is_lossless, excludes_local, .. } = self;
         Box::pin(in_runtime(node, async move {
             let topic = topic(node)?;
-            let skipped = skips_own.then_some(node.id());
+            let skipped = excludes_local.then_some(node.id());
             let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
-            let registered = register(node, topic, subscriber, E::INFO.keep_last, skips_own);
+            let registered = register(node, topic, subscriber, E::INFO.keep_last, excludes_local);
             Ok(Subscription::new(registered.await?))
         }))
     }
@@ -212,7 +215,7 @@ pub(super) fn register(
     topic: Arc<Topic>,
     subscriber: LocalSubscription,
     keep_last: bool,
-    skips_own: bool,
+    excludes_local: bool,
 ) -> BoxFuture<'_, Result<SubscriptionGuard, SubscribeError>> {
     Box::pin(async move {
         let hub = EventHub::for_node(node);
@@ -228,8 +231,8 @@ pub(super) fn register(
         }
         // Announcements to slower publishers finish in the background.
         if keep_last {
-            let kept = registration.fetch_last_events(skips_own).await;
-            registration.begin_with(kept);
+            let retained = registration.fetch_last_events(excludes_local).await;
+            registration.seed_retained(retained);
         } else {
             let _ = timeout(ANNOUNCE_TIMEOUT, announce(&topic, node)).await;
             registration.subscriber.begin();
@@ -252,7 +255,7 @@ impl<'n, E: Event, Keys> IntoFuture for Subscribe<'n, E, Keys> {
     type IntoFuture = BoxFuture<'n, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.begin_on(|node| Ok(EventHub::for_node(node).topic::<E>(node)?))
+        self.subscribe_to(|node| Ok(EventHub::for_node(node).topic::<E>(node)?))
     }
 }
 
@@ -290,23 +293,25 @@ impl SubscriptionGuard {
         }
         let id = subscribers.add(&subscriber).ok_or(SubscribeError::NodeStopped)?;
         drop(subscribers);
-        topic.update_needs();
+        topic.refresh_cached_flags();
         Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id })
     }
 
     /// Announces the subscription to each publisher, and fetches its retained events. Publishers
     /// that do not reply in time are skipped.
-    async fn fetch_last_events(&self, skips_own: bool) -> Vec<(NodeRef, KeptEvents)> {
-        let until = Instant::now() + ANNOUNCE_TIMEOUT;
+    async fn fetch_last_events(&self, excludes_local: bool) -> Vec<(NodeRef, KeptEvents)> {
+        let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);
         let fetch = async |publisher: NodeRef| {
-            let tell = announce_to(Arc::clone(&self.topic), self.node.clone(), publisher.id);
-            let _ = spawn(&self.node, tell).await;
-            let has_same_keys = self.topic.link(publisher.id).has_same_keys.load(Ordering::SeqCst);
-            let wanted = self.subscriber.wanted.interests().filter(|_| has_same_keys);
+            let announcement =
+                announce_to(Arc::clone(&self.topic), self.node.clone(), publisher.id);
+            let _ = spawn(&self.node, announcement).await;
+            let has_same_key_type =
+                self.topic.link(publisher.id).has_same_key_type.load(Ordering::SeqCst);
+            let wanted = self.subscriber.wanted.interests().filter(|_| has_same_key_type);
             let call = client.last_events(self.topic.service.clone(), wanted);
             match call.to(publisher.id).no_wait().await {
-                Ok(kept) => Some((publisher, kept?)),
+                Ok(retained) => Some((publisher, retained?)),
                 Err(error) => {
                     tracing::debug!(
                         target: "nebula::pubsub::subscribe",
@@ -320,39 +325,40 @@ impl SubscriptionGuard {
         let mut fetches: FuturesUnordered<_> =
             others_serving(&self.node, PUBLISHER).into_iter().map(fetch).collect();
         let mut all = Vec::new();
-        while let Ok(Some(kept)) = timeout_at(until, fetches.next()).await {
-            all.extend(kept);
+        while let Ok(Some(retained)) = timeout_at(deadline, fetches.next()).await {
+            all.extend(retained);
         }
-        if self.topic.is_published() && !skips_own {
-            let kept = self.topic.kept_events(self.subscriber.wanted.interests(), true, true);
-            all.push((NodeRef::clone(&self.topic.this_node), kept));
+        if self.topic.is_published() && !excludes_local {
+            let retained =
+                self.topic.retained_events(self.subscriber.wanted.interests(), true, true);
+            all.push((NodeRef::clone(&self.topic.this_node), retained));
         }
         all
     }
 
     /// Seeds the subscription with the newest retained event of each key across all publishers.
-    fn begin_with(&self, all: Vec<(NodeRef, KeptEvents)>) {
-        let mut begins = BTreeMap::new();
-        let mut not_kept = Vec::new();
+    fn seed_retained(&self, all: Vec<(NodeRef, KeptEvents)>) {
+        let mut start_positions = BTreeMap::new();
+        let mut evictions = Vec::new();
         let mut last = Vec::new();
         let mut newest = BTreeMap::new();
-        for (publisher, kept) in all {
+        for (publisher, retained) in all {
             let publisher = Arc::new(publisher);
-            begins.insert(publisher.id, (kept.run, kept.next));
-            if kept.forgotten > 0 {
-                not_kept.push(Missed::new(&publisher, kept.forgotten, MissedReason::NotKept));
+            start_positions.insert(publisher.id, (retained.run, retained.next));
+            if retained.forgotten > 0 {
+                evictions.push(Missed::new(&publisher, retained.forgotten, MissedReason::NotKept));
             }
             // Keeps a node's timestamps monotonic in sequence number order, even if it published
             // several events concurrently.
             let mut latest = 0;
-            for frame in frames::read(&kept.events).unwrap_or_default() {
+            for frame in frames::read(&retained.events).unwrap_or_default() {
                 latest = frame.time.max(latest);
                 let log = &self.topic.dropped_fields;
                 let Ok(event) = (self.topic.decode)(frame.body, frame.format, log) else {
                     continue;
                 };
-                let key =
-                    (self.topic.key_of)(&event).filter(|key| self.subscriber.wanted.passes(key));
+                let key = (self.topic.encoded_key)(&event)
+                    .filter(|key| self.subscriber.wanted.passes(key));
                 let Some(key) = key else { continue };
                 let time = (latest, publisher.id);
                 let known = newest.entry(key.clone()).or_insert(time);
@@ -373,9 +379,9 @@ impl SubscriptionGuard {
         last.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
         last.sort_by_key(|(time, ..)| *time);
         let last = last.into_iter().map(|((time, _), _, event)| (time, event)).collect();
-        let forgotten = not_kept.iter().map(|one| one.count).sum();
+        let forgotten = evictions.iter().map(|missed| missed.count).sum();
         self.topic.metrics.missed(MissedReason::NotKept, forgotten);
-        self.subscriber.begin_with(begins, last, not_kept);
+        self.subscriber.seed_retained(start_positions, last, evictions);
     }
 }
 
@@ -385,14 +391,14 @@ impl Drop for SubscriptionGuard {
         let narrows = subscribers.remove(self.id);
         let is_last = subscribers.len() == 0;
         drop(subscribers);
-        self.topic.update_needs();
+        self.topic.refresh_cached_flags();
         // Publishers may have been blocked on this subscription.
         self.topic.notify_changed();
         let topic = Arc::clone(&self.topic);
         let node = self.node.clone();
         // Publishers detect a departing node on their own.
         if (narrows || is_last) && !node.mesh().is_draining() {
-            let ending = topic.endings.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
+            let epoch = topic.idle_epoch.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
             spawn(&self.node, async move {
                 announce(&topic, &node).await;
                 if is_last {
@@ -401,7 +407,7 @@ impl Drop for SubscriptionGuard {
                     drop((topic, node));
                     sleep(IDLE_TIMEOUT).await;
                     if let Some(topic) = idle.upgrade() {
-                        topic.stop_receiver_if_unused(ending).await;
+                        topic.stop_receiver_if_unused(epoch).await;
                     }
                 }
             });

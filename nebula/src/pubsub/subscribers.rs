@@ -66,7 +66,7 @@ pub(super) struct LocalSubscription {
     pub(super) wanted: KeySelection,
     pub(super) is_lossless: bool,
     /// The node whose events are excluded.
-    skipped: Option<NodeId>,
+    excluded_node: Option<NodeId>,
     /// If set, it gets whole batches, and nothing is buffered.
     pub(super) observer: Option<Observer>,
     state: Mutex<SubscriptionState>,
@@ -78,7 +78,7 @@ struct SubscriptionState {
     waker: Option<Waker>,
     /// For each publisher whose retained events were fetched: its run id and the first sequence
     /// number to deliver.
-    begins: BTreeMap<NodeId, (u64, u64)>,
+    start_positions: BTreeMap<NodeId, (u64, u64)>,
     is_closed: bool,
 }
 
@@ -86,17 +86,17 @@ impl LocalSubscription {
     pub(super) fn new(
         wanted: KeySelection,
         is_lossless: bool,
-        skipped: Option<NodeId>,
+        excluded_node: Option<NodeId>,
         max_events: usize,
     ) -> Self {
         let buffer = SubscriptionBuffer::new(max_events, BUFFER_BYTES, is_lossless);
         let state = Mutex::new(SubscriptionState {
             buffer,
             waker: None,
-            begins: BTreeMap::new(),
+            start_positions: BTreeMap::new(),
             is_closed: false,
         });
-        Self { wanted, is_lossless, skipped, observer: None, state }
+        Self { wanted, is_lossless, excluded_node, observer: None, state }
     }
 
     /// Buffers the events that are not excluded. Returns whether any event was buffered.
@@ -109,12 +109,12 @@ impl LocalSubscription {
             return false;
         }
         let mut state = self.state.lock();
-        let mut took = false;
+        let mut accepted = false;
         for &DeliveredEvent { publisher, run, number, event, trace, cluster, bytes, .. } in events {
-            let begin = state.begins.get(&publisher.id);
-            let is_before_begin =
+            let begin = state.start_positions.get(&publisher.id);
+            let is_before_start =
                 begin.is_some_and(|&(known, first)| known == run && number < first);
-            if self.skipped == Some(publisher.id) || is_before_begin {
+            if self.excluded_node == Some(publisher.id) || is_before_start {
                 continue;
             }
             let publisher = Arc::clone(publisher);
@@ -128,12 +128,12 @@ impl LocalSubscription {
                 bytes,
             };
             state.buffer.push(event, &mut deferred.dropped);
-            took = true;
+            accepted = true;
         }
-        if took {
+        if accepted {
             deferred.wakers.extend(state.waker.take());
         }
-        took
+        accepted
     }
 
     pub(super) fn push_missed(&self, missed: Missed, deferred: &mut AfterUnlock) {
@@ -142,25 +142,26 @@ impl LocalSubscription {
         deferred.wakers.extend(state.waker.take());
     }
 
-    /// Seeds the subscription with retained events. `begins` has each publisher's run id and the
-    /// first sequence number to deliver.
-    pub(super) fn begin_with(
+    /// Seeds the subscription with retained events. `start_positions` has each publisher's run id
+    /// and the first sequence number to deliver.
+    pub(super) fn seed_retained(
         &self,
-        begins: BTreeMap<NodeId, (u64, u64)>,
+        start_positions: BTreeMap<NodeId, (u64, u64)>,
         last: Vec<(u64, BufferedEvent<SharedEvent>)>,
-        not_kept: Vec<Missed>,
+        evictions: Vec<Missed>,
     ) {
-        let first = begins.iter().map(|(publisher, (_, next))| (*publisher, *next)).collect();
+        let first =
+            start_positions.iter().map(|(publisher, (_, next))| (*publisher, *next)).collect();
         let mut state = self.state.lock();
-        let replaced = state.buffer.begin_with(&first, last, not_kept);
-        state.begins.extend(begins);
+        let replaced = state.buffer.seed_retained(&first, last, evictions);
+        state.start_positions.extend(start_positions);
         drop(state);
         drop(replaced);
     }
 
     /// Starts the subscription now: earlier losses are not reported.
     pub(super) fn begin(&self) {
-        let before = self.state.lock().buffer.begin_after_losses();
+        let before = self.state.lock().buffer.skip_past_losses();
         drop(before);
     }
 
@@ -288,13 +289,17 @@ impl LocalSubscriptions {
     /// Whether any subscription accepts events with this key from this publisher.
     pub(super) fn wants_from(&self, publisher: NodeId, key: &[u8]) -> bool {
         let mut all = self.all.values();
-        all.any(|one| one.skipped != Some(publisher) && one.wanted.passes(key))
+        all.any(|candidate| {
+            candidate.excluded_node != Some(publisher) && candidate.wanted.passes(key)
+        })
     }
 
     /// Whether a full lossless subscription is applying backpressure to this publisher.
     pub(super) fn is_blocked(&self, publisher: NodeId) -> bool {
         let mut lossless = self.lossless.values();
-        lossless.any(|one| one.skipped != Some(publisher) && one.state.lock().buffer.is_full())
+        lossless.any(|candidate| {
+            candidate.excluded_node != Some(publisher) && candidate.state.lock().buffer.is_full()
+        })
     }
 
     /// Delivers events to the matching subscriptions. Returns how many events reached at least one
@@ -304,19 +309,19 @@ impl LocalSubscriptions {
         events: &[DeliveredEvent<'_>],
         deferred: &mut AfterUnlock,
     ) -> usize {
-        let mut took_all = false;
+        let mut accepted_all = false;
         for subscriber in self.everything.values() {
-            took_all |= subscriber.push(events, deferred);
+            accepted_all |= subscriber.push(events, deferred);
         }
         if self.by_key.is_empty() && self.with_patterns.is_empty() {
-            return if took_all { events.len() } else { 0 };
+            return if accepted_all { events.len() } else { 0 };
         }
         let deliver = |event: &DeliveredEvent<'_>| {
             let by_key = self.by_key.get(event.key).into_iter().flat_map(BTreeMap::values);
-            let wanting = by_key.chain(self.matching(event.key));
-            wanting.filter(|subscriber| subscriber.push([event], deferred)).count() > 0
+            let recipients = by_key.chain(self.matching(event.key));
+            recipients.filter(|subscriber| subscriber.push([event], deferred)).count() > 0
         };
-        let taken = events.iter().map(deliver).filter(|took| *took || took_all);
+        let taken = events.iter().map(deliver).filter(|accepted| *accepted || accepted_all);
         taken.count()
     }
 
@@ -326,10 +331,15 @@ impl LocalSubscriptions {
     }
 
     /// Reports a loss to the subscriptions that match this key.
-    pub(super) fn push_missed_of(&self, key: &[u8], missed: &Missed, deferred: &mut AfterUnlock) {
+    pub(super) fn push_missed_for_key(
+        &self,
+        key: &[u8],
+        missed: &Missed,
+        deferred: &mut AfterUnlock,
+    ) {
         let by_key = self.by_key.get(key).into_iter().flat_map(BTreeMap::values);
-        let wanting = self.everything.values().chain(by_key).chain(self.matching(key));
-        wanting.for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
+        let recipients = self.everything.values().chain(by_key).chain(self.matching(key));
+        recipients.for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
     /// Closes all subscriptions on node shutdown.
@@ -342,7 +352,8 @@ impl LocalSubscriptions {
     fn matching(&self, key: &[u8]) -> impl Iterator<Item = &Arc<LocalSubscription>> {
         let text = if self.with_patterns.is_empty() { None } else { decode_string_key(key) };
         self.with_patterns.values().filter_map(move |(patterns, subscriber)| {
-            let matches = text.is_some_and(|text| patterns.iter().any(|one| one.matches(text)));
+            let matches =
+                text.is_some_and(|text| patterns.iter().any(|candidate| candidate.matches(text)));
             let KeySelection::Only(interests) = &subscriber.wanted else { return None };
             let is_wanted = matches || keys(interests).any(|known| **known == *key);
             is_wanted.then_some(subscriber)

@@ -124,8 +124,8 @@ impl<E> Received<E> {
         this.cluster.as_deref()
     }
 
-    /// The span in which the event was published, if it belongs to a trace. Calls continue the trace
-    /// with the header `traceparent`.
+    /// The span in which the event was published, if it belongs to a trace. Calls continue the
+    /// trace with the header `traceparent`.
     pub fn trace(this: &Self) -> Option<TraceContext> {
         this.trace.as_deref().copied()
     }

@@ -19,7 +19,7 @@ use crate::codec;
 use crate::node::Node;
 
 /// The buffer capacity of a tap, in events.
-const BUFFER: usize = 256;
+const BUFFER_CAPACITY: usize = 256;
 
 /// The sending half of a tap, held by a topic.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ pub(crate) struct EventCopy {
 impl EventTap {
     /// Begins to copy events.
     pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
-        let (events, receiver) = mpsc::channel(BUFFER);
+        let (events, receiver) = mpsc::channel(BUFFER_CAPACITY);
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
         let hub = EventHub::for_node(node);
         let topics = Vec::new();
@@ -94,15 +94,15 @@ impl EventTap {
     pub(crate) fn attach_to_new_types(&mut self) {
         for topic in self.hub.topics_where(|topic| topic.info.name == self.wanted.name) {
             if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
-                let at = self.topics.len();
+                let index = self.topics.len();
                 let mut outbox = topic.outbox.lock();
                 if let Some(last) = &mut self.last {
                     let (events, _) = outbox.last_events(|_| true);
-                    last.extend(events.into_iter().map(|(_, event)| (at, event)));
+                    last.extend(events.into_iter().map(|(_, event)| (index, event)));
                 }
-                outbox.add_tap(TapSender { topic: at, ..self.sender.clone() });
+                outbox.add_tap(TapSender { topic: index, ..self.sender.clone() });
                 drop(outbox);
-                topic.update_needs();
+                topic.refresh_cached_flags();
                 self.topics.push(topic);
             }
         }
@@ -121,7 +121,7 @@ impl EventTap {
                 },
             };
             let Some(topic) = self.topics.get(topic) else { continue };
-            let key = (topic.name_key)(&event.key()).unwrap_or_default();
+            let key = (topic.key_to_cbor)(&event.key()).unwrap_or_default();
             if self.wanted.key.as_deref().is_none_or(|wanted| has_key(&key, wanted)) {
                 let missed = self.sender.missed.swap(0, Ordering::Relaxed);
                 return EventCopy { key, body: event.body(), missed, time: event.time() };
@@ -145,7 +145,7 @@ impl Drop for EventTap {
         self.events.close();
         for topic in &self.topics {
             topic.outbox.lock().remove_closed_taps();
-            topic.update_needs();
+            topic.refresh_cached_flags();
         }
     }
 }

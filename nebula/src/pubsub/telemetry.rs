@@ -118,19 +118,19 @@ pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
     if !are_spans_enabled() {
         return (Span::none(), outer);
     }
-    let own = match &outer {
+    let context = match &outer {
         Some(outer) => outer.child(rand::random),
         None => TraceContext::root(rand::random),
     };
     let span = debug_span!(
         target: TARGET, "nebula.publish", otel.kind = "producer", event,
-        trace_id = %own.trace_hex(), span_id = %own.span_hex(), parent_id = Empty,
+        trace_id = %context.trace_hex(), span_id = %context.span_hex(), parent_id = Empty,
         nodes = Empty, groups = Empty, dropped = Empty, outcome = Empty,
     );
     if let Some(outer) = outer {
         span.record("parent_id", display(outer.span_hex()));
     }
-    (span, Some(own))
+    (span, Some(context))
 }
 
 /// Records the outcome of publishing.

@@ -43,9 +43,9 @@ pub(super) struct Topic {
     pub(super) decode: fn(&[u8], Format, &DroppedFieldLog) -> Result<SharedEvent, String>,
     pub(super) dropped_fields: Arc<DroppedFieldLog>,
     /// The [key](super::logic::key_bytes) of an event.
-    pub(super) key_of: fn(&SharedEvent) -> Option<Bytes>,
+    pub(super) encoded_key: fn(&SharedEvent) -> Option<Bytes>,
     /// Converts a key from postcard to CBOR.
-    pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,
+    pub(super) key_to_cbor: fn(&[u8]) -> Result<Bytes, CodecError>,
     pub(super) this_node: Arc<NodeRef>,
     pub(super) outbox: Mutex<Outbox>,
     /// The encodings that receivers need, cached for lock-free reads: bit 0 for the compact
@@ -60,7 +60,7 @@ pub(super) struct Topic {
     /// How far this node has received the events that bridges republish.
     pub(super) origins: Mutex<EventCursor>,
     /// Whether a warning about a subscribing node's mismatched key type was already logged.
-    pub(super) has_warned_of_keys: AtomicBool,
+    pub(super) has_logged_key_mismatch: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
     /// Notified when capacity may be available, and when subscribers join or leave. Uses
     /// `notify_waiters`, so a `Notified` future receives wakeups as soon as it is created.
@@ -71,7 +71,7 @@ pub(super) struct Topic {
     /// When that service was started, in milliseconds since the Unix epoch.
     pub(super) receiving_since: AtomicU64,
     /// How many times the subscription count has dropped to zero.
-    pub(super) endings: AtomicU64,
+    pub(super) idle_epoch: AtomicU64,
 }
 
 /// A fingerprint of an event's key type, hashed from its type key and the name of the key field.
@@ -108,8 +108,8 @@ impl Topic {
             decode: |bytes, format, log| {
                 event::decode::<E>(bytes, format, log).map(|event| Arc::new(event) as _)
             },
-            key_of: |event| key_bytes(event.downcast_ref::<E>()?.key()).ok().map(Bytes::from),
-            name_key: |key| {
+            encoded_key: |event| key_bytes(event.downcast_ref::<E>()?.key()).ok().map(Bytes::from),
+            key_to_cbor: |key| {
                 codec::encode(&codec::decode::<E::Key>(key, Format::Postcard)?, Format::Cbor)
             },
             this_node,
@@ -120,13 +120,13 @@ impl Topic {
             subscribers: RwLock::default(),
             newest: Mutex::default(),
             origins: Mutex::default(),
-            has_warned_of_keys: AtomicBool::new(false),
+            has_logged_key_mismatch: AtomicBool::new(false),
             publishers: Mutex::default(),
             changed: Notify::new(),
             metrics: TopicMetrics::new(node.name(), E::INFO.name),
             receiver: tokio::sync::Mutex::default(),
             receiving_since: AtomicU64::new(0),
-            endings: AtomicU64::new(0),
+            idle_epoch: AtomicU64::new(0),
         }
     }
 
@@ -136,7 +136,7 @@ impl Topic {
     }
 
     /// The timestamp for an event published now, in nanoseconds since the Unix epoch.
-    pub(super) fn time_of_next(&self, key: &[u8]) -> u64 {
+    pub(super) fn next_timestamp(&self, key: &[u8]) -> u64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         self.newest.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
     }
@@ -166,13 +166,13 @@ impl Topic {
             return Err(NotPublished::Incomplete);
         }
         let key = &outgoing.key;
-        if !outbox.has_room(outgoing, waits)
+        if !outbox.has_capacity(outgoing, waits)
             || (subscribers.is_blocked(self.this_node.id) && subscribers.wants(key))
         {
             return Err(NotPublished::NoRoom);
         }
         let queued = outbox.publish(outgoing, needs_receipts);
-        let here = event.map_or(0, |event| {
+        let local_deliveries = event.map_or(0, |event| {
             let publisher = &self.this_node;
             let run = outbox.run();
             let number = queued.number;
@@ -182,9 +182,9 @@ impl Topic {
             subscribers.deliver(&[delivered], &mut deferred)
         });
         drop((subscribers, outbox));
-        self.metrics.published(here > 0, queued.dropped);
+        self.metrics.published(local_deliveries > 0, queued.dropped);
         self.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
-        Ok((queued, here))
+        Ok((queued, local_deliveries))
     }
 
     /// The format of events for nodes with the same types.
@@ -209,7 +209,7 @@ impl Topic {
     }
 
     /// Refreshes the cached `needed` and `has_subscribers`, after subscribers have joined or left.
-    pub(super) fn update_needs(&self) {
+    pub(super) fn refresh_cached_flags(&self) {
         // Hold the lock across both stores, so that a racing update cannot write stale values.
         let outbox = self.outbox.lock();
         let NeededEncodings { compact, named } = outbox.needed();
@@ -219,8 +219,8 @@ impl Topic {
 
     /// The number of nodes subscribed to this key, including this node, plus the number of groups
     /// with workers.
-    pub(super) fn count_wanting(&self, key: &[u8]) -> usize {
-        let peers = self.outbox.lock().count_wanting(key);
+    pub(super) fn count_receivers(&self, key: &[u8]) -> usize {
+        let peers = self.outbox.lock().count_receivers(key);
         peers + usize::from(self.subscribers.read().wants_from(self.this_node.id, key))
     }
 

@@ -44,7 +44,7 @@ pub(super) struct PublisherLink {
     /// interests.
     pub(super) sessions: AtomicU64,
     /// Whether the publisher's key type matches the local one, according to its last session.
-    pub(super) has_same_keys: AtomicBool,
+    pub(super) has_same_key_type: AtomicBool,
 }
 
 /// The interests that were announced to a publisher.
@@ -73,7 +73,7 @@ impl EventReceiver for EventReceiverService {
         }
         let link = self.topic.link(publisher.id);
         if head.opened.is_some() {
-            link.has_same_keys.store(head.type_key.is_some(), Ordering::SeqCst);
+            link.has_same_key_type.store(head.type_key.is_some(), Ordering::SeqCst);
             link.sessions.fetch_add(1, Ordering::SeqCst);
             let topic = Arc::clone(&self.topic);
             let node = self.node.clone();
@@ -83,7 +83,7 @@ impl EventReceiver for EventReceiverService {
         loop {
             let changed = self.topic.changed.notified();
             match self.topic.receive(&publisher, &link, &batch).await {
-                Some(taken) => return taken,
+                Some(reply) => return reply,
                 None => changed.await,
             }
         }
@@ -128,7 +128,7 @@ impl Topic {
         let Ok(in_order) = sequence.accept(batch, count) else {
             return Some(BatchReply::Reopen);
         };
-        in_order.iter().for_each(|one| self.deliver(publisher, one));
+        in_order.iter().for_each(|ordered| self.deliver(publisher, ordered));
         Some(BatchReply::Next(sequence.next()))
     }
 
@@ -176,7 +176,7 @@ impl Topic {
                 let missed = Missed::new(publisher, 1, MissedReason::Unreadable);
                 self.metrics.missed(missed.reason, 1);
                 match key {
-                    Some(key) => subscribers.push_missed_of(key, &missed, &mut deferred),
+                    Some(key) => subscribers.push_missed_for_key(key, &missed, &mut deferred),
                     None => subscribers.push_missed(&missed, &mut deferred),
                 }
             }
@@ -191,10 +191,10 @@ impl Topic {
     /// `from`.
     fn decode_wanted<'b>(&self, batch: &'b EventBatch, from: u64) -> Vec<DecodedEvent<'b>> {
         let frames = frames::read(&batch.events).unwrap_or_default().into_iter();
-        let has_same_keys = batch.head.type_key.is_some();
+        let has_same_key_type = batch.head.type_key.is_some();
         // A publisher whose version of the event type has no key sends an empty key.
         let sent_key = |frame: &EventFrame<'b>| {
-            (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
+            (has_same_key_type && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
         // An opaque topic does not forward retained events, because a newer event with the same key
         // may already have been forwarded.
@@ -228,17 +228,19 @@ impl Topic {
             };
             let key = match sent_key(&frame) {
                 Some(key) => Some(Cow::Borrowed(key)),
-                None => event.as_ref().and_then(self.key_of).map(|key| Cow::Owned(key.to_vec())),
+                None => {
+                    event.as_ref().and_then(self.encoded_key).map(|key| Cow::Owned(key.to_vec()))
+                }
             };
             DecodedEvent { frame, key, event }
         };
-        let is_last = |event: &DecodedEvent<'_>| self.is_last(event, batch.head.opened);
-        wanted.into_iter().map(decode).filter(is_last).collect()
+        let is_current = |event: &DecodedEvent<'_>| self.is_current(event, batch.head.opened);
+        wanted.into_iter().map(decode).filter(is_current).collect()
     }
 
     /// Returns `false` for a retained event that another node has superseded with a newer event of
     /// the same key. A session starts with retained events, whose numbers are less than `opened`.
-    fn is_last(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
+    fn is_current(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
         let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
         let mut newest = self.newest.lock();
         if event.frame.origin.is_some_and(|origin| origin.is_retained) && newest.covers(key, time) {
@@ -286,11 +288,11 @@ pub(super) fn started(service: &ServiceHandle) -> u64 {
 }
 
 impl Topic {
-    /// Stops the receiving service, unless a subscription was created since the `endings` counter
-    /// reached `ending`.
-    pub(super) async fn stop_receiver_if_unused(&self, ending: u64) {
+    /// Stops the receiving service, unless a subscription was created since the `idle_epoch`
+    /// counter reached `epoch`.
+    pub(super) async fn stop_receiver_if_unused(&self, epoch: u64) {
         let mut receiver = self.receiver.lock().await;
-        if self.subscribers.read().len() > 0 || self.endings.load(Ordering::SeqCst) != ending {
+        if self.subscribers.read().len() > 0 || self.idle_epoch.load(Ordering::SeqCst) != epoch {
             return;
         }
         if let Some(service) = receiver.take()
@@ -335,8 +337,10 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wa
     loop {
         loop {
             let next = |queue: &mut PeerQueue| (queue.next_batch(), queue.is_half_empty());
-            let Some((batch, has_room)) = with_queue(&topic, peer.id, &wake, next) else { return };
-            if has_room {
+            let Some((batch, has_capacity)) = with_queue(&topic, peer.id, &wake, next) else {
+                return;
+            };
+            if has_capacity {
                 topic.notify_changed();
             }
             match batch {
@@ -352,7 +356,7 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wa
                         queue.confirm(batch, next);
                     }
                     Ok(BatchReply::Reopen) => queue.reopen(batch),
-                    Err(error) if is_unsendable(&error) => queue.give_up(batch),
+                    Err(error) if is_unsendable(&error) => queue.abandon(batch),
                     Err(_) => queue.retransmit(batch),
                 };
                 if with_queue(&topic, peer.id, &wake, settle).is_none() {
@@ -388,9 +392,9 @@ async fn send(
     peer: NodeId,
     batch: EventBatch,
 ) -> (EventBatch, Result<BatchReply, CallError>, Duration) {
-    let began = Instant::now();
+    let sent_at = Instant::now();
     let answer = client.receive(batch.head, batch.events.clone()).to(peer).await;
-    let time = began.elapsed();
+    let time = sent_at.elapsed();
     match &answer {
         Ok(BatchReply::Next(_)) => return (batch, answer, time),
         Ok(BatchReply::Reopen) => {}

@@ -35,11 +35,11 @@ pub(super) struct WorkerSlots {
     count: u32,
     free: Arc<Semaphore>,
     /// When an event last started or finished.
-    changed: Mutex<Instant>,
+    last_progress: Mutex<Instant>,
     /// Notified when no event has started or finished for some time.
     stalled: Notify,
     /// Slots reserved for nodes, each with its expiry.
-    kept: Mutex<BTreeMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
+    reservations: Mutex<BTreeMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
 }
 
 /// A slot held by an event. Dropping it releases the slot.
@@ -53,9 +53,9 @@ impl WorkerSlots {
         Arc::new(Self {
             count,
             free: Arc::new(Semaphore::new(count as usize)),
-            changed: Mutex::new(Instant::now()),
+            last_progress: Mutex::new(Instant::now()),
             stalled: Notify::new(),
-            kept: Mutex::default(),
+            reservations: Mutex::default(),
         })
     }
 
@@ -69,12 +69,12 @@ impl WorkerSlots {
         publisher: NodeId,
         waits_longer: bool,
     ) -> Option<WorkerSlot> {
-        let kept = self.kept.lock().remove(&publisher);
-        let permit = match kept {
+        let reserved = self.reservations.lock().remove(&publisher);
+        let permit = match reserved {
             Some((_, permit)) => permit,
             None => self.wait(waits_longer).await?,
         };
-        self.note_change();
+        self.record_progress();
         Some(WorkerSlot { slots: Arc::clone(self), _permit: permit })
     }
 
@@ -93,23 +93,23 @@ impl WorkerSlots {
             () = is_busy => {}
             () = sleep(MAX_WAIT) => return None,
         }
-        let longer = if waits_longer { EXTRA_WAIT } else { Duration::ZERO };
-        timeout(longer, permit).await.ok()?.ok()
+        let extra_wait = if waits_longer { EXTRA_WAIT } else { Duration::ZERO };
+        timeout(extra_wait, permit).await.ok()?.ok()
     }
 
     /// Waits for a slot, and reserves it briefly for `publisher`. Returns `false` if the worker is
     /// busy.
-    pub(super) async fn keep(self: &Arc<Self>, publisher: NodeId) -> bool {
+    pub(super) async fn reserve(self: &Arc<Self>, publisher: NodeId) -> bool {
         let permit = timeout(MAX_PROBE_WAIT, Arc::clone(&self.free).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return false };
         let slots = Arc::clone(self);
-        let until = Instant::now() + RESERVATION_TIMEOUT;
-        slots.kept.lock().insert(publisher, (until, permit));
+        let expires_at = Instant::now() + RESERVATION_TIMEOUT;
+        slots.reservations.lock().insert(publisher, (expires_at, permit));
         tokio::spawn(
             async move {
-                slots.watch().await;
-                sleep_until(until).await;
-                slots.kept.lock().retain(|_, (until, _)| *until > Instant::now());
+                slots.detect_stall().await;
+                sleep_until(expires_at).await;
+                slots.reservations.lock().retain(|_, (expires_at, _)| *expires_at > Instant::now());
             }
             .boxed(),
         );
@@ -117,22 +117,22 @@ impl WorkerSlots {
     }
 
     /// Waits until all in-flight events have finished.
-    pub(super) async fn all_free(&self) {
+    pub(super) async fn drained(&self) {
         // The semaphore is never closed.
         let _ = self.free.acquire_many(self.count).await;
     }
 
-    fn note_change(&self) {
-        *self.changed.lock() = Instant::now();
+    fn record_progress(&self) {
+        *self.last_progress.lock() = Instant::now();
     }
 
     fn is_stalled(&self) -> bool {
-        *self.changed.lock() + BUSY_AFTER <= Instant::now()
+        *self.last_progress.lock() + BUSY_AFTER <= Instant::now()
     }
 
     /// Watchdog, run whenever a slot is taken. Notifies the waiting events if the worker then
     /// stalls, so that they need not check the time themselves.
-    async fn watch(&self) {
+    async fn detect_stall(&self) {
         sleep(BUSY_AFTER).await;
         // After a whole-process pause, let handlers that finished meanwhile run first.
         yield_now().await;
@@ -144,19 +144,19 @@ impl WorkerSlots {
 
 impl WorkerSlot {
     /// Runs a handler in this slot.
-    pub(super) async fn run<T>(self, mut handled: BoxFuture<'static, T>) -> T {
+    pub(super) async fn run<T>(self, mut handler: BoxFuture<'static, T>) -> T {
         tokio::select! {
             biased;
-            result = &mut handled => return result,
-            () = self.slots.watch() => {}
+            result = &mut handler => return result,
+            () = self.slots.detect_stall() => {}
         }
-        handled.await
+        handler.await
     }
 }
 
 impl Drop for WorkerSlot {
     fn drop(&mut self) {
-        self.slots.note_change();
+        self.slots.record_progress();
     }
 }
 
@@ -241,10 +241,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slot_is_reserved_for_the_probing_node() {
         let slots = WorkerSlots::new(1);
-        assert!(slots.keep(node(2)).await);
+        assert!(slots.reserve(node(2)).await);
         assert_eq!(handle(&slots, 1, MS).await, Err(BUSY_AFTER));
         assert_eq!(handle(&slots, 2, MS).await, Ok(Duration::ZERO));
-        assert!(slots.keep(node(2)).await);
+        assert!(slots.reserve(node(2)).await);
         sleep(RESERVATION_TIMEOUT + MS).await;
         assert_eq!(handle(&slots, 1, MS).await, Ok(Duration::ZERO));
     }

@@ -24,7 +24,7 @@ pub(super) const MAX_KEY_BYTES: usize = 1 << 10;
 pub(super) const MAX_VALUE_BYTES: usize = 16 << 10;
 
 /// The maximum number of objects for which undecodable entries are logged.
-const MAX_WARNED: usize = 1024;
+const MAX_WARNED_OBJECTS: usize = 1024;
 
 /// An encoded key or value. Cheap to clone.
 #[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
@@ -59,7 +59,7 @@ impl Encoded {
 fn warn_once(name: &str, error: &str) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock();
-    if warned.len() < MAX_WARNED && warned.insert(name.to_owned()) {
+    if warned.len() < MAX_WARNED_OBJECTS && warned.insert(name.to_owned()) {
         tracing::warn!(
             target: "nebula::shared::encoded",
             name,

@@ -145,7 +145,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
             for (first, key) in changed {
                 // A key may have many values, and one decodable value is enough.
                 let values = match first {
-                    Some(first) if !(self.reader.reads)(&first, S::name(id)) => {
+                    Some(first) if !(self.reader.can_decode)(&first, S::name(id)) => {
                         self.hub.with(|state| state.values(id, &KeyForms::default(), &key))
                     }
                     first => Vec::from_iter(first),
@@ -187,11 +187,11 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         }
         let keys = self.key_forms();
         let mut keys = keys.lock();
-        if keys.stable < MAX_CHECKED_KEYS {
-            if !(self.reader.is_stable)(key) {
+        if keys.checked_keys < MAX_CHECKED_KEYS {
+            if !(self.reader.is_deterministic)(key) {
                 return Err(SharedError::Unordered);
             }
-            keys.stable += 1;
+            keys.checked_keys += 1;
         }
         Ok(())
     }
@@ -199,18 +199,19 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// The next change for a watcher. `None` after the node has stopped.
     pub(super) fn poll_change(&self, watcher: u64, task: &Context<'_>) -> Poll<Option<KeyChange>> {
         let next = self.with_equal_keys(|state, keys| {
-            let PendingChange { key, was_there } =
+            let PendingChange { key, was_present } =
                 state.objects().next_change(&self.id, watcher, task.waker())?;
-            Some(KeyChange { values: state.values(&self.id, keys, &key), key, was_there })
+            Some(KeyChange { values: state.values(&self.id, keys, &key), key, was_present })
         });
         let Some(mut change) = next else {
             return if self.hub.check_open().is_ok() { Poll::Pending } else { Poll::Ready(None) };
         };
         // The same key may still be stored under another encoding.
         if change.values.is_empty()
-            && let Some(own) = self.reader.other_form(&change.key, S::name(&self.id))
+            && let Some(local) = self.reader.other_form(&change.key, S::name(&self.id))
         {
-            change.values = self.with_equal_keys(|state, keys| state.values(&self.id, keys, &own));
+            change.values =
+                self.with_equal_keys(|state, keys| state.values(&self.id, keys, &local));
         }
         Poll::Ready(Some(change))
     }
@@ -260,7 +261,7 @@ pub(super) type DecodeChange<T> = fn(name: &str, change: &KeyChange) -> Option<T
 pub(super) struct KeyChange {
     pub(super) key: Encoded,
     /// Whether the watcher has seen a value for this key before.
-    pub(super) was_there: bool,
+    pub(super) was_present: bool,
     /// The current values of the key.
     pub(super) values: Vec<Encoded>,
 }

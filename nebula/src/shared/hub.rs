@@ -32,13 +32,13 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The key forms of objects, by object id and by the Rust types used to read them.
-type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
+type KeyFormsByObject<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
 
 /// A node's state for one kind of object.
 pub(super) struct ObjectHub<S: ExchangeProtocol> {
     state: Mutex<S>,
     /// The key forms of objects, for each set of types that reads them.
-    pub(super) keys: Mutex<KeysOfObjects<S::Id>>,
+    pub(super) keys: Mutex<KeyFormsByObject<S::Id>>,
     /// Signalled when there is something to send.
     pub(super) changed: watch::Sender<()>,
     /// Signalled when a peer has acknowledged changes, or has sent changes of its own.
@@ -134,7 +134,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             let deadline = Instant::now() + CONFIRM_TIMEOUT;
             self.wait_until(|| !self.with(|state| state.is_held())).await?;
             let last = self.with(|state| {
-                state.write_gathered();
+                state.flush_buffered();
                 state.last_change()
             });
             self.notify_changed();
@@ -154,13 +154,13 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         node: &Node,
         missing: impl Fn(&Node, &Self) -> Option<Vec<NodeRef>> + Send + Sync + 'static,
     ) -> Result<(), SharedError> {
-        let owned = node.clone();
+        let task_node = node.clone();
         let wait = async move {
             let deadline = Instant::now() + SYNC_TIMEOUT;
-            let mut progress = self.watch_progress(&owned);
+            let mut progress = self.watch_progress(&task_node);
             loop {
                 self.check_open()?;
-                let Some(missing) = missing(&owned, &self) else { return Ok(()) };
+                let Some(missing) = missing(&task_node, &self) else { return Ok(()) };
                 if deadline <= Instant::now() {
                     return Err(SharedError::NotSynced(missing));
                 }
@@ -199,10 +199,11 @@ impl ProgressWatch {
 /// The service metadata key for the node's run id, in hexadecimal.
 const RUN_METADATA: &str = "run";
 
-/// The batching interval between two sends to a peer. Beyond [`MANY_NODES`] peers, the interval
-/// scales with the peer count, which bounds the call rate of a node that writes continuously.
+/// The batching interval between two sends to a peer. Beyond [`PEERS_PER_INTERVAL`] peers, the
+/// interval scales with the peer count, which bounds the call rate of a node that writes
+/// continuously.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
-const MANY_NODES: usize = 32;
+const PEERS_PER_INTERVAL: usize = 32;
 
 /// The backoff after a failed send.
 const SEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
@@ -220,7 +221,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     /// Replicates with all nodes that serve the same service, until this node stops. `run` is a
     /// random id that distinguishes this node's runs. The service must [close](Self::close) the hub
     /// when it stops.
-    pub(super) async fn take_part(
+    pub(super) async fn replicate(
         self: Arc<Self>,
         node: Node,
         service: Service,
@@ -259,7 +260,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     ) {
         let mut instances = node.cluster().watch(move |cluster| cluster.instances(&service));
         while let Some(instances) = instances.changed().await {
-            let listed = instances.into_iter().filter(|one| !one.local).filter_map(listed_peer);
+            let listed =
+                instances.into_iter().filter(|instance| !instance.local).filter_map(listed_peer);
             let listed = listed.collect();
             for peer in self.with(|state| state.set_peers(listed)) {
                 spawn(&node, Arc::clone(&self).send(peer, Arc::clone(&client)));
@@ -280,8 +282,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             }
             let (next, last) = self.with(|state| {
                 // A restarted peer has its own send task.
-                let is_there = state.peers().has(&peer);
-                let next = if is_there { state.next(peer.id) } else { SendDecision::Left };
+                let is_present = state.peers().has(&peer);
+                let next = if is_present { state.next(peer.id) } else { SendDecision::Left };
                 (next, state.last_change())
             });
             let message = match next {
@@ -302,8 +304,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                     )
                 })
                 .ok();
-            let (is_progress, has_all, peers) = self.with(|state| {
-                let is_progress = state.peers().has(&peer) && state.answered(peer.id, answer);
+            let (is_progress, is_caught_up, peers) = self.with(|state| {
+                let is_progress = state.peers().has(&peer) && state.on_reply(peer.id, answer);
                 let confirmed = state.peers().get(peer.id).and_then(|peer| peer.confirmed);
                 (is_progress, confirmed >= Some(last), state.peers().len())
             });
@@ -314,8 +316,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 continue;
             }
             backoff.reset();
-            if has_all {
-                sleep(BATCH_INTERVAL * (peers / MANY_NODES).max(1) as u32).await;
+            if is_caught_up {
+                sleep(BATCH_INTERVAL * (peers / PEERS_PER_INTERVAL).max(1) as u32).await;
             }
         }
     }

@@ -15,7 +15,7 @@ use super::encoded::Encoded;
 use crate::codec;
 
 /// How many times a key is re-encoded to check that its encoding is deterministic.
-const ROUNDS: usize = 32;
+const DETERMINISM_CHECKS: usize = 32;
 
 /// The decoding functions for this program's key and value types of an object.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +24,11 @@ pub(super) struct KeyReader {
     /// Whether equal keys are always encoded in the same way.
     pub(super) has_one_form: bool,
     /// Re-encodes a stored key as this program would. `None` if it cannot be decoded.
-    pub(super) own_form: fn(key: &Encoded, name: &str) -> Option<Encoded>,
+    pub(super) local_form: fn(key: &Encoded, name: &str) -> Option<Encoded>,
     /// Whether this program can decode a value.
-    pub(super) reads: fn(value: &Encoded, name: &str) -> bool,
+    pub(super) can_decode: fn(value: &Encoded, name: &str) -> bool,
     /// Whether a key's encoding is deterministic. Otherwise lookups would miss it.
-    pub(super) is_stable: fn(key: &Encoded) -> bool,
+    pub(super) is_deterministic: fn(key: &Encoded) -> bool,
 }
 
 impl KeyReader {
@@ -36,7 +36,7 @@ impl KeyReader {
     pub(super) fn for_entries<K: Wire, V: Wire>() -> Self {
         Self {
             types: TypeId::of::<(K, V)>(),
-            reads: |value, name| value.decode::<V>(name).is_some(),
+            can_decode: |value, name| value.decode::<V>(name).is_some(),
             ..Self::for_keys::<K>()
         }
     }
@@ -46,32 +46,32 @@ impl KeyReader {
         Self {
             types: TypeId::of::<K>(),
             has_one_form: has_one_form::<K>(),
-            own_form: |key, name| Encoded::key(&key.decode::<K>(name)?).ok(),
-            reads: |_, _| true,
-            is_stable: |key| {
-                let again = || Encoded::key(&codec::decode::<K>(key, Format::Cbor).ok()?).ok();
-                (0..ROUNDS).all(|_| again().is_none_or(|again| again == *key))
+            local_form: |key, name| Encoded::key(&key.decode::<K>(name)?).ok(),
+            can_decode: |_, _| true,
+            is_deterministic: |key| {
+                let reencode = || Encoded::key(&codec::decode::<K>(key, Format::Cbor).ok()?).ok();
+                (0..DETERMINISM_CHECKS).all(|_| reencode().is_none_or(|bytes| bytes == *key))
             },
         }
     }
 
     /// This program's encoding of a stored key, if it differs from the stored one.
     pub(super) fn other_form(&self, key: &Encoded, name: &str) -> Option<Encoded> {
-        let own_form = if self.has_one_form { None } else { (self.own_form)(key, name) };
-        own_form.filter(|own| own != key)
+        let local_form = if self.has_one_form { None } else { (self.local_form)(key, name) };
+        local_form.filter(|local| local != key)
     }
 }
 
 /// Whether `K` is a string or integer type, whose values are encoded identically by all compatible
 /// types.
 fn has_one_form<K: 'static>() -> bool {
-    let texts = [TypeId::of::<String>(), TypeId::of::<Box<str>>(), TypeId::of::<char>()];
+    let strings = [TypeId::of::<String>(), TypeId::of::<Box<str>>(), TypeId::of::<char>()];
     let unsigned =
         [TypeId::of::<u8>(), TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
     let signed =
         [TypeId::of::<i8>(), TypeId::of::<i16>(), TypeId::of::<i32>(), TypeId::of::<i64>()];
     let key = TypeId::of::<K>();
-    texts.contains(&key) || unsigned.contains(&key) || signed.contains(&key)
+    strings.contains(&key) || unsigned.contains(&key) || signed.contains(&key)
 }
 
 /// The keys of an object, as decoded with this program's types.
@@ -80,13 +80,13 @@ pub(super) struct KeyForms {
     /// The watcher that reports changed keys.
     pub(super) watcher: Option<u64>,
     /// This program's encoding of each stored key that is encoded differently.
-    own_forms: BTreeMap<Encoded, Encoded>,
-    /// The reverse index of `own_forms`.
+    local_forms: BTreeMap<Encoded, Encoded>,
+    /// The reverse index of `local_forms`.
     other_forms: BTreeMap<Encoded, BTreeSet<Encoded>>,
     /// Stored keys for which this program cannot decode the key or the values.
     hidden: BTreeSet<Encoded>,
     /// The number of keys whose encoding was found to be deterministic.
-    pub(super) stable: usize,
+    pub(super) checked_keys: usize,
 }
 
 impl KeyForms {
@@ -98,24 +98,24 @@ impl KeyForms {
         reader: &KeyReader,
         name: &str,
     ) {
-        if let Some(own) = self.own_forms.remove(&key)
-            && let Some(others) = self.other_forms.get_mut(&own)
+        if let Some(local) = self.local_forms.remove(&key)
+            && let Some(others) = self.other_forms.get_mut(&local)
         {
             others.remove(&key);
             if others.is_empty() {
-                self.other_forms.remove(&own);
+                self.other_forms.remove(&local);
             }
         }
         self.hidden.remove(&key);
         if values.is_empty() {
             return;
         }
-        let is_read = values.iter().any(|value| (reader.reads)(value, name));
-        match (reader.own_form)(&key, name).filter(|_| is_read) {
+        let is_decodable = values.iter().any(|value| (reader.can_decode)(value, name));
+        match (reader.local_form)(&key, name).filter(|_| is_decodable) {
             None => drop(self.hidden.insert(key)),
-            Some(own) if own != key => {
-                self.other_forms.entry(own.clone()).or_default().insert(key.clone());
-                self.own_forms.insert(key, own);
+            Some(local) if local != key => {
+                self.other_forms.entry(local.clone()).or_default().insert(key.clone());
+                self.local_forms.insert(key, local);
             }
             Some(_) => {}
         }
@@ -123,13 +123,13 @@ impl KeyForms {
 
     /// Whether each key is stored under only one encoding.
     pub(super) fn are_unique(&self) -> bool {
-        self.own_forms.is_empty()
+        self.local_forms.is_empty()
     }
 
     /// All forms under which this key may be stored. `key` may itself be a stored form.
     pub(super) fn equal<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
-        let own = self.own_forms.get(key).unwrap_or(key);
-        once(own).chain(self.other_forms.get(own).into_iter().flatten())
+        let local = self.local_forms.get(key).unwrap_or(key);
+        once(local).chain(self.other_forms.get(local).into_iter().flatten())
     }
 
     /// The forms of this key that this program can decode.
@@ -145,11 +145,11 @@ impl KeyForms {
 
     /// The number of distinct decodable keys. `stored` is the number of stored keys.
     pub(super) fn count(&self, stored: usize, is_stored: impl Fn(&Encoded) -> bool) -> usize {
-        let repeated = self.other_forms.iter().map(|(own, others)| {
-            let is_own_stored = is_stored(own) && !self.hidden.contains(own);
-            others.len() + usize::from(is_own_stored) - 1
+        let duplicates = self.other_forms.iter().map(|(local, others)| {
+            let is_local_stored = is_stored(local) && !self.hidden.contains(local);
+            others.len() + usize::from(is_local_stored) - 1
         });
-        stored - self.hidden.len() - repeated.sum::<usize>()
+        stored - self.hidden.len() - duplicates.sum::<usize>()
     }
 }
 

@@ -24,8 +24,8 @@ impl Node {
     pub fn shared<T: SharedObject>(&self, key: Key<T>) -> T {
         // A node replicates all kinds of objects, so that it already has the state of objects that
         // it opens later.
-        presence::take_part(self);
-        replicated::take_part(self);
+        presence::replicate(self);
+        replicated::replicate(self);
         T::open(self, key)
     }
 
@@ -46,8 +46,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotReclaimed`] if a node is unresponsive, starting or stopping, or was lost in
-    /// the last day and is not [forgotten](crate::ClusterHandle::forget).
+    /// [`SharedError::NotReclaimed`] if a node is unresponsive, starting or stopping, or was lost
+    /// in the last day and is not [forgotten](crate::ClusterHandle::forget).
     ///
     /// # Cancel safety
     ///

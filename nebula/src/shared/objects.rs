@@ -169,9 +169,9 @@ mod tests {
         text.as_bytes().into()
     }
 
-    fn set(table: &mut Table, name: &str, is_there: bool) {
+    fn set(table: &mut Table, name: &str, is_present: bool) {
         table.edit(&(), &key(name), |entries| {
-            entries.resize(usize::from(is_there), ());
+            entries.resize(usize::from(is_present), ());
             true
         });
     }
@@ -185,7 +185,7 @@ mod tests {
     /// The changed keys, each with whether it was reported before.
     fn reported_keys(table: &mut Table, id: u64) -> Vec<(Encoded, bool)> {
         let changes = std::iter::from_fn(|| table.next_change(&(), id, Waker::noop()));
-        changes.map(|change| (change.key, change.was_there)).collect()
+        changes.map(|change| (change.key, change.was_present)).collect()
     }
 
     /// The number of keys that the watchers keep.
@@ -218,11 +218,11 @@ mod tests {
         }
         let changes =
             [("b", false), ("c", false), ("d", false), ("d", true), ("a", true), ("e", true)];
-        changes.into_iter().for_each(|(name, is_there)| set(&mut table, name, is_there));
+        changes.into_iter().for_each(|(name, is_present)| set(&mut table, name, is_present));
         let expected = [("e", false), ("b", true), ("d", false), ("a", true)];
         assert_eq!(
             reported_keys(&mut table, id),
-            expected.map(|(name, was_there)| (key(name), was_there))
+            expected.map(|(name, was_present)| (key(name), was_present))
         );
     }
 

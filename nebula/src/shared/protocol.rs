@@ -44,7 +44,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>>;
 
     /// Flushes buffered writes into changes.
-    fn write_gathered(&mut self) {}
+    fn flush_buffered(&mut self) {}
 
     /// Whether this node's changes are held back, and may still be renumbered.
     fn is_held(&self) -> bool {
@@ -59,7 +59,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
 
     /// Handles a peer's reply to the last message, or `None` if there was no reply. Returns whether
     /// the next message may follow immediately.
-    fn answered(&mut self, peer: NodeId, answer: Option<Self::Answer>) -> bool;
+    fn on_reply(&mut self, peer: NodeId, answer: Option<Self::Answer>) -> bool;
 
     fn stats(&self) -> ExchangeStats;
 }
@@ -86,16 +86,19 @@ pub(super) struct ExchangePeer<P> {
 }
 
 impl<P: Default> ExchangePeers<P> {
-    /// Sets the current peers, and calls `gone` with each departed one. Returns the new peers.
+    /// Sets the current peers, and calls `on_departure` with each departed one. Returns the new
+    /// peers.
     pub(super) fn set(
         &mut self,
         listed: DirectoryPeers,
-        mut gone: impl FnMut(ExchangePeer<P>),
+        mut on_departure: impl FnMut(ExchangePeer<P>),
     ) -> Vec<Arc<NodeRef>> {
         let is_listed = |id: &NodeId, peer: &ExchangePeer<P>| {
             listed.get(id).is_some_and(|(_, run)| *run == peer.run)
         };
-        self.all.extract_if(.., |id, peer| !is_listed(id, peer)).for_each(|(_, peer)| gone(peer));
+        self.all
+            .extract_if(.., |id, peer| !is_listed(id, peer))
+            .for_each(|(_, peer)| on_departure(peer));
         let mut new = Vec::new();
         for (id, (node, run)) in listed {
             self.all.entry(id).or_insert_with(|| {

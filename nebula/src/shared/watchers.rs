@@ -27,18 +27,18 @@ pub(super) struct Watchers {
 pub(super) struct PendingChange {
     pub(super) key: Encoded,
     /// Whether the key had a value when it was last reported.
-    pub(super) was_there: bool,
+    pub(super) was_present: bool,
 }
 
 #[derive(Debug, Default)]
 struct Watcher {
     /// The position of the next initial key to report. `None` once all are reported.
-    untold: Option<Bound<Encoded>>,
+    initial_cursor: Option<Bound<Encoded>>,
     /// The keys to report after the initial keys, in order of their first change.
     order: BTreeMap<u64, Encoded>,
     /// Each such key's position in `order`, and whether it was last reported as present.
     changed: BTreeMap<Encoded, (u64, bool)>,
-    next_place: u64,
+    next_position: u64,
     waker: Option<Waker>,
 }
 
@@ -49,7 +49,7 @@ impl Watchers {
 
     /// Adds a watcher that receives the existing keys, and then `first`. Returns its id.
     pub(super) fn add(&mut self, first: Option<Encoded>) -> u64 {
-        let mut watcher = Watcher { untold: Some(Bound::Unbounded), ..Watcher::default() };
+        let mut watcher = Watcher { initial_cursor: Some(Bound::Unbounded), ..Watcher::default() };
         if let Some(first) = first {
             watcher.mark(&first, false, true);
         }
@@ -88,7 +88,7 @@ impl Watchers {
     ) -> Option<PendingChange> {
         let watcher = self.all.get_mut(&id)?;
         if let Some(key) = watcher.next_unreported(keys) {
-            return Some(PendingChange { key, was_there: false });
+            return Some(PendingChange { key, was_present: false });
         }
         let Some((_, key)) = watcher.order.pop_first() else {
             match &mut watcher.waker {
@@ -97,8 +97,8 @@ impl Watchers {
             }
             return None;
         };
-        let (_, was_there) = watcher.changed.remove(&key)?;
-        Some(PendingChange { key, was_there })
+        let (_, was_present) = watcher.changed.remove(&key)?;
+        Some(PendingChange { key, was_present })
     }
 
     /// Adds all waiting tasks to `wakers`.
@@ -116,30 +116,32 @@ impl Watchers {
 impl Watcher {
     /// The next unreported initial key. Keys that were added later are in `changed`.
     fn next_unreported<E>(&mut self, keys: &BTreeMap<Encoded, E>) -> Option<Encoded> {
-        let mut rest = keys.range((self.untold.take()?, Bound::Unbounded));
+        let mut rest = keys.range((self.initial_cursor.take()?, Bound::Unbounded));
         let (key, _) = rest.find(|(key, _)| !self.changed.contains_key(*key))?;
-        self.untold = Some(Bound::Excluded(key.clone()));
+        self.initial_cursor = Some(Bound::Excluded(key.clone()));
         Some(key.clone())
     }
 
     fn is_unreported(&self, key: &Encoded) -> bool {
-        self.untold.as_ref().is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
+        self.initial_cursor
+            .as_ref()
+            .is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
     }
 
     fn mark(&mut self, key: &Encoded, before: bool, after: bool) {
         match self.changed.get(key) {
             // The key was added and removed since the last report.
-            Some(&(place, false)) if !after => {
-                self.order.remove(&place);
+            Some(&(position, false)) if !after => {
+                self.order.remove(&position);
                 self.changed.remove(key);
             }
             Some(_) => {}
             None if !before && !after => {}
             None if before && self.is_unreported(key) => {}
             None => {
-                self.order.insert(self.next_place, key.clone());
-                self.changed.insert(key.clone(), (self.next_place, before));
-                self.next_place += 1;
+                self.order.insert(self.next_position, key.clone());
+                self.changed.insert(key.clone(), (self.next_position, before));
+                self.next_position += 1;
             }
         }
     }

@@ -9,8 +9,9 @@
 //! of these keys skip that peer, since it could only get a key back by claiming it. So in a stable
 //! cluster, activation needs no messages.
 //!
-//! Sources: G. Ricart and A. Agrawala, "An optimal algorithm for mutual exclusion in computer networks" (1981); O. Carvalho
-//! and G. Roucairol, "On mutual exclusion in computer networks" (1983), for permissions that are kept.
+//! Sources: G. Ricart and A. Agrawala, "An optimal algorithm for mutual exclusion in computer
+//! networks" (1981); O. Carvalho and G. Roucairol, "On mutual exclusion in computer networks"
+//! (1983), for permissions that are kept.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,9 +34,9 @@ pub(crate) enum Claim<N> {
     Ask(Vec<N>, Question),
     /// Take the lock of the key.
     Lock,
-    Make,
+    Activate,
     /// Another node has the key.
-    Refuse,
+    Reject,
 }
 
 /// Asks whether a key is free.
@@ -68,50 +69,56 @@ pub(crate) struct Answer<N> {
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Updates the set of peers that the directory lists.
     pub(crate) fn set_listed(&mut self, listed: &[Listing<N>]) {
-        let me = self.me.0;
-        let mut others = listed.iter().filter(|listing| listing.id != me);
+        let local_node = self.local_node.0;
+        let mut others = listed.iter().filter(|listing| listing.id != local_node);
         if others.any(|listing| self.peers.get(listing.id).is_none_or(|peer| !peer.is_listed)) {
-            self.note_reunion();
+            self.record_reconnect();
         }
-        listed.iter().for_each(|listing| self.meet((listing.id, listing.life), Source::Itself));
+        listed.iter().for_each(|listing| {
+            self.record_peer((listing.id, listing.incarnation), Source::FirstHand)
+        });
         self.peers.set_listed(listed);
     }
 
     /// Unblocks claims. Before this, the node must have been announced and must have re-read the
     /// directory.
-    pub(crate) fn peers_are_known(&mut self) {
+    pub(crate) fn mark_peers_discovered(&mut self) {
         self.knows_peers = true;
         self.needs_wakeup = true;
     }
 
     /// Returns the next step for the call that has exclusive access to this entry.
     pub(crate) fn claim(&mut self, id: u32, has_lock: bool) -> Claim<N> {
-        let (me, life) = self.me;
+        let (local_node, incarnation) = self.local_node;
         let epoch = self.epoch;
         let entry = self.slots.get(id as usize).and_then(Option::as_ref);
         let Some(entry) = entry.filter(|entry| entry.leaving.is_none()) else {
-            return Claim::Refuse;
+            return Claim::Reject;
         };
         if !self.knows_peers {
             return Claim::Wait;
         }
         let agreed = entry.agreed.as_deref().unwrap_or_default();
-        let open = self.peers.0.iter().filter(|peer| {
-            !(peer.has_ceded && me.is_ahead(peer.id, entry.place) || agreed.contains(&peer.id))
+        let pending = self.peers.0.iter().filter(|peer| {
+            !(peer.has_ceded && local_node.outranks(peer.id, entry.key_hash)
+                || agreed.contains(&peer.id))
         });
-        let open: Vec<_> = open.map(|peer| peer.id).collect();
-        // The lock of a kept shard excludes the other nodes.
-        if !open.is_empty() && !self.kept_shards().contains(&entry.place) {
-            return Claim::Ask(open, Question { life, epoch, digest: self.digest() });
+        let pending: Vec<_> = pending.map(|peer| peer.id).collect();
+        // The lock of a pinned shard excludes the other nodes.
+        if !pending.is_empty() && !self.pinned_shards().contains(&entry.key_hash) {
+            return Claim::Ask(
+                pending,
+                Question { life: incarnation, epoch, digest: self.digest() },
+            );
         }
         if self.settings.is_exclusive && !has_lock {
             // The holder hands a lock over only to a node that serves.
-            return if self.serves() { Claim::Lock } else { Claim::Refuse };
+            return if self.serves() { Claim::Lock } else { Claim::Reject };
         }
         if let Some(entry) = self.entry(id) {
             entry.agreed = None;
         }
-        Claim::Make
+        Claim::Activate
     }
 
     /// Starts or restarts the claim of this entry. Returns its key.
@@ -122,7 +129,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     /// Whether the claim of this entry has failed.
-    pub(crate) fn is_refused(&mut self, id: u32) -> bool {
+    pub(crate) fn is_rejected(&mut self, id: u32) -> bool {
         self.entry(id).is_none_or(|entry| entry.leaving.is_some())
     }
 
@@ -130,69 +137,76 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn answer(
         &mut self,
         from: N,
-        (key, place): (&str, N::Place),
+        (key, key_hash): (&str, N::KeyHash),
         question: Question,
     ) -> Answer<N> {
-        self.meet((from, question.life), Source::Itself);
+        self.record_peer((from, question.life), Source::FirstHand);
         let verdict = match self.find(key) {
-            _ if self.serves() && self.me.0.is_ahead(from, place) => Verdict::Mine,
-            _ if self.kept_shards().contains(&place) => Verdict::Mine,
+            _ if self.serves() && self.local_node.0.outranks(from, key_hash) => Verdict::Mine,
+            _ if self.pinned_shards().contains(&key_hash) => Verdict::Mine,
             None => Verdict::Free,
             Some(id) => {
-                self.end_first(id);
+                self.deactivate_urgently(id);
                 Verdict::Soon
             }
         };
-        let cedes = self.peers.get(from).is_some_and(|peer| peer.keys_ahead == 0);
-        let tells = question.digest != self.digest();
-        let peers = self.peers.vouched(self.now).filter(|_| tells).collect();
+        let cedes = self.peers.get(from).is_some_and(|peer| peer.misplaced_keys == 0);
+        let includes_peers = question.digest != self.digest();
+        let peers = self.peers.reportable(self.now).filter(|_| includes_peers).collect();
         Answer { verdict, cedes, peers }
     }
 
     /// Handles a peer's answer to this entry's claim.
-    pub(crate) fn answered(&mut self, id: u32, by: N, question: Question, answer: &Answer<N>) {
-        answer.peers.iter().for_each(|peer| self.meet(*peer, Source::ThirdNode));
+    pub(crate) fn on_answer(
+        &mut self,
+        id: u32,
+        responder: N,
+        question: Question,
+        answer: &Answer<N>,
+    ) {
+        answer.peers.iter().for_each(|peer| self.record_peer(*peer, Source::SecondHand));
         if answer.cedes
             && question.epoch == self.epoch
-            && let Some(peer) = self.peers.get(by)
+            && let Some(peer) = self.peers.get(responder)
         {
             peer.has_ceded = true;
         }
         match answer.verdict {
-            Verdict::Free => self.pass_over(id, by),
+            Verdict::Free => self.mark_agreed(id, responder),
             Verdict::Soon => {}
-            Verdict::Mine => self.end(id, LeaveReason::Moved),
+            Verdict::Mine => self.deactivate(id, LeaveReason::Moved),
         }
     }
 
     /// Handles a peer that has not answered yet. Returns whether the claim skips that peer.
-    pub(crate) fn unanswered(&mut self, id: u32, by: N, contact: PeerLiveness) -> bool {
-        let is_lost = self.peers.is_lost(by, contact, self.now);
+    pub(crate) fn skip_if_lost(&mut self, id: u32, responder: N, liveness: PeerLiveness) -> bool {
+        let is_lost = self.peers.is_lost(responder, liveness, self.now);
         if is_lost {
-            self.bypass(id, by);
-            self.pass_over(id, by);
+            self.bypass(id, responder);
+            self.mark_agreed(id, responder);
         }
         is_lost
     }
 
     /// Skips a peer that has no actor for the key, or does not have the service.
-    pub(crate) fn pass_over(&mut self, id: u32, node: N) {
+    pub(crate) fn mark_agreed(&mut self, id: u32, node: N) {
         if let Some(agreed) = self.entry(id).and_then(|entry| entry.agreed.as_mut()) {
             agreed.push(node);
         }
     }
 
-    fn meet(&mut self, (id, life): (N, u64), source: Source) {
-        let me = self.me.0;
+    fn record_peer(&mut self, (id, incarnation): (N, u64), source: Source) {
+        let local_node = self.local_node.0;
         let slots = &self.slots;
-        let keys_ahead = || slots.iter().flatten().filter(|it| id.is_ahead(me, it.place)).count();
-        if id != me {
-            self.peers.meet((id, life), source, self.now, keys_ahead);
+        let misplaced_keys =
+            || slots.iter().flatten().filter(|it| id.outranks(local_node, it.key_hash)).count();
+        if id != local_node {
+            self.peers.record_peer((id, incarnation), source, self.now, misplaced_keys);
         }
     }
 
     fn digest(&self) -> u64 {
-        let all = self.peers.vouched(self.now).chain([self.me]);
-        all.fold(0, |digest, (id, life)| digest ^ id.digest(life))
+        let all = self.peers.reportable(self.now).chain([self.local_node]);
+        all.fold(0, |digest, (id, incarnation)| digest ^ id.digest(incarnation))
     }
 }

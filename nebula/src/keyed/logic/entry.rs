@@ -13,70 +13,73 @@ const WINDOW_SECONDS: u64 = 10;
 
 pub(crate) struct Entry<N: Member, O, W> {
     pub(crate) key: Arc<str>,
-    pub(super) place: N::Place,
+    pub(super) key_hash: N::KeyHash,
     /// `None` while a call, an activation or a deactivation has exclusive access.
-    pub(super) object: Option<O>,
+    pub(super) actor: Option<O>,
     /// The nodes that have agreed to the claim. `None` once the actor may be activated.
     pub(super) agreed: Option<Vec<N>>,
     /// `None` unless a call has had to wait since the actor was last idle.
     pub(crate) mailbox: Option<Box<Mailbox<W>>>,
     pub(super) leaving: Option<LeaveReason>,
     /// A call or another node is waiting for the deactivation.
-    pub(super) is_wanted: bool,
+    pub(super) is_awaited: bool,
     /// Whether the entry is in the table's idle list. It stays there while only timers run.
     pub(super) is_idle: bool,
-    pub(super) used: Duration,
-    /// Call counts for the statistics window that contains `used`, and for the previous window.
+    pub(super) last_used: Duration,
+    /// Call counts for the statistics window that contains `last_used`, and for the previous
+    /// window.
     calls: [u32; 2],
 }
 
 impl<N: Member, O, W> Entry<N, O, W> {
     /// Creates the entry of a key that is about to be claimed.
-    pub(super) fn new(key: Arc<str>, place: N::Place, now: Duration) -> Self {
+    pub(super) fn new(key: Arc<str>, key_hash: N::KeyHash, now: Duration) -> Self {
         Self {
             key,
-            place,
-            object: None,
+            key_hash,
+            actor: None,
             agreed: Some(Vec::new()),
             mailbox: None,
             leaving: None,
-            is_wanted: false,
+            is_awaited: false,
             is_idle: false,
-            used: now,
+            last_used: now,
             calls: [1, 0],
         }
     }
 
     /// Number of running and queued calls.
     pub(crate) fn load(&self) -> usize {
-        usize::from(self.object.is_none()) + self.mailbox.as_ref().map_or(0, |it| it.len())
+        usize::from(self.actor.is_none()) + self.mailbox.as_ref().map_or(0, |it| it.len())
     }
 
     /// Time since a call last started or finished.
-    pub(crate) fn unused(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.used)
+    pub(crate) fn idle_time(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.last_used)
     }
 
     /// Number of calls in the last 10 to 20 seconds, and the length of that window.
     pub(crate) fn recent_calls(&self, now: Duration) -> (u32, Duration) {
-        let [present, last] = self.calls_at(now);
-        let began = Duration::from_secs(now.as_secs() / WINDOW_SECONDS * WINDOW_SECONDS);
-        let span = now - began.saturating_sub(Duration::from_secs(WINDOW_SECONDS));
-        (present.saturating_add(last), span.max(TICK))
+        let [current, previous] = self.calls_at(now);
+        let window_start = Duration::from_secs(now.as_secs() / WINDOW_SECONDS * WINDOW_SECONDS);
+        let span = now - window_start.saturating_sub(Duration::from_secs(WINDOW_SECONDS));
+        (current.saturating_add(previous), span.max(TICK))
     }
 
     fn calls_at(&self, now: Duration) -> [u32; 2] {
-        let [present, _] = self.calls;
-        match (now.as_secs() / WINDOW_SECONDS).wrapping_sub(self.used.as_secs() / WINDOW_SECONDS) {
+        let [current, _] = self.calls;
+        match (now.as_secs() / WINDOW_SECONDS)
+            .wrapping_sub(self.last_used.as_secs() / WINDOW_SECONDS)
+        {
             0 => self.calls,
-            1 => [0, present],
+            1 => [0, current],
             _ => [0, 0],
         }
     }
 
     pub(super) fn touch(&mut self, now: Duration, calls: u32) {
-        let [present, last] = self.calls_at(now);
-        self.calls = [present.saturating_add(calls), last];
-        self.used = now;
+        let [current, previous] = self.calls_at(now);
+        self.calls = [current.saturating_add(calls), previous];
+        self.last_used = now;
     }
 }

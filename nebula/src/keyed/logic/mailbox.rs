@@ -15,19 +15,19 @@ const PEAK_DECAY: u32 = 512;
 
 /// A call or a timer in a mailbox. Dropping it rejects the call.
 pub(crate) trait Waiter {
-    fn has_given_up(&self) -> bool;
+    fn is_cancelled(&self) -> bool;
 
     /// The position of the called method, and the call's timeout. A waiter without them is always
     /// admitted.
-    fn demand(&self) -> Option<(u16, Duration)>;
+    fn method_and_timeout(&self) -> Option<(u16, Duration)>;
 }
 
 pub(crate) struct Mailbox<W> {
     waiters: VecDeque<W>,
     methods: Vec<MethodLoad>,
-    /// When the waiters that have given up were last removed.
-    purged: Option<Duration>,
-    /// Whether a call has been rejected or cut off.
+    /// When cancelled waiters were last removed.
+    purged_at: Option<Duration>,
+    /// Whether a call has been rejected or aborted.
     is_overloaded: bool,
 }
 
@@ -49,7 +49,12 @@ pub(crate) struct RunTime {
 
 impl<W> Default for Mailbox<W> {
     fn default() -> Self {
-        Self { waiters: VecDeque::new(), methods: Vec::new(), purged: None, is_overloaded: false }
+        Self {
+            waiters: VecDeque::new(),
+            methods: Vec::new(),
+            purged_at: None,
+            is_overloaded: false,
+        }
     }
 }
 
@@ -68,13 +73,15 @@ impl<W: Waiter> Mailbox<W> {
         capacity: usize,
         now: Duration,
     ) -> Result<(), Duration> {
-        if let Some((method, timeout)) = waiter.demand() {
+        if let Some((method, timeout)) = waiter.method_and_timeout() {
             // A scan for each rejected call would make overload quadratic.
-            if !self.has_room(method, timeout, capacity) && self.purged.replace(now) != Some(now) {
+            if !self.has_capacity(method, timeout, capacity)
+                && self.purged_at.replace(now) != Some(now)
+            {
                 let waiters = self.take_all().into_iter();
-                waiters.filter(|it| !it.has_given_up()).for_each(|it| self.push_back(it));
+                waiters.filter(|it| !it.is_cancelled()).for_each(|it| self.push_back(it));
             }
-            if !self.has_room(method, timeout, capacity) {
+            if !self.has_capacity(method, timeout, capacity) {
                 self.is_overloaded = true;
                 return Err(self.run_time(method).mean.clamp(RETRY_AFTER.0, RETRY_AFTER.1));
             }
@@ -83,31 +90,31 @@ impl<W: Waiter> Mailbox<W> {
         Ok(())
     }
 
-    fn has_room(&self, method: u16, timeout: Duration, capacity: usize) -> bool {
+    fn has_capacity(&self, method: u16, timeout: Duration, capacity: usize) -> bool {
         let mean = |load: &MethodLoad| load.run_time.reliable_mean().unwrap_or_default();
-        let own =
+        let method_mean =
             self.methods.iter().find(|it| it.position == method).map(mean).unwrap_or_default();
         let backlog = self.methods.iter().map(|load| mean(load).saturating_mul(load.queued));
         let wait = backlog.fold(Duration::ZERO, Duration::saturating_add);
-        self.len() < capacity && fits(wait, own, timeout)
+        self.len() < capacity && fits(wait, method_mean, timeout)
     }
 
     fn push_back(&mut self, waiter: W) {
-        self.count(&waiter, 1);
+        self.adjust_queued(&waiter, 1);
         self.waiters.push_back(waiter);
     }
 
     pub(crate) fn push_front(&mut self, waiter: W) {
-        self.count(&waiter, 1);
+        self.adjust_queued(&waiter, 1);
         self.waiters.push_front(waiter);
     }
 
-    /// Removes the oldest waiter that has not given up.
+    /// Removes the oldest waiter that is not cancelled.
     pub(super) fn pop(&mut self) -> Option<W> {
         loop {
             let waiter = self.waiters.pop_front()?;
-            self.count(&waiter, -1);
-            if !waiter.has_given_up() {
+            self.adjust_queued(&waiter, -1);
+            if !waiter.is_cancelled() {
                 return Some(waiter);
             }
         }
@@ -123,11 +130,11 @@ impl<W: Waiter> Mailbox<W> {
     }
 
     /// Records how long a call of this method had the actor.
-    pub(crate) fn add_run_time(&mut self, method: u16, took: Duration, was_cut_off: bool) {
-        self.is_overloaded |= was_cut_off;
+    pub(crate) fn add_run_time(&mut self, method: u16, elapsed: Duration, was_aborted: bool) {
+        self.is_overloaded |= was_aborted;
         if let Some(load) = self.load(method) {
-            load.run_time.add(took);
-            load.peak = took.max(load.peak - load.peak / PEAK_DECAY);
+            load.run_time.add(elapsed);
+            load.peak = elapsed.max(load.peak - load.peak / PEAK_DECAY);
         }
     }
 
@@ -139,8 +146,8 @@ impl<W: Waiter> Mailbox<W> {
         })
     }
 
-    fn count(&mut self, waiter: &W, change: i32) {
-        if let Some(load) = waiter.demand().and_then(|(method, _)| self.load(method)) {
+    fn adjust_queued(&mut self, waiter: &W, change: i32) {
+        if let Some(load) = waiter.method_and_timeout().and_then(|(method, _)| self.load(method)) {
             load.queued = load.queued.saturating_add_signed(change);
         }
     }
@@ -159,13 +166,13 @@ impl<W: Waiter> Mailbox<W> {
 }
 
 impl RunTime {
-    /// Whether a call that has waited should still start, with `left` of its `timeout` remaining. A
-    /// method that is cut off costs its actor. One that usually exceeds the whole timeout starts
+    /// Whether a call that has waited should still start, with `remaining` of its `timeout` left. A
+    /// method that is aborted costs its actor. One that usually exceeds the whole timeout starts
     /// anyway, because it may extend its deadline.
-    pub(crate) fn is_worth_starting(self, left: Duration, timeout: Duration) -> bool {
+    pub(crate) fn is_worth_starting(self, remaining: Duration, timeout: Duration) -> bool {
         let with_margin = |time: Duration| time.saturating_add(time / 4);
         // However long the peak, a call may wait for a quarter of its timeout.
         let needed = with_margin(self.peak).min(timeout - timeout / 4).max(with_margin(self.mean));
-        needed <= left || self.mean > timeout
+        needed <= remaining || self.mean > timeout
     }
 }

@@ -20,17 +20,17 @@ const MAX_PEERS: usize = 4096;
 /// The id of a node.
 pub(crate) trait Member: Copy + Ord {
     /// The hash by which a key is assigned to a node.
-    type Place: Copy + PartialEq;
+    type KeyHash: Copy + PartialEq;
 
     /// The rendezvous hashing weight. The node with the highest weight ranks first.
-    fn weight(self, place: Self::Place) -> u64;
+    fn weight(self, key_hash: Self::KeyHash) -> u64;
 
     /// A hash of the node and one of its incarnations.
-    fn digest(self, life: u64) -> u64;
+    fn digest(self, incarnation: u64) -> u64;
 
     /// Whether this node outranks `other` for a key.
-    fn is_ahead(self, other: Self, place: Self::Place) -> bool {
-        (Reverse(self.weight(place)), self) < (Reverse(other.weight(place)), other)
+    fn outranks(self, other: Self, key_hash: Self::KeyHash) -> bool {
+        (Reverse(self.weight(key_hash)), self) < (Reverse(other.weight(key_hash)), other)
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) trait Member: Copy + Ord {
 pub(crate) struct Listing<N> {
     pub(crate) id: N,
     /// The incarnation, which increases with each restart of the node.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     /// Whether the node accepts calls of the service.
     pub(crate) serves: bool,
 }
@@ -50,22 +50,22 @@ pub(crate) enum PeerLiveness {
     /// The peer answers pings, or a connection is being established.
     Alive,
     /// The peer's connection is unresponsive, or could not be established.
-    Silent,
+    Unresponsive,
     /// The peer is not a known cluster member, and has no connection.
-    NoMember,
+    NotMember,
 }
 
 /// How this node learned of a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Source {
-    Itself,
-    ThirdNode,
+    FirstHand,
+    SecondHand,
 }
 
 #[derive(Debug)]
 pub(super) struct Peer<N> {
     pub(super) id: N,
-    life: u64,
+    incarnation: u64,
     /// When this incarnation became known.
     pub(super) since: Duration,
     /// Whether the directory has listed this incarnation.
@@ -80,7 +80,7 @@ pub(super) struct Peer<N> {
     /// before taking one.
     pub(super) has_ceded: bool,
     /// Number of keys that this node holds although the peer ranks higher.
-    pub(super) keys_ahead: usize,
+    pub(super) misplaced_keys: usize,
     /// The keys that this node has activated while it presumed the peer lost.
     pub(super) bypassed: BTreeSet<Arc<str>>,
 }
@@ -90,24 +90,24 @@ pub(super) struct Peers<N>(pub(super) Vec<Peer<N>>);
 
 impl<N: Member> Peers<N> {
     pub(super) fn get(&mut self, id: N) -> Option<&mut Peer<N>> {
-        let at = self.0.binary_search_by_key(&id, |peer| peer.id).ok()?;
-        self.0.get_mut(at)
+        let index = self.0.binary_search_by_key(&id, |peer| peer.id).ok()?;
+        self.0.get_mut(index)
     }
 
-    /// Records that a peer exists. `keys_ahead` is called if the peer is new.
-    pub(super) fn meet(
+    /// Records that a peer exists. `misplaced_keys` is called if the peer is new.
+    pub(super) fn record_peer(
         &mut self,
-        (id, life): (N, u64),
+        (id, incarnation): (N, u64),
         source: Source,
         now: Duration,
-        keys_ahead: impl FnOnce() -> usize,
+        misplaced_keys: impl FnOnce() -> usize,
     ) {
-        if let Err(at) = self.0.binary_search_by_key(&id, |peer| peer.id)
-            && (source == Source::Itself || self.0.len() < MAX_PEERS)
+        if let Err(index) = self.0.binary_search_by_key(&id, |peer| peer.id)
+            && (source == Source::FirstHand || self.0.len() < MAX_PEERS)
         {
             let peer = Peer {
                 id,
-                life,
+                incarnation,
                 since: now,
                 was_listed: false,
                 is_listed: false,
@@ -115,19 +115,19 @@ impl<N: Member> Peers<N> {
                 seen: None,
                 mentioned: now,
                 has_ceded: false,
-                keys_ahead: keys_ahead(),
+                misplaced_keys: misplaced_keys(),
                 bypassed: BTreeSet::new(),
             };
-            self.0.insert(at, peer);
+            self.0.insert(index, peer);
         }
         let Some(peer) = self.get(id) else { return };
-        if life > peer.life {
-            peer.life = life;
+        if incarnation > peer.incarnation {
+            peer.incarnation = incarnation;
             peer.since = now;
             peer.was_listed = false;
         }
         peer.mentioned = now;
-        if source == Source::Itself {
+        if source == Source::FirstHand {
             peer.seen = Some(now);
         }
     }
@@ -140,12 +140,12 @@ impl<N: Member> Peers<N> {
             if let Some(peer) = self.get(listing.id) {
                 peer.is_listed = true;
                 peer.serves = listing.serves;
-                peer.was_listed |= listing.life >= peer.life;
+                peer.was_listed |= listing.incarnation >= peer.incarnation;
             }
         }
     }
 
-    pub(super) fn forget_old(&mut self, now: Duration) {
+    pub(super) fn remove_expired(&mut self, now: Duration) {
         for peer in self.0.iter_mut().filter(|peer| peer.is_listed) {
             peer.seen = Some(now);
             peer.mentioned = now;
@@ -156,25 +156,25 @@ impl<N: Member> Peers<N> {
     /// The peers that this node reports to others. Second-hand reports are not forwarded, or a dead
     /// node would never be forgotten. Neither are delisted nodes, for which a new node would wait
     /// in vain.
-    pub(super) fn vouched(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
+    pub(super) fn reportable(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
         let is_new = move |peer: &Peer<N>| {
-            !peer.was_listed && peer.seen.is_some_and(|at| now < at + PEER_RETENTION)
+            !peer.was_listed && peer.seen.is_some_and(|seen| now < seen + PEER_RETENTION)
         };
         self.0
             .iter()
             .filter(move |peer| peer.is_listed || is_new(peer))
-            .map(|peer| (peer.id, peer.life))
+            .map(|peer| (peer.id, peer.incarnation))
     }
 
     /// Whether a peer that has not answered is presumed to have no actor.
     ///
     /// A live peer is awaited indefinitely, since the first connection to it may take arbitrarily
     /// long. A dead peer costs only the time until its connection is found unresponsive.
-    pub(super) fn is_lost(&mut self, id: N, contact: PeerLiveness, now: Duration) -> bool {
-        match contact {
+    pub(super) fn is_lost(&mut self, id: N, liveness: PeerLiveness, now: Duration) -> bool {
+        match liveness {
             PeerLiveness::Alive => false,
-            PeerLiveness::Silent => true,
-            PeerLiveness::NoMember => self
+            PeerLiveness::Unresponsive => true,
+            PeerLiveness::NotMember => self
                 .get(id)
                 .is_none_or(|peer| peer.was_listed || now >= peer.since + UNKNOWN_PEER_TIMEOUT),
         }

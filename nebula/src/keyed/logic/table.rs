@@ -48,7 +48,7 @@ pub enum LeaveReason {
 impl LeaveReason {
     /// Whether queued calls must resolve the owner of the key again.
     #[inline]
-    fn gives_up_key(self) -> bool {
+    fn releases_key(self) -> bool {
         matches!(self, Self::Moved | Self::Stopped)
     }
 }
@@ -101,7 +101,8 @@ pub(crate) enum Arrival<O> {
     NotServing,
     /// The key is about to move to another node.
     Moving,
-    /// The mailbox is full, or the call would miss its deadline. It may be retried after this delay.
+    /// The mailbox is full, or the call would miss its deadline. It may be retried after this
+    /// delay.
     Overloaded(Duration),
     /// The node is at its actor limit, and no actor is idle.
     TableFull,
@@ -109,7 +110,7 @@ pub(crate) enum Arrival<O> {
 
 /// `N` is a node id, `O` an actor, and `W` a queued call.
 pub(crate) struct Table<N: Member, O, W> {
-    pub(super) me: (N, u64),
+    pub(super) local_node: (N, u64),
     pub(super) settings: Settings,
     pub(super) now: Duration,
     availability: Availability,
@@ -129,19 +130,19 @@ pub(crate) struct Table<N: Member, O, W> {
     /// The number of entries with `leaving`.
     leaving: usize,
     /// Entries whose actors await deactivation. May contain duplicates.
-    endings: VecDeque<u32>,
+    deactivations: VecDeque<u32>,
     /// The entries of an exclusive service that run a call, with its start.
     pub(super) busy: BTreeMap<u32, Duration>,
     /// When this node last renewed its incarnation, and last met a peer again.
     pub(super) renewed_at: Option<Duration>,
-    pub(super) reunited_at: Option<Duration>,
+    pub(super) reconnected_at: Option<Duration>,
 }
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
-    /// Creates a table that accepts no calls yet. `me` is this node's id and incarnation.
-    pub(crate) fn new(me: (N, u64)) -> Self {
+    /// Creates a table that accepts no calls yet. `local_node` is this node's id and incarnation.
+    pub(crate) fn new(local_node: (N, u64)) -> Self {
         Self {
-            me,
+            local_node,
             settings: Settings::DEFAULT,
             now: Duration::ZERO,
             availability: Availability::Stopped,
@@ -154,17 +155,17 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             vacant: Vec::new(),
             idle: LinkedHashSet::new(),
             leaving: 0,
-            endings: VecDeque::new(),
+            deactivations: VecDeque::new(),
             busy: BTreeMap::new(),
             renewed_at: None,
-            reunited_at: None,
+            reconnected_at: None,
         }
     }
 
     /// Prepares a start of the service. No actor is activated before
-    /// [`peers_are_known`](Self::peers_are_known).
-    pub(crate) fn start(&mut self, me: (N, u64), settings: Settings) {
-        self.me = me;
+    /// [`mark_peers_discovered`](Self::mark_peers_discovered).
+    pub(crate) fn start(&mut self, local_node: (N, u64), settings: Settings) {
+        self.local_node = local_node;
         self.settings = settings;
         self.knows_peers = false;
     }
@@ -178,7 +179,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             self.peers.0.iter_mut().for_each(|peer| peer.has_ceded = false);
         }
         if availability == Availability::Stopped && before != availability {
-            (0..self.slots.len() as u32).for_each(|id| self.end(id, LeaveReason::Stopped));
+            (0..self.slots.len() as u32).for_each(|id| self.deactivate(id, LeaveReason::Stopped));
         }
     }
 
@@ -190,30 +191,30 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn tick(&mut self, now: Duration) {
         let has_stalled = now.saturating_sub(std::mem::replace(&mut self.now, now)) >= MIN_STALL;
         if has_stalled && self.knows_peers && !self.peers.0.is_empty() {
-            self.note_reunion();
+            self.record_reconnect();
         }
-        self.peers.forget_old(now);
+        self.peers.remove_expired(now);
         let limit = self.settings.idle_after.saturating_add(TICK);
         while let Some(id) = self.idle.front().copied()
-            && self.entry(id).is_some_and(|entry| entry.unused(now) >= limit)
+            && self.entry(id).is_some_and(|entry| entry.idle_time(now) >= limit)
         {
-            self.end(id, LeaveReason::Idle);
+            self.deactivate(id, LeaveReason::Idle);
         }
     }
 
-    /// Handles a call. `place` is called for a new key, and `waiter` if the call must wait.
+    /// Handles a call. `key_hash` is called for a new key, and `waiter` if the call must wait.
     pub(crate) fn arrive(
         &mut self,
         key: &str,
-        place: impl FnOnce() -> N::Place,
+        key_hash: impl FnOnce() -> N::KeyHash,
         waiter: impl FnOnce() -> W,
     ) -> Arrival<O> {
         if !self.serves() {
             return Arrival::NotServing;
         }
         let now = self.now;
-        let Some(id) = self.find(key) else { return self.insert(key, place()) };
-        let arrival = self.join(id, waiter);
+        let Some(id) = self.find(key) else { return self.insert(key, key_hash()) };
+        let arrival = self.acquire_or_enqueue(id, waiter);
         if let (Arrival::Turn(..) | Arrival::Queued, Some(entry)) = (&arrival, self.entry(id)) {
             entry.touch(now, 1);
             self.set_idle(id, false);
@@ -225,41 +226,41 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn arrive_for_timer(&mut self, key: &str, waiter: W) -> Arrival<O> {
         let Some(id) = self.find(key).filter(|_| self.serves()) else { return Arrival::NotServing };
         if self.entry(id).is_some_and(|entry| entry.leaving.is_none()) {
-            self.join(id, || waiter)
+            self.acquire_or_enqueue(id, || waiter)
         } else {
             Arrival::Moving
         }
     }
 
     /// Takes exclusive access to a key that is not in the table, in order to activate it.
-    pub(crate) fn reserve(&mut self, key: &str, place: N::Place) -> Option<u32> {
+    pub(crate) fn reserve(&mut self, key: &str, key_hash: N::KeyHash) -> Option<u32> {
         let is_new = self.serves() && self.find(key).is_none();
-        match is_new.then(|| self.insert(key, place))? {
+        match is_new.then(|| self.insert(key, key_hash))? {
             Arrival::Turn(id, _) => Some(id),
             _ => None,
         }
     }
 
     #[inline]
-    fn join(&mut self, id: u32, waiter: impl FnOnce() -> W) -> Arrival<O> {
+    fn acquire_or_enqueue(&mut self, id: u32, waiter: impl FnOnce() -> W) -> Arrival<O> {
         let now = self.now;
         let capacity = self.settings.mailbox;
         let Some(entry) = self.entry(id) else { return Arrival::Moving };
         let leaving = entry.leaving;
         if leaving.is_none()
-            && let Some(object) = entry.object.take()
+            && let Some(actor) = entry.actor.take()
         {
-            self.note_busy(id);
-            return Arrival::Turn(id, Some(object));
+            self.mark_busy(id);
+            return Arrival::Turn(id, Some(actor));
         }
-        if leaving.is_some_and(LeaveReason::gives_up_key) {
+        if leaving.is_some_and(LeaveReason::releases_key) {
             return Arrival::Moving;
         }
         if let Err(delay) = entry.mailbox.get_or_insert_default().admit(waiter(), capacity, now) {
             return Arrival::Overloaded(delay);
         }
         if leaving.is_some() {
-            self.hurry(id);
+            self.prioritize_deactivation(id);
         }
         Arrival::Queued
     }
@@ -276,7 +277,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    fn note_busy(&mut self, id: u32) {
+    fn mark_busy(&mut self, id: u32) {
         if self.settings.is_exclusive {
             self.busy.insert(id, self.now);
         }
@@ -284,39 +285,39 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Releases exclusive access to an entry, returning the actor to the table unless it was
     /// deactivated. Returns the next queued call to get access, and its actor.
-    pub(crate) fn finish(&mut self, id: u32, object: Option<O>) -> Option<(W, Option<O>)> {
+    pub(crate) fn finish(&mut self, id: u32, actor: Option<O>) -> Option<(W, Option<O>)> {
         let now = self.now;
         self.busy.remove(&id);
         let entry = self.entry(id)?;
         if !entry.is_idle {
             entry.touch(now, 0);
         }
-        if object.is_some() && entry.leaving.is_some() {
-            entry.object = object;
-            if entry.is_wanted {
-                self.endings.push_front(id);
+        if actor.is_some() && entry.leaving.is_some() {
+            entry.actor = actor;
+            if entry.is_awaited {
+                self.deactivations.push_front(id);
             } else {
-                self.endings.push_back(id);
+                self.deactivations.push_back(id);
             }
             return None;
         }
-        match (entry.mailbox.as_mut().and_then(|mailbox| mailbox.pop()), object) {
-            (Some(waiter), Some(object)) => {
-                let is_timer = |waiter: &W| waiter.demand().is_none();
+        match (entry.mailbox.as_mut().and_then(|mailbox| mailbox.pop()), actor) {
+            (Some(waiter), Some(actor)) => {
+                let is_timer = |waiter: &W| waiter.method_and_timeout().is_none();
                 if is_timer(&waiter) && entry.mailbox.iter().all(|it| it.waiters().all(is_timer)) {
                     self.set_idle(id, true);
                 }
-                self.note_busy(id);
-                Some((waiter, Some(object)))
+                self.mark_busy(id);
+                Some((waiter, Some(actor)))
             }
             (Some(waiter), None) => {
                 entry.agreed = Some(Vec::new());
-                entry.is_wanted = false;
+                entry.is_awaited = false;
                 self.leaving -= usize::from(self.entry(id)?.leaving.take().is_some());
                 Some((waiter, None))
             }
-            (None, Some(object)) => {
-                entry.object = Some(object);
+            (None, Some(actor)) => {
+                entry.actor = Some(actor);
                 entry.mailbox = None;
                 self.set_idle(id, true);
                 None
@@ -329,12 +330,12 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     /// Deactivates an actor after its current call.
-    pub(crate) fn end(&mut self, id: u32, reason: LeaveReason) {
+    pub(crate) fn deactivate(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
         let earlier = entry.leaving;
-        let is_free = entry.object.is_some();
-        entry.leaving = earlier.filter(|earlier| earlier.gives_up_key()).or(Some(reason));
-        if reason.gives_up_key() {
+        let is_free = entry.actor.is_some();
+        entry.leaving = earlier.filter(|earlier| earlier.releases_key()).or(Some(reason));
+        if reason.releases_key() {
             entry.mailbox = None;
         }
         let is_claiming = entry.agreed.is_some();
@@ -342,29 +343,29 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if earlier.is_none() {
             self.leaving += 1;
             if is_free {
-                self.endings.push_back(id);
+                self.deactivations.push_back(id);
             }
         }
         self.set_idle(id, false);
     }
 
     /// Deactivates an actor that another node is waiting for, ahead of other pending deactivations.
-    pub(super) fn end_first(&mut self, id: u32) {
-        self.end(id, LeaveReason::Moved);
-        self.hurry(id);
+    pub(super) fn deactivate_urgently(&mut self, id: u32) {
+        self.deactivate(id, LeaveReason::Moved);
+        self.prioritize_deactivation(id);
     }
 
-    fn hurry(&mut self, id: u32) {
-        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_wanted, true)) {
-            self.endings.push_front(id);
+    fn prioritize_deactivation(&mut self, id: u32) {
+        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_awaited, true)) {
+            self.deactivations.push_front(id);
         }
     }
 
     /// Deactivates the idle actors for which `has_lost_lock` is true.
-    pub(crate) fn end_unlocked(&mut self, has_lost_lock: impl Fn(&O) -> bool) {
+    pub(crate) fn deactivate_unlocked(&mut self, has_lost_lock: impl Fn(&O) -> bool) {
         for id in 0..self.slots.len() as u32 {
-            if self.entry(id).and_then(|entry| entry.object.as_ref()).is_some_and(&has_lost_lock) {
-                self.end(id, LeaveReason::Moved);
+            if self.entry(id).and_then(|entry| entry.actor.as_ref()).is_some_and(&has_lost_lock) {
+                self.deactivate(id, LeaveReason::Moved);
             }
         }
     }
@@ -375,20 +376,20 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         std::mem::take(&mut self.needs_wakeup)
     }
 
-    pub(crate) fn has_endings(&self) -> bool {
-        !self.endings.is_empty()
+    pub(crate) fn has_deactivations(&self) -> bool {
+        !self.deactivations.is_empty()
     }
 
     /// Takes exclusive access to the next actor to deactivate. Release it by calling
     /// [`finish`](Self::finish) without the actor.
-    pub(crate) fn next_ending(&mut self) -> Option<(u32, O, LeaveReason)> {
+    pub(crate) fn next_deactivation(&mut self) -> Option<(u32, O, LeaveReason)> {
         loop {
-            let id = self.endings.pop_front()?;
+            let id = self.deactivations.pop_front()?;
             if let Some(entry) = self.entry(id)
                 && let Some(reason) = entry.leaving
-                && let Some(object) = entry.object.take()
+                && let Some(actor) = entry.actor.take()
             {
-                return Some((id, object, reason));
+                return Some((id, actor, reason));
             }
         }
     }
@@ -419,14 +420,14 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     #[cold]
-    fn insert(&mut self, key: &str, place: N::Place) -> Arrival<O> {
-        let most = self.settings.max_objects.min(u32::MAX as usize - MAX_EXCESS_DEACTIVATING);
-        if self.len() >= most + MAX_EXCESS_DEACTIVATING {
+    fn insert(&mut self, key: &str, key_hash: N::KeyHash) -> Arrival<O> {
+        let limit = self.settings.max_objects.min(u32::MAX as usize - MAX_EXCESS_DEACTIVATING);
+        if self.len() >= limit + MAX_EXCESS_DEACTIVATING {
             return Arrival::TableFull;
         }
-        if self.len() - self.leaving >= most {
+        if self.len() - self.leaving >= limit {
             let Some(oldest) = self.idle.front().copied() else { return Arrival::TableFull };
-            self.end(oldest, LeaveReason::Crowded);
+            self.deactivate(oldest, LeaveReason::Crowded);
         }
         let id = self.vacant.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -435,9 +436,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let key = Arc::<str>::from(key);
         self.ids.insert(Arc::clone(&key), id);
         if let Some(slot) = self.slots.get_mut(id as usize) {
-            *slot = Some(Entry::new(key, place, self.now));
+            *slot = Some(Entry::new(key, key_hash, self.now));
         }
-        self.count_ahead(place, 1);
+        self.update_misplaced_keys(key_hash, 1);
         Arrival::Turn(id, None)
     }
 
@@ -448,12 +449,14 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.needs_wakeup |= self.ids.is_empty();
         self.vacant.push(id);
         self.leaving -= usize::from(entry.leaving.is_some());
-        self.count_ahead(entry.place, -1);
+        self.update_misplaced_keys(entry.key_hash, -1);
     }
 
-    fn count_ahead(&mut self, place: N::Place, change: isize) {
-        for peer in self.peers.0.iter_mut().filter(|peer| peer.id.is_ahead(self.me.0, place)) {
-            peer.keys_ahead = peer.keys_ahead.saturating_add_signed(change);
+    fn update_misplaced_keys(&mut self, key_hash: N::KeyHash, change: isize) {
+        for peer in
+            self.peers.0.iter_mut().filter(|peer| peer.id.outranks(self.local_node.0, key_hash))
+        {
+            peer.misplaced_keys = peer.misplaced_keys.saturating_add_signed(change);
         }
     }
 }

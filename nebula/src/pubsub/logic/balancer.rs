@@ -32,22 +32,22 @@ pub(crate) struct WorkerId {
 pub(crate) struct WorkerBalancer {
     all: BTreeMap<WorkerId, WorkerLoad>,
     /// The number of events dispatched so far.
-    given: u64,
+    dispatched: u64,
     pub(crate) ejected: Vec<NodeId>,
 }
 
 #[derive(Debug)]
 struct WorkerLoad {
     /// The worker's concurrency; `None` for an older release.
-    at_once: Option<usize>,
+    max_concurrent: Option<usize>,
     state: WorkerState,
     /// The worker's in-flight events from this node.
     events: usize,
     /// How many events the worker may have beyond its concurrency. Adjusted by AIMD: halved when
     /// the worker is busy, and incremented for each finished event.
-    waiting: usize,
+    max_queued: usize,
     /// The number of the last event dispatched to the worker.
-    last: u64,
+    last_dispatch: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -57,21 +57,22 @@ enum WorkerState {
     /// The worker was last known to have no capacity.
     Busy,
     /// A probe is in flight, which the worker answers when it has capacity.
-    Asked,
+    Probing,
 }
 
 impl WorkerBalancer {
     /// Sets the current workers and their concurrency, which is `None` for an older release.
-    pub(crate) fn set(&mut self, now: &BTreeMap<WorkerId, Option<usize>>) {
-        self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
-        for (id, &at_once) in now {
-            let state = if at_once.is_none() { WorkerState::Busy } else { WorkerState::Free };
+    pub(crate) fn set(&mut self, current: &BTreeMap<WorkerId, Option<usize>>) {
+        self.all.retain(|id, worker| current.get(id) == Some(&worker.max_concurrent));
+        for (id, &max_concurrent) in current {
+            let state =
+                if max_concurrent.is_none() { WorkerState::Busy } else { WorkerState::Free };
             self.all.entry(*id).or_insert(WorkerLoad {
-                at_once,
+                max_concurrent,
                 state,
                 events: 0,
-                waiting: MAX_WAITING,
-                last: 0,
+                max_queued: MAX_WAITING,
+                last_dispatch: 0,
             });
         }
     }
@@ -82,18 +83,22 @@ impl WorkerBalancer {
     }
 
     /// Like `next`, but skips the workers that cannot decode the event.
-    pub(crate) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
-        let can_read = |id: &WorkerId| !unable.contains(id);
+    pub(crate) fn next_except(
+        &mut self,
+        incompatible_workers: &BTreeSet<WorkerId>,
+    ) -> Option<WorkerId> {
+        let can_read = |id: &WorkerId| !incompatible_workers.contains(id);
         let is_healthy = |id: &WorkerId| !self.ejected.contains(&id.node);
         let has_healthy = self.all.keys().any(|id| can_read(id) && is_healthy(id));
-        let free = (self.all.iter_mut())
-            .filter(|(id, it)| it.has_room() && can_read(id) && (is_healthy(id) || !has_healthy));
-        let load = |worker: &WorkerLoad| worker.events / worker.at_once.unwrap_or(1).max(1);
-        let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last))?;
-        self.given += 1;
+        let free = (self.all.iter_mut()).filter(|(id, it)| {
+            it.has_capacity() && can_read(id) && (is_healthy(id) || !has_healthy)
+        });
+        let load = |worker: &WorkerLoad| worker.events / worker.max_concurrent.unwrap_or(1).max(1);
+        let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last_dispatch))?;
+        self.dispatched += 1;
         worker.events += 1;
-        worker.last = self.given;
-        if worker.at_once.is_none() {
+        worker.last_dispatch = self.dispatched;
+        if worker.max_concurrent.is_none() {
             worker.state = WorkerState::Busy;
         }
         Some(*id)
@@ -103,19 +108,22 @@ impl WorkerBalancer {
         self.all.contains_key(worker)
     }
 
-    /// Whether there are workers, and all of them are in `unable`.
-    pub(crate) fn are_all_among(&self, unable: &BTreeSet<WorkerId>) -> bool {
-        !self.all.is_empty() && self.all.keys().all(|id| unable.contains(id))
+    /// Whether there are workers, and all of them are in `incompatible_workers`.
+    pub(crate) fn are_all_in(&self, incompatible_workers: &BTreeSet<WorkerId>) -> bool {
+        !self.all.is_empty() && self.all.keys().all(|id| incompatible_workers.contains(id))
     }
 
-    /// Records that an event is no longer in flight at a worker. `has_room` is whether the worker
-    /// may take another.
-    pub(crate) fn finished(&mut self, id: WorkerId, has_room: bool) {
+    /// Records that an event is no longer in flight at a worker. `has_capacity` is whether the
+    /// worker may take another.
+    pub(crate) fn finished(&mut self, id: WorkerId, has_capacity: bool) {
         let Some(worker) = self.all.get_mut(&id) else { return };
         worker.events = worker.events.saturating_sub(1);
-        worker.waiting =
-            if has_room { MAX_WAITING.min(worker.waiting + 1) } else { worker.waiting / 2 };
-        match (has_room, worker.state) {
+        worker.max_queued = if has_capacity {
+            MAX_WAITING.min(worker.max_queued + 1)
+        } else {
+            worker.max_queued / 2
+        };
+        match (has_capacity, worker.state) {
             (true, _) => worker.state = WorkerState::Free,
             (false, WorkerState::Free) => worker.state = WorkerState::Busy,
             (false, _) => {}
@@ -126,31 +134,31 @@ impl WorkerBalancer {
     pub(crate) fn probe_busy(&mut self) -> impl Iterator<Item = WorkerId> {
         let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
         busy.map(|(id, worker)| {
-            worker.state = WorkerState::Asked;
+            worker.state = WorkerState::Probing;
             *id
         })
     }
 
     /// Clears all in-flight probes.
     pub(crate) fn clear_probes(&mut self) {
-        let asked = self.all.values_mut().filter(|worker| worker.state == WorkerState::Asked);
-        asked.for_each(|worker| worker.state = WorkerState::Busy);
+        let probing = self.all.values_mut().filter(|worker| worker.state == WorkerState::Probing);
+        probing.for_each(|worker| worker.state = WorkerState::Busy);
     }
 
     /// Records a probe reply: the worker has capacity, or must be probed again.
-    pub(crate) fn answered(&mut self, id: WorkerId, has_room: bool) {
+    pub(crate) fn on_reply(&mut self, id: WorkerId, has_capacity: bool) {
         if let Some(worker) = self.all.get_mut(&id)
-            && worker.state == WorkerState::Asked
+            && worker.state == WorkerState::Probing
         {
-            worker.state = if has_room { WorkerState::Free } else { WorkerState::Busy };
+            worker.state = if has_capacity { WorkerState::Free } else { WorkerState::Busy };
         }
     }
 }
 
 impl WorkerLoad {
-    fn has_room(&self) -> bool {
-        let most = self.at_once.unwrap_or(1).saturating_add(self.waiting);
-        self.state == WorkerState::Free && self.events < most
+    fn has_capacity(&self) -> bool {
+        let limit = self.max_concurrent.unwrap_or(1).saturating_add(self.max_queued);
+        self.state == WorkerState::Free && self.events < limit
     }
 }
 
@@ -166,9 +174,9 @@ mod tests {
         WorkerId { node: NodeId::from_bytes([number; 32]), started: SystemTime::UNIX_EPOCH }
     }
 
-    fn workers(at_once: &[Option<usize>]) -> WorkerBalancer {
+    fn workers(max_concurrent: &[Option<usize>]) -> WorkerBalancer {
         let mut workers = WorkerBalancer::default();
-        workers.set(&(0..).map(id).zip(at_once.iter().copied()).collect());
+        workers.set(&(0..).map(id).zip(max_concurrent.iter().copied()).collect());
         workers
     }
 
@@ -206,15 +214,15 @@ mod tests {
         assert_eq!(workers.next(), None);
         assert_eq!(workers.probe_busy().collect::<Vec<_>>(), [id(0), id(1)]);
         assert_eq!(workers.probe_busy().count(), 0);
-        workers.answered(id(0), false);
+        workers.on_reply(id(0), false);
         assert_eq!((workers.next(), workers.probe_busy().collect::<Vec<_>>()), (None, vec![id(0)]));
         workers.clear_probes();
         assert_eq!(workers.probe_busy().count(), 2);
-        workers.answered(id(0), true);
+        workers.on_reply(id(0), true);
         assert_eq!(workers.next(), Some(id(0)));
         // The worker has finished an earlier event meanwhile.
         workers.finished(id(1), true);
-        workers.answered(id(1), false);
+        workers.on_reply(id(1), false);
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(0))));
     }
 
@@ -226,11 +234,11 @@ mod tests {
         workers.finished(id(2), false);
         // The only remaining worker is busy.
         assert_eq!(workers.next_except(&[id(1), id(0)].into()), None);
-        assert!(!workers.are_all_among(&[id(1), id(0)].into()));
-        assert!(workers.are_all_among(&[id(2), id(1), id(0)].into()));
+        assert!(!workers.are_all_in(&[id(1), id(0)].into()));
+        assert!(workers.are_all_in(&[id(2), id(1), id(0)].into()));
         assert_eq!(workers.next(), Some(id(0)));
         workers.set(&BTreeMap::new());
-        assert!(!workers.are_all_among(&[id(0)].into()));
+        assert!(!workers.are_all_in(&[id(0)].into()));
     }
 
     #[test]
@@ -248,7 +256,7 @@ mod tests {
         let mut workers = workers(&[None, Some(1)]);
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
         assert_eq!(workers.probe_busy().collect::<Vec<_>>(), [id(0)]);
-        workers.answered(id(0), true);
+        workers.on_reply(id(0), true);
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
         workers.finished(id(0), true);
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));

@@ -104,17 +104,17 @@ impl<E> SubscriptionBuffer<E> {
         Some(entry)
     }
 
-    /// Seeds the buffer with the retained events in `last`. `begins` maps each publisher to the
-    /// sequence number at which its live events start.
+    /// Seeds the buffer with the retained events in `last`. `start_positions` maps each publisher
+    /// to the sequence number at which its live events start.
     ///
     /// Buffered events from before that number are removed and returned. Retained events that are
     /// already buffered keep their position, unless their timestamp is zero (unknown). The capacity
     /// grows by the number of retained events.
-    pub(crate) fn begin_with(
+    pub(crate) fn seed_retained(
         &mut self,
-        begins: &BTreeMap<NodeId, u64>,
+        start_positions: &BTreeMap<NodeId, u64>,
         last: Vec<(u64, BufferedEvent<E>)>,
-        not_kept: Vec<Missed>,
+        evictions: Vec<Missed>,
     ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
         self.max_events += last.len();
         self.max_bytes += last.iter().map(|(_, event)| event.bytes).sum::<usize>();
@@ -124,14 +124,14 @@ impl<E> SubscriptionBuffer<E> {
         let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.entries).into_iter().partition(|entry| match entry {
                 Ok(event) => {
-                    let begin = begins.get(&event.publisher.id);
+                    let begin = start_positions.get(&event.publisher.id);
                     begin.is_none_or(|next| event.number >= *next) || missing.remove(&id(event))
                 }
-                Err(missed) => !begins.contains_key(&missed.publisher.id),
+                Err(missed) => !start_positions.contains_key(&missed.publisher.id),
             });
         self.entries = rest;
-        self.lost_before.retain(|missed| !begins.contains_key(&missed.publisher.id));
-        not_kept.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
+        self.lost_before.retain(|missed| !start_positions.contains_key(&missed.publisher.id));
+        evictions.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
         for (time, event) in last.into_iter().rev() {
             if time == 0 || missing.contains(&id(&event)) {
                 self.entries.push_front(Ok(event));
@@ -144,7 +144,7 @@ impl<E> SubscriptionBuffer<E> {
     }
 
     /// Skips past the last loss, if any. Returns the skipped events.
-    pub(crate) fn begin_after_losses(&mut self) -> Vec<E> {
+    pub(crate) fn skip_past_losses(&mut self) -> Vec<E> {
         self.lost_before.clear();
         let Some(last) = self.entries.iter().rposition(Result::is_err) else { return Vec::new() };
         let before: Vec<_> = self.entries.drain(..=last).flatten().collect();
@@ -173,10 +173,10 @@ impl<E> SubscriptionBuffer<E> {
 /// publishers are counted together.
 fn merge(all: &mut Vec<Missed>, missed: Missed) {
     let is_full = all.len() >= MAX_LOSS_ENTRIES;
-    let has_place = |known: &&mut Missed| {
+    let can_merge = |known: &&mut Missed| {
         is_same_kind(known, &missed) || (is_full && known.reason == missed.reason)
     };
-    match all.iter_mut().find(has_place) {
+    match all.iter_mut().find(can_merge) {
         Some(known) => known.add(missed.count),
         None => all.push(missed),
     }
@@ -329,7 +329,7 @@ mod tests {
                 .push_missed(Missed::new(&node(1), 3, MissedReason::Disconnected), &mut Vec::new());
         }
         buffer.push(event(1, 9, 5), &mut Vec::new());
-        assert_eq!(buffer.begin_after_losses(), [1, 2]);
+        assert_eq!(buffer.skip_past_losses(), [1, 2]);
         assert_eq!((buffer.bytes, rest(&mut buffer)), (5, vec![Ok(9)]));
     }
 
@@ -340,10 +340,10 @@ mod tests {
         buffer.push(event(2, 1, 1), &mut Vec::new());
         buffer.push(event(1, 7, 1), &mut Vec::new());
         buffer.push(event(1, 8, 1), &mut Vec::new());
-        let begins = BTreeMap::from([(node(1).id, 8)]);
+        let start_positions = BTreeMap::from([(node(1).id, 8)]);
         let missed = Missed::new(&node(1), 5, MissedReason::NotKept);
         let last = vec![(5, event(1, 3, 1)), (6, event(1, 7, 1))];
-        assert_eq!(buffer.begin_with(&begins, last, vec![missed]).len(), 2);
+        assert_eq!(buffer.seed_retained(&start_positions, last, vec![missed]).len(), 2);
         assert_eq!(rest(&mut buffer), [Err(5), Ok(3), Ok(1), Ok(7), Ok(8)]);
     }
 
@@ -355,9 +355,9 @@ mod tests {
         buffer.push(event(1, 7, 9), &mut Vec::new());
         buffer.push_missed(Missed::new(&node(2), 4, MissedReason::Disconnected), &mut Vec::new());
         buffer.push(event(2, 5, 1), &mut Vec::new());
-        let begins = BTreeMap::from([(node(1).id, 8), (node(2).id, 5)]);
+        let start_positions = BTreeMap::from([(node(1).id, 8), (node(2).id, 5)]);
         let last = vec![(0, event(1, 7, 9)), (1, event(2, 4, 9)), (2, event(1, 6, 9))];
-        buffer.begin_with(&begins, last, Vec::new());
+        buffer.seed_retained(&start_positions, last, Vec::new());
         assert_eq!(buffer.bytes, 29);
         assert_eq!(rest(&mut buffer), [Ok(7), Ok(4), Ok(6), Ok(1), Ok(5)]);
     }

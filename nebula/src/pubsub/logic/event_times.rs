@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::key_bytes::MAX_KEY;
+use super::key_bytes::MAX_KEY_BYTES;
 
 /// The maximum number of keys.
 const MAX_TIMED_KEYS: usize = 16_384;
@@ -22,7 +22,7 @@ pub(crate) struct NewestEventTimes {
 impl NewestEventTimes {
     /// Records the time of an event. Returns `false` if a newer event with this key is known.
     pub(crate) fn add(&mut self, key: &[u8], time: u64) -> bool {
-        if key.len() > MAX_KEY {
+        if key.len() > MAX_KEY_BYTES {
             return true;
         }
         if let Some(known) = self.times.get_mut(key) {

@@ -11,8 +11,9 @@
 //! 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
 //! bit 2 if the trace is sampled. Bit 3 is set if there is a publish time, in nanoseconds since the
 //! Unix epoch. Nodes of 0.1.0-beta reject this bit. Bit 4 is set if there is an [origin](Origin),
-//! bit 5 if that event is a retained one, and bit 6 if there is the name of the cluster from which a
-//! bridge has imported it. These three are sent only to nodes that advertise support. The key is always in postcard.
+//! bit 5 if that event is a retained one, and bit 6 if there is the name of the cluster from which
+//! a bridge has imported it. These three are sent only to nodes that advertise support. The key is
+//! always in postcard.
 
 use std::cell::Cell;
 
@@ -22,13 +23,13 @@ use nebula_codec::Format;
 use crate::context::trace::TraceContext;
 
 /// The length of the sequence number.
-const NUMBER: usize = 8;
+const NUMBER_BYTES: usize = 8;
 /// The length of the flags and length fields that follow the sequence number.
-const HEADER: usize = 7;
+const HEADER_BYTES: usize = 7;
 /// The encoded length of a trace context.
-const TRACE: usize = 24;
+const TRACE_BYTES: usize = 24;
 /// The encoded length of a timestamp.
-const TIME: usize = 8;
+const TIME_BYTES: usize = 8;
 
 const CBOR: u8 = 1;
 const HAS_TRACE: u8 = 2;
@@ -77,7 +78,7 @@ impl EncodedEvent {
         let sampled = |trace: TraceContext| if trace.is_sampled() { IS_SAMPLED } else { 0 };
         let has_time = if time > 0 { HAS_TIME } else { 0 };
         out.put_u8(format | trace.map_or(0, |trace| HAS_TRACE | sampled(trace)) | has_time);
-        out.put_bytes(0, HEADER - 1);
+        out.put_bytes(0, HEADER_BYTES - 1);
         if let Some(trace) = &trace {
             out.put_slice(&trace.trace_id());
             out.put_slice(&trace.span_id());
@@ -92,7 +93,7 @@ impl EncodedEvent {
         // Both lengths are checked before the event is sent.
         let key = u16::try_from(body_begin - key_begin).unwrap_or(u16::MAX);
         let body = u32::try_from(out.len() - body_begin).unwrap_or(u32::MAX);
-        if let Some(mut lengths) = out.get_mut(1..HEADER) {
+        if let Some(mut lengths) = out.get_mut(1..HEADER_BYTES) {
             lengths.put_u16(key);
             lengths.put_u32(body);
         }
@@ -102,7 +103,7 @@ impl EncodedEvent {
         let frame = Bytes::copy_from_slice(&out);
         if out.capacity() <= MAX_REUSED_BUFFER_BYTES {
             // This fails only while the thread is being destroyed.
-            let _ = BUFFER.try_with(|kept| kept.set(out));
+            let _ = BUFFER.try_with(|buffer| buffer.set(out));
         }
         Ok(Self(frame))
     }
@@ -113,7 +114,8 @@ impl EncodedEvent {
         self.with_fields(flags, [&run.to_be_bytes(), &number.to_be_bytes()])
     }
 
-    /// A copy of this event, which must have no origin or cluster, with a cluster of up to 255 bytes.
+    /// A copy of this event, which must have no origin or cluster, with a cluster of up to 255
+    /// bytes.
     pub(crate) fn with_cluster(&self, cluster: &str) -> Self {
         let Ok(length) = u8::try_from(cluster.len()) else { return self.clone() };
         self.with_fields(HAS_CLUSTER, [&[length], cluster.as_bytes()])
@@ -121,7 +123,7 @@ impl EncodedEvent {
 
     /// Sets flags, and inserts fields after the header.
     fn with_fields(&self, added: u8, [first, second]: [&[u8]; 2]) -> Self {
-        let Some(([flags, lengths @ ..], rest)) = self.0.split_first_chunk::<HEADER>() else {
+        let Some(([flags, lengths @ ..], rest)) = self.0.split_first_chunk::<HEADER_BYTES>() else {
             return self.clone();
         };
         Self([&[flags | added][..], lengths, first, second, rest].concat().into())
@@ -129,7 +131,7 @@ impl EncodedEvent {
 
     /// A copy of this event, which must have no origin, for a node that does not support clusters.
     pub(crate) fn without_cluster(&self) -> Self {
-        let split = self.cluster().zip(self.0.split_first_chunk::<HEADER>());
+        let split = self.cluster().zip(self.0.split_first_chunk::<HEADER_BYTES>());
         let Some((cluster, ([flags, lengths @ ..], rest))) = split else { return self.clone() };
         let rest = rest.get(1 + cluster.len()..).unwrap_or_default();
         Self([&[flags & !HAS_CLUSTER][..], lengths, rest].concat().into())
@@ -142,7 +144,7 @@ impl EncodedEvent {
 
     /// The length of the event's frame.
     pub(crate) fn len(&self) -> usize {
-        NUMBER + self.0.len()
+        NUMBER_BYTES + self.0.len()
     }
 
     /// The key.
@@ -174,13 +176,13 @@ impl EncodedEvent {
     }
 
     /// Appends the frame, omitting the timestamp if the receiver does not support timestamps.
-    pub(crate) fn write(&self, number: u64, knows_times: bool, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, number: u64, supports_timestamps: bool, out: &mut Vec<u8>) {
         out.put_u64(number);
         let flags = self.0.first().copied().unwrap_or_default();
-        let time = HEADER + if flags & HAS_TRACE != 0 { TRACE } else { 0 };
-        let parts = (self.0.get(1..time), self.0.get(time + TIME..));
+        let time = HEADER_BYTES + if flags & HAS_TRACE != 0 { TRACE_BYTES } else { 0 };
+        let parts = (self.0.get(1..time), self.0.get(time + TIME_BYTES..));
         match parts {
-            (Some(head), Some(rest)) if flags & HAS_TIME != 0 && !knows_times => {
+            (Some(head), Some(rest)) if flags & HAS_TIME != 0 && !supports_timestamps => {
                 out.put_u8(flags & !HAS_TIME);
                 out.put_slice(head);
                 out.put_slice(rest);
@@ -191,9 +193,9 @@ impl EncodedEvent {
 }
 
 /// Encodes the frames of numbered events, with timestamps only if the receiver supports them.
-pub(crate) fn write_all(events: &[(u64, EncodedEvent)], knows_times: bool) -> Vec<u8> {
+pub(crate) fn write_all(events: &[(u64, EncodedEvent)], supports_timestamps: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(events.iter().map(|(_, event)| event.len()).sum());
-    events.iter().for_each(|(number, event)| event.write(*number, knows_times, &mut out));
+    events.iter().for_each(|(number, event)| event.write(*number, supports_timestamps, &mut out));
     out
 }
 
@@ -349,7 +351,7 @@ pub(crate) mod tests {
         fn frames_are_read_as_written(
             events in events(),
             times in proptest::collection::vec(0..3_u64, 20),
-            knows_times in any::<bool>(),
+            supports_timestamps in any::<bool>(),
         ) {
             let mut out = Vec::new();
             for ((number, format, trace, key, body), time) in events.iter().zip(&times) {
@@ -357,14 +359,14 @@ pub(crate) mod tests {
                 prop_assert_eq!((&*event.key(), &*event.body()), (&**key, &**body));
                 prop_assert_eq!(event.trace(), *trace);
                 let before = out.len();
-                event.write(*number, knows_times, &mut out);
-                let left_out = if *time > 0 && !knows_times { TIME } else { 0 };
-                prop_assert_eq!(out.len() - before, event.len() - left_out);
+                event.write(*number, supports_timestamps, &mut out);
+                let omitted = if *time > 0 && !supports_timestamps { TIME_BYTES } else { 0 };
+                prop_assert_eq!(out.len() - before, event.len() - omitted);
             }
             let frames = read(&out).unwrap();
             prop_assert_eq!(frames.len(), events.len());
             for (frame, time) in frames.iter().zip(&times) {
-                prop_assert_eq!(frame.time, if knows_times { *time } else { 0 });
+                prop_assert_eq!(frame.time, if supports_timestamps { *time } else { 0 });
             }
             for (frame, (number, format, trace, key, body)) in frames.iter().zip(&events) {
                 prop_assert_eq!((frame.number, frame.format), (*number, *format));
@@ -381,12 +383,12 @@ pub(crate) mod tests {
         ) {
             if let Some(frames) = read(&bytes) {
                 let length = frames.iter().map(|one| {
-                    let trace = one.trace.map_or(0, |_| TRACE);
-                    NUMBER + HEADER + trace + one.key.len() + one.body.len()
+                    let trace = one.trace.map_or(0, |_| TRACE_BYTES);
+                    NUMBER_BYTES + HEADER_BYTES + trace + one.key.len() + one.body.len()
                 });
                 let without_times = length.sum::<usize>();
                 let times = bytes.len() - without_times;
-                prop_assert!(times % TIME == 0 && times / TIME <= frames.len());
+                prop_assert!(times % TIME_BYTES == 0 && times / TIME_BYTES <= frames.len());
             }
         }
     }

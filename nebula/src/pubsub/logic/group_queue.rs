@@ -27,7 +27,7 @@ pub(crate) struct GroupJob {
     /// How many workers were lost while handling the event.
     pub(crate) failures: u32,
     /// The workers that could not decode the event.
-    unable: BTreeSet<WorkerId>,
+    incompatible_workers: BTreeSet<WorkerId>,
     /// The most recent decoding error.
     pub(crate) error: String,
     /// Whether a worker may have handled the event.
@@ -37,9 +37,9 @@ pub(crate) struct GroupJob {
 /// Why a worker did not report the outcome of an event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum UnansweredJob {
-    /// The worker may have handled the event. If `is_over` is set, the call timed out and the
+    /// The worker may have handled the event. If `timed_out` is set, the call timed out and the
     /// handler is still running.
-    MayHaveRun { is_over: bool },
+    MayHaveRun { timed_out: bool },
     /// The worker never received the event.
     NotRun,
 }
@@ -51,7 +51,7 @@ impl GroupJob {
             event,
             receipt,
             failures: 0,
-            unable: BTreeSet::new(),
+            incompatible_workers: BTreeSet::new(),
             error: String::new(),
             may_have_run: false,
         }
@@ -59,12 +59,12 @@ impl GroupJob {
 
     /// Records that a worker could not decode the event.
     fn record_decode_failure(&mut self, worker: WorkerId, error: String) {
-        self.unable.insert(worker);
+        self.incompatible_workers.insert(worker);
         self.error = error;
     }
 
     /// Reports the worker's outcome to the publisher. Returns the job if it must be redelivered.
-    pub(crate) fn answered(
+    pub(crate) fn on_reply(
         mut self,
         worker: WorkerId,
         answer: Result<HandleReply, UnansweredJob>,
@@ -78,11 +78,11 @@ impl GroupJob {
                 None
             }
             Ok(HandleReply::Busy) | Err(UnansweredJob::NotRun) => None,
-            Err(UnansweredJob::MayHaveRun { is_over }) => {
+            Err(UnansweredJob::MayHaveRun { timed_out }) => {
                 self.may_have_run = true;
                 self.failures += 1;
-                let ends = is_over || !is_idempotent || self.failures >= MAX_FAILURES;
-                ends.then_some(DeliveryOutcome::Unknown)
+                let is_final = timed_out || !is_idempotent || self.failures >= MAX_FAILURES;
+                is_final.then_some(DeliveryOutcome::Unknown)
             }
         };
         if let Some(delivery) = delivery {
@@ -90,23 +90,23 @@ impl GroupJob {
             return None;
         }
         if let Some(receipt) = self.receipt.as_ref().filter(|_| !self.may_have_run) {
-            receipt.wait_again();
+            receipt.mark_queued();
         }
         Some(self)
     }
 
     /// Reports to the publisher that the event will not be dispatched any more.
-    pub(crate) fn give_up(self) {
-        self.end(DeliveryOutcome::NotDelivered);
+    pub(crate) fn abandon(self) {
+        self.report_failure(DeliveryOutcome::NotDelivered);
     }
 
     /// Reports to the publisher that no worker can decode the event.
     pub(crate) fn fail_as_unreadable(mut self) {
         let error = std::mem::take(&mut self.error);
-        self.end(DeliveryOutcome::Failed(error));
+        self.report_failure(DeliveryOutcome::Failed(error));
     }
 
-    fn end(self, delivery: DeliveryOutcome) {
+    fn report_failure(self, delivery: DeliveryOutcome) {
         settle(self.receipt, if self.may_have_run { DeliveryOutcome::Unknown } else { delivery });
     }
 
@@ -134,7 +134,7 @@ const MAX_IN_FLIGHT_BYTES: usize = 64 << 20;
 
 impl JobQueue {
     /// Whether an event of this length fits without dropping others.
-    pub(crate) fn has_room(&self, length: usize) -> bool {
+    pub(crate) fn has_capacity(&self, length: usize) -> bool {
         self.jobs.is_empty() || (self.jobs.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
     }
 
@@ -151,10 +151,10 @@ impl JobQueue {
     /// Appends a job. Returns how many older ones were dropped to make room.
     pub(crate) fn push(&mut self, job: GroupJob) -> u64 {
         let mut dropped = 0;
-        while !self.has_room(job.event.len()) {
+        while !self.has_capacity(job.event.len()) {
             let Some(oldest) = self.jobs.pop_front() else { break };
             self.bytes -= oldest.event.len();
-            oldest.give_up();
+            oldest.abandon();
             dropped += 1;
         }
         self.bytes += job.event.len();
@@ -198,13 +198,14 @@ impl JobQueue {
         workers: &mut WorkerBalancer,
     ) -> Option<(GroupJob, Option<WorkerId>)> {
         let (number, worker) = self.unreadable.iter().find_map(|(number, job)| {
-            let has_ended = workers.are_all_among(&job.unable) || job.is_withdrawn();
-            let worker = if has_ended { None } else { workers.next_except(&job.unable) };
-            (has_ended || worker.is_some()).then_some((*number, worker))
+            let is_finished = workers.are_all_in(&job.incompatible_workers) || job.is_withdrawn();
+            let worker =
+                if is_finished { None } else { workers.next_except(&job.incompatible_workers) };
+            (is_finished || worker.is_some()).then_some((*number, worker))
         })?;
         let mut job = self.unreadable.remove(&number)?;
         // Keeps the set from growing much larger than the number of workers.
-        job.unable.retain(|worker| workers.contains(worker));
+        job.incompatible_workers.retain(|worker| workers.contains(worker));
         if worker.is_none() {
             self.finish(job.event.len());
         }
@@ -213,8 +214,8 @@ impl JobQueue {
 
     /// Requeues an unfinished job at the front, or in `unreadable` if a worker has failed to decode
     /// it.
-    pub(crate) fn put_back(&mut self, job: GroupJob) {
-        if !job.unable.is_empty() {
+    pub(crate) fn requeue(&mut self, job: GroupJob) {
+        if !job.incompatible_workers.is_empty() {
             self.unreadable.insert(job.number, job);
             return;
         }
@@ -231,12 +232,12 @@ impl JobQueue {
 
     /// Closes the queue because the group has no workers left. Returns how many jobs remained.
     pub(crate) fn close(&mut self) -> usize {
-        let left = self.jobs.len() + self.unreadable.len();
+        let remaining = self.jobs.len() + self.unreadable.len();
         let unreadable = std::mem::take(&mut self.unreadable).into_values();
         let jobs = std::mem::take(&mut self.jobs).into_iter().chain(unreadable);
-        jobs.for_each(GroupJob::give_up);
+        jobs.for_each(GroupJob::abandon);
         self.bytes = 0;
-        left
+        remaining
     }
 }
 
@@ -278,7 +279,7 @@ mod tests {
     fn fail_to_decode_next(queue: &mut JobQueue, worker: WorkerId) {
         let mut job = queue.take().unwrap();
         job.record_decode_failure(worker, "unknown variant".to_owned());
-        queue.put_back(job);
+        queue.requeue(job);
     }
 
     /// Takes a job for redelivery after a decode failure. Returns its sequence number and its
@@ -322,7 +323,7 @@ mod tests {
         let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
         assert_eq!(next, Some(worker(0, 9)));
         job.record_decode_failure(worker(0, 9), "unknown variant".to_owned());
-        queue.put_back(job);
+        queue.requeue(job);
         assert!(!queue.is_idle());
         assert_eq!(take_again(&mut queue, &mut workers), Some((0, None)));
         assert!(queue.is_idle());
@@ -340,7 +341,7 @@ mod tests {
                 let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
                 assert_eq!(next, Some(worker(node, 0)));
                 job.record_decode_failure(worker(node, 0), "unknown variant".to_owned());
-                queue.put_back(job);
+                queue.requeue(job);
             }
             assert_eq!(take_again(&mut queue, &mut workers), None);
             workers.finished(worker(old, 0), true);
@@ -359,9 +360,9 @@ mod tests {
             let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
             assert_eq!(next, Some(worker(0, start)));
             job.record_decode_failure(worker(0, start), "unknown variant".to_owned());
-            queue.put_back(job);
+            queue.requeue(job);
         }
-        assert!(queue.unreadable[&0].unable.len() <= 2);
+        assert!(queue.unreadable[&0].incompatible_workers.len() <= 2);
     }
 
     /// The outcome reported to the publisher after `end` has finished the job.
@@ -384,18 +385,18 @@ mod tests {
             [(false, DeliveryOutcome::NotDelivered), (true, DeliveryOutcome::Unknown)]
         {
             let is_left = |mut queue: JobQueue, job| {
-                queue.put_back(job);
+                queue.requeue(job);
                 queue.close();
             };
             assert_eq!(reported_outcome(may_have_run, is_left).await, expected);
             let is_left_and_unreadable = |mut queue: JobQueue, mut job: GroupJob| {
                 job.record_decode_failure(worker(0, 0), "unknown variant".to_owned());
-                queue.put_back(job);
+                queue.requeue(job);
                 queue.close();
             };
             assert_eq!(reported_outcome(may_have_run, is_left_and_unreadable).await, expected);
             let is_dropped = |mut queue: JobQueue, job| {
-                queue.put_back(job);
+                queue.requeue(job);
                 let later = |number| GroupJob::new(number, event(), None);
                 assert_eq!((1..=MAX_EVENTS as u64).map(|it| queue.push(later(it))).sum::<u64>(), 1);
             };

@@ -177,8 +177,8 @@ impl NodeInterests {
     ) -> Option<(FilterUpdate, InterestPosition)> {
         let everything = self.wants_everything();
         let length = if everything { 0 } else { self.order.len() };
-        let now = InterestPosition { epoch: self.epoch, length };
-        if position == Some(now) {
+        let current = InterestPosition { epoch: self.epoch, length };
+        if position == Some(current) {
             return None;
         }
         let known = position.filter(|known| known.epoch == self.epoch);
@@ -187,7 +187,7 @@ impl NodeInterests {
         let only = (!everything).then(|| added.to_vec());
         let replaces = known.is_none();
         let lossless = self.lossless > 0;
-        Some((FilterUpdate { epoch: self.epoch, since: 0, replaces, lossless, only }, now))
+        Some((FilterUpdate { epoch: self.epoch, since: 0, replaces, lossless, only }, current))
     }
 }
 
@@ -251,7 +251,7 @@ impl KeyFilter {
         keys.contains(key)
             || (!patterns.is_empty()
                 && decode_string_key(key)
-                    .is_some_and(|key| patterns.iter().any(|one| one.matches(key))))
+                    .is_some_and(|key| patterns.iter().any(|pattern| pattern.matches(key))))
     }
 }
 
@@ -362,23 +362,23 @@ mod tests {
                         continue;
                     }
                     Step::Remove(index) => {
-                        let Some(at) = live.iter().position(|one| *one == index) else { continue };
+                        let Some(at) = live.iter().position(|it| *it == index) else { continue };
                         live.swap_remove(at);
                         interests.remove(&wanted(index), false);
                     }
                     Step::Announce { repeated } => {
-                        if let Some((update, now)) = interests.since(known) {
+                        if let Some((update, current)) = interests.since(known) {
                             filter.update(update.clone());
                             if repeated {
                                 last.iter().cloned().for_each(|old| filter.update(old));
                             }
-                            (known, last) = (Some(now), Some(update));
+                            (known, last) = (Some(current), Some(update));
                         }
                         for index in &live {
                             match wanted(*index) {
                                 KeySelection::Everything => prop_assert!(filter.passes(&key("any"))),
-                                KeySelection::Only(keys) => for one in keys {
-                                    let Interest::Key(key) = one else { unreachable!() };
+                                KeySelection::Only(keys) => for interest in keys {
+                                    let Interest::Key(key) = interest else { unreachable!() };
                                     prop_assert!(filter.passes(&key));
                                 },
                             }

@@ -11,11 +11,11 @@ use nebula_codec::wire::Wire;
 use crate::codec::{self, CodecError};
 
 /// The maximum length of an encoded key, in bytes.
-pub(crate) const MAX_KEY: usize = 1024;
+pub(crate) const MAX_KEY_BYTES: usize = 1024;
 
 /// How many times a key is re-encoded to check that its order is deterministic. For a two-element
 /// set, each attempt detects an unstable order with probability 1/2.
-const ATTEMPTS: usize = 64;
+const DETERMINISM_CHECKS: usize = 64;
 
 /// The bytes of a key.
 pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
@@ -28,8 +28,9 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     let start = out.len();
     codec::encode_into(key, Format::Postcard, out)?;
     // The trailing bytes of `-0.0` in postcard. Other values may cause false positives.
-    let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
-    if out.get(start..).is_some_and(begins) {
+    let may_have_negative_zero =
+        |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
+    if out.get(start..).is_some_and(may_have_negative_zero) {
         let mut named = encode_with_field_names(key)?;
         if clear_negative_zeros(&mut named) {
             out.truncate(start);
@@ -41,16 +42,16 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
 }
 
 /// Whether a key's encoding is deterministic. False for a `HashSet` with several elements.
-pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
+pub(crate) fn has_deterministic_encoding<K: Wire>(key: &K) -> bool {
     let Ok(first) = encode_with_field_names(key) else { return true };
     if !has_list(&first, 1) {
         return true;
     }
     let is_same = |_| match codec::decode::<K>(&first, Format::Cbor) {
-        Ok(key) => encode_with_field_names(&key).is_ok_and(|again| again == first),
+        Ok(key) => encode_with_field_names(&key).is_ok_and(|reencoded| reencoded == first),
         Err(_) => true,
     };
-    (0..ATTEMPTS).all(is_same)
+    (0..DETERMINISM_CHECKS).all(is_same)
 }
 
 fn encode_with_field_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
@@ -103,13 +104,18 @@ mod tests {
 
     #[test]
     fn order_is_fixed_unless_a_key_has_a_hash_table_with_several_entries() {
-        assert!(has_fixed_order(&"lobby".to_owned()) && has_fixed_order(&7_u32));
-        assert!(has_fixed_order(&vec![3, 1, 2]) && has_fixed_order(&(1, "x".to_owned())));
-        assert!(has_fixed_order(&BTreeSet::from([1, 2])));
-        assert!(has_fixed_order(&BTreeMap::from([(1, 2), (2, 3)])));
-        assert!(has_fixed_order(&HashSet::from([1])));
-        assert!(!has_fixed_order(&HashSet::from([1, 2])));
-        assert!(!has_fixed_order(&Some((
+        assert!(
+            has_deterministic_encoding(&"lobby".to_owned()) && has_deterministic_encoding(&7_u32)
+        );
+        assert!(
+            has_deterministic_encoding(&vec![3, 1, 2])
+                && has_deterministic_encoding(&(1, "x".to_owned()))
+        );
+        assert!(has_deterministic_encoding(&BTreeSet::from([1, 2])));
+        assert!(has_deterministic_encoding(&BTreeMap::from([(1, 2), (2, 3)])));
+        assert!(has_deterministic_encoding(&HashSet::from([1])));
+        assert!(!has_deterministic_encoding(&HashSet::from([1, 2])));
+        assert!(!has_deterministic_encoding(&Some((
             1,
             HashMap::from([(1, "a".to_owned()), (2, "b".into())])
         ))));

@@ -15,7 +15,7 @@ const MAX_BYTES: usize = 1024;
 const MAX_SEGMENTS: usize = 64;
 
 /// The maximum length of the input quoted in an error, in characters.
-const MAX_QUOTED: usize = 100;
+const MAX_QUOTED_CHARS: usize = 100;
 
 /// A wildcard pattern for string keys of events: `eu.*.orders`, `sensors.#`.
 ///
@@ -60,17 +60,17 @@ impl Pattern {
         // retry them against.
         let mut after_hash = None;
         loop {
-            let wanted = pattern.next();
-            if wanted == Some(b"#") {
+            let expected = pattern.next();
+            if expected == Some(b"#") {
                 after_hash = Some((pattern.clone(), key.clone()));
                 continue;
             }
-            match (wanted, key.next()) {
+            match (expected, key.next()) {
                 (None, None) => return true,
                 // The key is too short. Backtracking cannot help, because a `#` would only consume
                 // more.
                 (Some(_), None) => return false,
-                (Some(wanted), Some(segment)) if wanted == b"*" || wanted == segment => {}
+                (Some(expected), Some(segment)) if expected == b"*" || expected == segment => {}
                 // Backtrack: the last `#` consumes one more segment. Backtracking to an earlier `#`
                 // cannot help, because it would only leave less of the key for the rest of the
                 // pattern.
@@ -159,7 +159,7 @@ fn check(text: &str) -> Result<(), PatternFault> {
 
 /// Truncates `text` with `…` if it is too long for an error message.
 fn shorten(text: &str) -> String {
-    let mut short: String = text.chars().take(MAX_QUOTED).collect();
+    let mut short: String = text.chars().take(MAX_QUOTED_CHARS).collect();
     if short.len() < text.len() {
         short.push('…');
     }
@@ -375,8 +375,8 @@ mod tests {
             (["#", rest @ ..], _) => {
                 (0..=key.len()).any(|taken| matches_by_definition(rest, &key[taken..]))
             }
-            ([wanted, rest @ ..], [segment, others @ ..]) => {
-                (*wanted == "*" || wanted == segment) && matches_by_definition(rest, others)
+            ([expected, rest @ ..], [segment, others @ ..]) => {
+                (*expected == "*" || expected == segment) && matches_by_definition(rest, others)
             }
             _ => false,
         }

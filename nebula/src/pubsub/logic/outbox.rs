@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 
 use super::frames::{EncodedEvent, Origin};
 use super::group_queue::{GroupJob, JobQueue};
-use super::kept::LastEvents;
 use super::pacing::{self, Level, Pace};
 use super::peer_queue::{PeerQueue, SendSession};
 use super::receipt::{Receipt, ReceiptSender, receipt};
+use super::retained::RetainedEvents;
 use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 use crate::client::reply::NodeRef;
 use crate::pubsub::tap::TapSender;
@@ -33,7 +33,7 @@ pub(crate) struct Outbox {
     pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
     pub(crate) groups: BTreeMap<String, WorkerGroup>,
     /// The retained events, if the type has `keep_last`.
-    last: Option<LastEvents>,
+    last: Option<RetainedEvents>,
     /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
     needed: NeededEncodings,
@@ -48,7 +48,7 @@ pub(crate) struct RemoteSubscriber {
     pub(crate) subscribing_node: SubscribingNode,
     /// Whether the subscriber's event type differs from the local one, so that events are sent with
     /// field names.
-    needs_names: bool,
+    needs_field_names: bool,
     pub(crate) queue: PeerQueue,
     pace: Pace,
     /// Wakes the task that sends the events.
@@ -132,7 +132,7 @@ impl Outbox {
             next: 1,
             peers: BTreeMap::new(),
             groups: BTreeMap::new(),
-            last: keeps_last.then(LastEvents::default),
+            last: keeps_last.then(RetainedEvents::default),
             taps: Vec::new(),
             needed: NeededEncodings { compact: false, named: keeps_last },
             version: 0,
@@ -156,13 +156,13 @@ impl Outbox {
     }
 
     fn set_needed(&mut self) {
-        let needs_names = |peer: &RemoteSubscriber| peer.needs_names;
+        let needs_field_names = |peer: &RemoteSubscriber| peer.needs_field_names;
         self.needed = NeededEncodings {
-            compact: !self.peers.values().all(needs_names),
+            compact: !self.peers.values().all(needs_field_names),
             named: self.last.is_some()
                 || !self.taps.is_empty()
                 || !self.groups.is_empty()
-                || self.peers.values().any(needs_names),
+                || self.peers.values().any(needs_field_names),
         };
     }
 
@@ -174,18 +174,18 @@ impl Outbox {
 
     /// Whether an event can be published now. With `waits`, every destination queue must have
     /// capacity; otherwise only the queues to lossless nodes.
-    pub(crate) fn has_room(&self, event: &OutgoingEvent, waits: bool) -> bool {
+    pub(crate) fn has_capacity(&self, event: &OutgoingEvent, waits: bool) -> bool {
         self.fits(&event.key, event.len(), waits)
     }
 
     pub(crate) fn fits(&self, key: &[u8], length: usize, waits: bool) -> bool {
         let blocks = |peer: &RemoteSubscriber| {
             (waits || peer.queue.filter.is_lossless())
-                && !peer.queue.has_room(length)
+                && !peer.queue.has_capacity(length)
                 && peer.queue.filter.passes(key)
         };
         !self.peers.values().any(blocks)
-            && (!waits || self.groups.values().all(|group| group.queue.has_room(length)))
+            && (!waits || self.groups.values().all(|group| group.queue.has_capacity(length)))
     }
 
     /// Assigns a sequence number to an event and enqueues it.
@@ -199,7 +199,9 @@ impl Outbox {
         let mut queued = PublishSummary { number, ..PublishSummary::default() };
         let OutgoingEvent { key, compact, named } = event;
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(key)) {
-            let Some(event) = (if peer.needs_names { named } else { compact }) else { continue };
+            let Some(event) = (if peer.needs_field_names { named } else { compact }) else {
+                continue;
+            };
             let receiver = || EventDestination::Node(peer.subscribing_node.node.clone());
             let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
             queued.dropped += peer.queue.push(number, event.clone(), receipt);
@@ -230,11 +232,11 @@ impl Outbox {
         let fits = self.fits(key, length, may_wait);
         // Subscribers of other keys count too, because their events wait behind this one.
         let peers = self.peers.values_mut().map(|RemoteSubscriber { queue, pace, .. }| {
-            let has_room = queue.has_room(length) || !queue.filter.passes(key);
-            (pace, Level::new(has_room, queue.is_half_empty()))
+            let has_capacity = queue.has_capacity(length) || !queue.filter.passes(key);
+            (pace, Level::new(has_capacity, queue.is_half_empty()))
         });
         let groups = self.groups.values_mut().map(|WorkerGroup { queue, pace, .. }| {
-            (pace, Level::new(queue.has_room(length), queue.is_half_empty()))
+            (pace, Level::new(queue.has_capacity(length), queue.is_half_empty()))
         });
         pacing::must_wait(peers.chain(groups), may_wait, fits)
     }
@@ -254,7 +256,7 @@ impl Outbox {
         let key = event.key();
         let with_origin = imported.with_origin(origin);
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(&key)) {
-            match (peer.subscribing_node.knows_origins, delivery) {
+            match (peer.subscribing_node.supports_origins, delivery) {
                 (true, _) => queued.dropped += peer.queue.push(number, with_origin.clone(), None),
                 (_, Delivery::New) => {
                     queued.dropped += peer.queue.push(number, event.clone(), None)
@@ -305,7 +307,7 @@ impl Outbox {
     }
 
     /// The number of nodes subscribed to this key, plus the groups with workers.
-    pub(crate) fn count_wanting(&self, key: &[u8]) -> usize {
+    pub(crate) fn count_receivers(&self, key: &[u8]) -> usize {
         let nodes = self.peers.values().filter(|peer| peer.queue.filter.passes(key)).count();
         nodes + self.groups.values().filter(|group| group.has_workers).count()
     }
@@ -325,7 +327,7 @@ impl Outbox {
     pub(crate) fn set_subscribing_nodes(
         &mut self,
         version: u64,
-        now: &SubscribingNodes,
+        current: &SubscribingNodes,
         types: EventTypeKeys,
     ) -> Vec<(EventDestination, Arc<Notify>)> {
         let mut new = Vec::new();
@@ -335,35 +337,42 @@ impl Outbox {
         self.version = version;
         self.peers.retain(|_, peer| {
             let id = peer.subscribing_node.node.id;
-            let at = now.nodes.binary_search_by_key(&id, |other| other.node.id);
-            let stays = at.ok().and_then(|at| now.nodes.get(at)) == Some(&peer.subscribing_node);
-            if !stays {
+            let index = current.nodes.binary_search_by_key(&id, |subscriber| subscriber.node.id);
+            let is_listed = index.ok().and_then(|index| current.nodes.get(index))
+                == Some(&peer.subscribing_node);
+            if !is_listed {
                 peer.close();
             }
-            stays
+            is_listed
         });
-        for other in &now.nodes {
-            self.peers.entry(other.node.id).or_insert_with(|| {
-                let type_key = other.common_type(types);
-                let knows_times = !other.is_older;
+        for subscriber in &current.nodes {
+            self.peers.entry(subscriber.node.id).or_insert_with(|| {
+                let type_key = subscriber.common_type(types);
+                let supports_timestamps = !subscriber.is_legacy;
                 let session =
-                    SendSession { run: self.run, start: self.next, type_key, knows_times };
-                let kept = self.last.as_ref().map(|last| last.passing(|_| true));
-                let queue = PeerQueue::new(session, kept.unwrap_or_default());
-                let needs_names = other.needs_names(types);
+                    SendSession { run: self.run, start: self.next, type_key, supports_timestamps };
+                let retained = self.last.as_ref().map(|last| last.passing(|_| true));
+                let queue = PeerQueue::new(session, retained.unwrap_or_default());
+                let needs_field_names = subscriber.needs_field_names(types);
                 let wake = Arc::new(Notify::new());
-                new.push((EventDestination::Node(other.node.clone()), Arc::clone(&wake)));
+                new.push((EventDestination::Node(subscriber.node.clone()), Arc::clone(&wake)));
                 let pace = Pace::default();
-                RemoteSubscriber { subscribing_node: other.clone(), needs_names, queue, pace, wake }
+                RemoteSubscriber {
+                    subscribing_node: subscriber.clone(),
+                    needs_field_names,
+                    queue,
+                    pace,
+                    wake,
+                }
             });
         }
         for (name, group) in &mut self.groups {
-            let has_workers = now.groups.contains(name);
+            let has_workers = current.groups.contains(name);
             if std::mem::replace(&mut group.has_workers, has_workers) != has_workers {
                 group.wake.notify_one();
             }
         }
-        for name in now.groups.iter().take(MAX_GROUPS) {
+        for name in current.groups.iter().take(MAX_GROUPS) {
             self.groups.entry(name.clone()).or_insert_with(|| {
                 let group = WorkerGroup { has_workers: true, ..WorkerGroup::default() };
                 new.push((EventDestination::Group(name.clone()), Arc::clone(&group.wake)));
@@ -383,9 +392,9 @@ impl Outbox {
 
     /// Closes the queue of a group. Returns how many events were left.
     pub(crate) fn close_group(&mut self, name: &str) -> usize {
-        let left = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
+        let remaining = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
         self.set_needed();
-        left
+        remaining
     }
 
     /// Whether everything was sent.

@@ -22,8 +22,8 @@ pub(super) enum Level {
 }
 
 impl Level {
-    pub(super) fn new(has_room: bool, is_half_empty: bool) -> Self {
-        match (has_room, is_half_empty) {
+    pub(super) fn new(has_capacity: bool, is_half_empty: bool) -> Self {
+        match (has_capacity, is_half_empty) {
             (false, _) => Self::Full,
             (true, false) => Self::High,
             (true, true) => Self::Low,

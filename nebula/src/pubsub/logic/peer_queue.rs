@@ -69,7 +69,7 @@ pub(crate) struct EventBatch {
 #[derive(Debug)]
 pub(crate) struct UnencodedBatch {
     head: BatchHeader,
-    knows_times: bool,
+    supports_timestamps: bool,
     events: Vec<(u64, EncodedEvent)>,
     /// The already encoded events, if this is a retransmission.
     encoded: Bytes,
@@ -78,11 +78,11 @@ pub(crate) struct UnencodedBatch {
 impl UnencodedBatch {
     /// Concatenates the events.
     pub(crate) fn encode(self) -> EventBatch {
-        let Self { head, knows_times, events, encoded } = self;
+        let Self { head, supports_timestamps, events, encoded } = self;
         let events = if events.is_empty() {
             encoded
         } else {
-            frames::write_all(&events, knows_times).into()
+            frames::write_all(&events, supports_timestamps).into()
         };
         EventBatch { head, events }
     }
@@ -105,7 +105,7 @@ pub(crate) struct SendSession {
     /// As in [`BatchHeader`].
     pub(crate) type_key: Option<u64>,
     /// Whether the peer supports event timestamps.
-    pub(crate) knows_times: bool,
+    pub(crate) supports_timestamps: bool,
 }
 
 /// The send queue for one peer.
@@ -119,7 +119,7 @@ pub(crate) struct PeerQueue {
     events: VecDeque<QueuedEvent>,
     bytes: usize,
     /// The end of the last batch.
-    covered: u64,
+    batched_until: u64,
     lost: u64,
     /// The end of the sequence numbers that stand for [upstream losses](Self::add_lost).
     lost_until: u64,
@@ -134,27 +134,27 @@ pub(crate) struct PeerQueue {
     to_resend: BTreeMap<u64, EventBatch>,
     /// Batches that arrived out of order and wait in the peer's reorder buffer. They count as in
     /// flight, and are kept in case the session ends.
-    early: BTreeMap<u64, EventBatch>,
+    out_of_order: BTreeMap<u64, EventBatch>,
     /// Receipts of events that were sent, by number.
     receipts: BTreeMap<u64, ReceiptSender>,
 }
 
 impl PeerQueue {
     /// Creates a queue for a session, seeded with the retained events.
-    pub(crate) fn new(session: SendSession, kept: Vec<(u64, EncodedEvent)>) -> Self {
-        let covered = kept.first().map_or(session.start, |(number, _)| *number);
-        let bytes = kept.iter().map(|(_, event)| event.len()).sum();
-        let kept = kept.into_iter();
+    pub(crate) fn new(session: SendSession, retained: Vec<(u64, EncodedEvent)>) -> Self {
+        let batched_until = retained.first().map_or(session.start, |(number, _)| *number);
+        let bytes = retained.iter().map(|(_, event)| event.len()).sum();
+        let retained = retained.into_iter();
         Self {
             filter: KeyFilter::default(),
             session,
             is_open: false,
             has_built_batch: false,
-            events: kept
+            events: retained
                 .map(|(number, event)| QueuedEvent { number, event, receipt: None })
                 .collect(),
             bytes,
-            covered,
+            batched_until,
             lost: 0,
             lost_until: 0,
             confirmed: 0,
@@ -162,13 +162,13 @@ impl PeerQueue {
             round_trip: Duration::ZERO,
             max_batch: BATCH_BYTES,
             to_resend: BTreeMap::new(),
-            early: BTreeMap::new(),
+            out_of_order: BTreeMap::new(),
             receipts: BTreeMap::new(),
         }
     }
 
     /// Whether an event of this length fits without dropping others.
-    pub(crate) fn has_room(&self, length: usize) -> bool {
+    pub(crate) fn has_capacity(&self, length: usize) -> bool {
         self.events.is_empty()
             || (self.events.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
     }
@@ -189,7 +189,7 @@ impl PeerQueue {
     }
 
     fn has_unsent(&self) -> bool {
-        !self.events.is_empty() || self.lost_until > self.covered
+        !self.events.is_empty() || self.lost_until > self.batched_until
     }
 
     /// Appends an event. Returns how many older ones were dropped to make room.
@@ -200,7 +200,7 @@ impl PeerQueue {
         receipt: Option<ReceiptSender>,
     ) -> u64 {
         let before = self.lost;
-        while !self.has_room(event.len()) {
+        while !self.has_capacity(event.len()) {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.event.len();
             self.lost += 1;
@@ -233,9 +233,9 @@ impl PeerQueue {
 
     /// Whether the send window allows another batch.
     fn has_window(&self) -> bool {
-        let times = self.round_trip.as_micros() / TIME_PER_BATCH.as_micros();
-        let window = usize::try_from(times).unwrap_or(MAX_IN_FLIGHT);
-        self.in_flight + self.early.len() < window.clamp(MIN_IN_FLIGHT, MAX_IN_FLIGHT)
+        let slots = self.round_trip.as_micros() / TIME_PER_BATCH.as_micros();
+        let window = usize::try_from(slots).unwrap_or(MAX_IN_FLIGHT);
+        self.in_flight + self.out_of_order.len() < window.clamp(MIN_IN_FLIGHT, MAX_IN_FLIGHT)
     }
 
     /// The next batch to send, if there [is one](Self::has_batch).
@@ -244,9 +244,12 @@ impl PeerQueue {
             return None;
         }
         let mut batch = match self.to_resend.pop_first() {
-            Some((_, EventBatch { head, events })) => {
-                UnencodedBatch { head, knows_times: false, events: Vec::new(), encoded: events }
-            }
+            Some((_, EventBatch { head, events })) => UnencodedBatch {
+                head,
+                supports_timestamps: false,
+                events: Vec::new(),
+                encoded: events,
+            },
             None => self.build_batch(),
         };
         if !self.is_open {
@@ -260,8 +263,8 @@ impl PeerQueue {
     /// Records a round-trip sample. The estimate falls immediately but rises slowly, because a long
     /// sample may only mean that the peer is busy.
     pub(crate) fn record_round_trip(&mut self, time: Duration) {
-        let slowly = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
-        self.round_trip = time.min(slowly);
+        let ceiling = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
+        self.round_trip = time.min(ceiling);
         self.max_batch = if time <= FAST_REPLY_TIME { FAST_BATCH_BYTES } else { BATCH_BYTES };
     }
 
@@ -271,10 +274,10 @@ impl PeerQueue {
         self.in_flight -= 1;
         self.is_open = true;
         if batch.head.end > next {
-            self.early.insert(batch.head.first, batch);
+            self.out_of_order.insert(batch.head.first, batch);
         }
         self.confirmed = self.confirmed.max(next);
-        self.early = self.early.split_off(&next);
+        self.out_of_order = self.out_of_order.split_off(&next);
         let waiting = self.receipts.split_off(&next);
         for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
             settle(Some(receipt), DeliveryOutcome::Done);
@@ -289,7 +292,7 @@ impl PeerQueue {
 
     /// Drops the events of a batch that cannot be sent. They count as lost, and the batch is resent
     /// without them.
-    pub(crate) fn give_up(&mut self, mut batch: EventBatch) {
+    pub(crate) fn abandon(&mut self, mut batch: EventBatch) {
         let events = frames::read(&batch.events).map_or(0, |events| events.len());
         batch.head.lost += events as u64;
         let later = self.receipts.split_off(&batch.head.end);
@@ -303,7 +306,7 @@ impl PeerQueue {
     /// Resends the batch in a new session, because the peer does not recognize the current session.
     pub(crate) fn reopen(&mut self, batch: EventBatch) {
         self.is_open = false;
-        self.to_resend.append(&mut self.early);
+        self.to_resend.append(&mut self.out_of_order);
         self.retransmit(batch);
     }
 
@@ -320,7 +323,7 @@ impl PeerQueue {
     fn build_batch(&mut self) -> UnencodedBatch {
         let mut events = Vec::new();
         let mut length = 0;
-        let mut end = self.session.start.max(self.covered);
+        let mut end = self.session.start.max(self.batched_until);
         while let Some(QueuedEvent { number, event, .. }) = self.events.front() {
             let fits = length + event.len() <= self.max_batch;
             if !fits && length > 0 && *number >= self.session.start {
@@ -342,12 +345,12 @@ impl PeerQueue {
         if self.events.is_empty() {
             end = end.max(self.lost_until);
         }
-        let first = std::mem::replace(&mut self.covered, end);
+        let first = std::mem::replace(&mut self.batched_until, end);
         let lost = std::mem::take(&mut self.lost);
-        let SendSession { run, start, type_key, knows_times } = self.session;
+        let SendSession { run, start, type_key, supports_timestamps } = self.session;
         let opened = (!std::mem::replace(&mut self.has_built_batch, true)).then_some(start);
         let head = BatchHeader { run, type_key, first, end, lost, opened };
-        UnencodedBatch { head, knows_times, events, encoded: Bytes::new() }
+        UnencodedBatch { head, supports_timestamps, events, encoded: Bytes::new() }
     }
 }
 
@@ -360,7 +363,7 @@ mod tests {
 
     #[test]
     fn batches_are_larger_while_replies_are_fast() {
-        let session = SendSession { run: 1, start: 0, type_key: None, knows_times: true };
+        let session = SendSession { run: 1, start: 0, type_key: None, supports_timestamps: true };
         let mut queue = PeerQueue::new(session, Vec::new());
         for number in 0..100 {
             queue.push(number, encoded(Format::Postcard, None, &[], &[7; 10_000]), None);

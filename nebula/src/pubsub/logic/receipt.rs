@@ -24,23 +24,23 @@ pub(crate) enum DeliveryOutcome {
 pub(crate) struct ReceiptSender {
     sender: oneshot::Sender<DeliveryOutcome>,
     /// Whether a worker may be handling the event, or the publisher has withdrawn it.
-    handling: Arc<Mutex<ReceiptState>>,
+    state: Arc<Mutex<ReceiptState>>,
 }
 
 /// The receiving half of a receipt, held by the publisher.
 #[derive(Debug)]
 pub(crate) struct Receipt {
     receiver: oneshot::Receiver<DeliveryOutcome>,
-    handling: Arc<Mutex<ReceiptState>>,
+    state: Arc<Mutex<ReceiptState>>,
 }
 
 /// The dispatch state of an event for a worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ReceiptState {
     /// The event is queued on this node.
-    Waiting,
+    Queued,
     /// The event was sent.
-    Begun,
+    Sent,
     /// The publisher timed out before the event was sent.
     Withdrawn,
 }
@@ -48,29 +48,29 @@ enum ReceiptState {
 /// Creates both ends of a receipt.
 pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
     let (sender, receiver) = oneshot::channel();
-    let handling = Arc::new(Mutex::new(ReceiptState::Waiting));
-    let receipt = Receipt { receiver, handling: Arc::clone(&handling) };
-    (ReceiptSender { sender, handling }, receipt)
+    let state = Arc::new(Mutex::new(ReceiptState::Queued));
+    let receipt = Receipt { receiver, state: Arc::clone(&state) };
+    (ReceiptSender { sender, state }, receipt)
 }
 
 impl ReceiptSender {
     /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.
     pub(crate) fn begin(&self) -> bool {
-        let mut handling = self.handling.lock();
-        if *handling == ReceiptState::Waiting {
-            *handling = ReceiptState::Begun;
+        let mut state = self.state.lock();
+        if *state == ReceiptState::Queued {
+            *state = ReceiptState::Sent;
         }
-        *handling == ReceiptState::Begun
+        *state == ReceiptState::Sent
     }
 
     /// Marks the event as queued again, because it definitely was not handled.
-    pub(crate) fn wait_again(&self) {
-        *self.handling.lock() = ReceiptState::Waiting;
+    pub(crate) fn mark_queued(&self) {
+        *self.state.lock() = ReceiptState::Queued;
     }
 
     /// Whether the publisher timed out before the event was sent.
     pub(crate) fn is_withdrawn(&self) -> bool {
-        *self.handling.lock() == ReceiptState::Withdrawn
+        *self.state.lock() == ReceiptState::Withdrawn
     }
 }
 
@@ -80,11 +80,11 @@ impl Receipt {
         if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
             return delivery.unwrap_or(DeliveryOutcome::Unknown);
         }
-        let mut handling = self.handling.lock();
-        if *handling == ReceiptState::Begun {
+        let mut state = self.state.lock();
+        if *state == ReceiptState::Sent {
             return DeliveryOutcome::Unknown;
         }
-        *handling = ReceiptState::Withdrawn;
+        *state = ReceiptState::Withdrawn;
         DeliveryOutcome::NotDelivered
     }
 }

@@ -23,7 +23,7 @@ struct ReceiveSession {
     /// The next expected sequence number.
     next: u64,
     /// The reorder buffer: batches that arrived out of order.
-    early: BTreeMap<u64, EventBatch>,
+    out_of_order: BTreeMap<u64, EventBatch>,
 }
 
 /// A batch that is ready for in-order delivery.
@@ -76,25 +76,25 @@ impl BatchSequencer {
             (Some(session), _) => session,
             (None, Some(_)) => {
                 let next = batch.head.first;
-                let early = BTreeMap::new();
-                let session = self.0.insert(ReceiveSession { run, next, early });
+                let out_of_order = BTreeMap::new();
+                let session = self.0.insert(ReceiveSession { run, next, out_of_order });
                 return Ok(vec![session.take(batch, 0)]);
             }
             (None, None) => return Err(UnknownSession),
         };
         let mut in_order = Vec::new();
         if batch.head.first > session.next {
-            if session.early.len() < MAX_REORDERED_BATCHES
-                || session.early.contains_key(&batch.head.first)
+            if session.out_of_order.len() < MAX_REORDERED_BATCHES
+                || session.out_of_order.contains_key(&batch.head.first)
             {
-                session.early.insert(batch.head.first, batch);
+                session.out_of_order.insert(batch.head.first, batch);
                 return Ok(in_order);
             }
             return Err(UnknownSession);
         }
         if batch.head.end > session.next {
             in_order.push(session.take(batch, 0));
-            while let Some(batch) = session.early.remove(&session.next) {
+            while let Some(batch) = session.out_of_order.remove(&session.next) {
                 in_order.push(session.take(batch, 0));
             }
         }
@@ -113,14 +113,14 @@ impl ReceiveSession {
         let mut in_order = Vec::new();
         // Flush the reorder buffer: the publisher does not resend these batches, and the events in
         // the gaps between them are lost.
-        while let Some((first, early)) = self.early.pop_first() {
-            if early.head.end > self.next {
+        while let Some((first, out_of_order)) = self.out_of_order.pop_first() {
+            if out_of_order.head.end > self.next {
                 let missed = first.saturating_sub(self.next);
-                in_order.push(self.take(early, missed));
+                in_order.push(self.take(out_of_order, missed));
             }
         }
-        let kept = if start > self.next { count(self.next..start) } else { 0 };
-        let missed = start.saturating_sub(self.next).saturating_sub(kept);
+        let retained = if start > self.next { count(self.next..start) } else { 0 };
+        let missed = start.saturating_sub(self.next).saturating_sub(retained);
         in_order.push(self.take(batch, missed));
         in_order
     }

@@ -34,9 +34,9 @@ pub(crate) struct SubscribingNode {
     pub(crate) types: EventTypeKeys,
     /// Whether the node runs an older release, which neither advertises its key type nor supports
     /// event timestamps.
-    pub(crate) is_older: bool,
+    pub(crate) is_legacy: bool,
     /// Whether the node deduplicates republished events.
-    pub(crate) knows_origins: bool,
+    pub(crate) supports_origins: bool,
     /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
     /// restarted service is a new subscriber.
     pub(crate) since: u64,
@@ -52,24 +52,24 @@ pub(crate) struct SubscribingNodes {
 
 impl SubscribingNode {
     /// Whether events for this subscriber must be encoded with field names.
-    pub(crate) fn needs_names(&self, ours: EventTypeKeys) -> bool {
-        let has_same_event = ours.event.is_some() && self.types.event == ours.event;
-        !(has_same_event && (self.is_older || self.has_same_keys(ours)))
+    pub(crate) fn needs_field_names(&self, local: EventTypeKeys) -> bool {
+        let has_same_event = local.event.is_some() && self.types.event == local.event;
+        !(has_same_event && (self.is_legacy || self.has_same_key_type(local)))
     }
 
     /// Whether the subscriber advertises the same key type.
-    fn has_same_keys(&self, ours: EventTypeKeys) -> bool {
-        ours.key.is_some() && self.types.key == ours.key
+    fn has_same_key_type(&self, local: EventTypeKeys) -> bool {
+        local.key.is_some() && self.types.key == local.key
     }
 
     /// The type key that both nodes share. This is the event type's, or the key type's if events
     /// are sent with field names. Without a shared type key, the subscriber cannot compare the
     /// event keys that it receives.
-    pub(crate) fn common_type(&self, ours: EventTypeKeys) -> Option<u64> {
-        if self.needs_names(ours) {
-            ours.key.filter(|_| self.has_same_keys(ours))
+    pub(crate) fn common_type(&self, local: EventTypeKeys) -> Option<u64> {
+        if self.needs_field_names(local) {
+            local.key.filter(|_| self.has_same_key_type(local))
         } else {
-            ours.event
+            local.event
         }
     }
 }
@@ -80,7 +80,7 @@ pub(crate) fn group_service(service: &str, group: &str) -> String {
 }
 
 /// Splits a worker service name into the event's service name and the group name.
-pub(crate) fn group_of(service: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_group_service(service: &str) -> Option<(&str, &str)> {
     service.split_once('@')
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn read_subscribing_nodes(
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     for record in records.filter(|record| record.status == NodeStatus::Serving) {
         for service in record.services.iter().filter(|known| known.name.starts_with(PREFIX)) {
-            let (name, group) = match group_of(&service.name) {
+            let (name, group) = match split_group_service(&service.name) {
                 Some((name, group)) => (name, Some(group)),
                 None => (&*service.name, None),
             };
@@ -110,10 +110,16 @@ pub(crate) fn read_subscribing_nodes(
                 let types =
                     EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
-                let is_older = service.metadata.get(KEY_TYPE_METADATA).is_none();
+                let is_legacy = service.metadata.get(KEY_TYPE_METADATA).is_none();
                 let since = service.started;
-                let knows_origins = service.metadata.get(ORIGINS_METADATA).is_some();
-                known.nodes.push(SubscribingNode { node, types, is_older, knows_origins, since });
+                let supports_origins = service.metadata.get(ORIGINS_METADATA).is_some();
+                known.nodes.push(SubscribingNode {
+                    node,
+                    types,
+                    is_legacy,
+                    supports_origins,
+                    since,
+                });
             }
         }
     }

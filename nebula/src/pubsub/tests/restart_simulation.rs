@@ -127,8 +127,8 @@ impl Process {
         let subscribing = |other: &ProcessId| SubscribingNode {
             node: NodeRef { id: node_id(other.node), name: "node".into() },
             types: TYPES,
-            is_older: false,
-            knows_origins: true,
+            is_legacy: false,
+            supports_origins: true,
             since: other.start,
         };
         let groups = known.values().map(|_| GROUP.to_owned()).collect();
@@ -216,7 +216,7 @@ impl World {
     }
 
     /// A publisher times out waiting for an acknowledgement.
-    async fn give_up(&mut self, which: usize) {
+    async fn abandon(&mut self, which: usize) {
         let acknowledgement = &mut self.acknowledgements[which];
         if let Some(receipt) = acknowledgement.receipt.take() {
             acknowledgement.delivery = Some(receipt.wait(Instant::now()).await);
@@ -269,7 +269,7 @@ impl World {
             Content::HandledJob(worker, job) => {
                 target.is_handling &= !is_there;
                 let answer = if is_lost {
-                    Err(UnansweredJob::MayHaveRun { is_over: false })
+                    Err(UnansweredJob::MayHaveRun { timed_out: false })
                 } else {
                     Ok(HandleReply::Done)
                 };
@@ -279,7 +279,7 @@ impl World {
             _ if !has_sender => {}
             Content::Job(worker, job) => {
                 let answer = if !arrives {
-                    Err(UnansweredJob::MayHaveRun { is_over: false })
+                    Err(UnansweredJob::MayHaveRun { timed_out: false })
                 } else if target.is_stopping {
                     Err(UnansweredJob::NotRun)
                 } else if target.is_handling {
@@ -294,7 +294,7 @@ impl World {
             }
             Content::Probe(worker) => {
                 let is_free = !is_lost && !target.is_stopping && !target.is_handling;
-                self.processes[from.node].workers.answered(worker, is_free);
+                self.processes[from.node].workers.on_reply(worker, is_free);
                 self.send(from.node);
             }
             Content::LateBatch(batch) => drop(self.receive(from, to, &batch)),
@@ -346,8 +346,8 @@ impl World {
         }
         workers.finished(worker, matches!(&answer, Ok(reply) if *reply != HandleReply::Busy));
         let (length, queue) = (job.event.len(), &mut outbox.groups.get_mut(GROUP).unwrap().queue);
-        match job.answered(worker, answer, self.is_idempotent) {
-            Some(job) => queue.put_back(job),
+        match job.on_reply(worker, answer, self.is_idempotent) {
+            Some(job) => queue.requeue(job),
             None => queue.finish(length),
         }
         self.send(publisher.node);
@@ -363,7 +363,7 @@ impl World {
                 // Time out only in lossy runs. In the others, the eventual outcome shows whether
                 // the event was lost.
                 if self.loses {
-                    self.give_up(which).await;
+                    self.abandon(which).await;
                 }
             }
             _ => return self.deliver_any(),
@@ -408,7 +408,7 @@ impl World {
             self.deliver_any();
         }
         for which in 0..self.acknowledgements.len() {
-            self.give_up(which).await;
+            self.abandon(which).await;
         }
         self.loses = has_lost;
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::state::{EntryLocation, PresenceTable, cost};
+use super::state::{EntryLocation, PresenceTable, accounted_bytes};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 
@@ -32,14 +32,14 @@ pub(super) struct LocalEntries {
     /// never updated, the sequence number equals its id.
     updated: BTreeMap<u64, u64>,
     /// The sequence numbers of the retained tombstones.
-    removals: VecDeque<u64>,
+    tombstones: VecDeque<u64>,
     /// The sequence number of the last discarded tombstone.
-    forgotten: u64,
+    last_discarded: u64,
 }
 
 #[derive(Debug)]
 struct LocalChange {
-    place: EntryLocation,
+    location: EntryLocation,
     is_removal: bool,
 }
 
@@ -72,15 +72,16 @@ impl LocalEntries {
     /// Adds an entry. Returns its location, with a new id.
     pub(super) fn add(&mut self, name: &Arc<str>, key: Encoded) -> EntryLocation {
         self.last += 1;
-        let place = EntryLocation { id: self.last, name: Arc::clone(name), key };
-        self.changes.insert(self.last, LocalChange { place: place.clone(), is_removal: false });
-        place
+        let location = EntryLocation { id: self.last, name: Arc::clone(name), key };
+        self.changes
+            .insert(self.last, LocalChange { location: location.clone(), is_removal: false });
+        location
     }
 
     /// The location of an entry.
-    pub(super) fn place(&self, id: u64) -> Option<&EntryLocation> {
+    pub(super) fn location(&self, id: u64) -> Option<&EntryLocation> {
         let number = self.updated.get(&id).unwrap_or(&id);
-        self.changes.get(number).map(|change| &change.place)
+        self.changes.get(number).map(|change| &change.location)
     }
 
     /// Records that the value of an entry has changed.
@@ -95,18 +96,19 @@ impl LocalEntries {
     /// Removes an entry.
     pub(super) fn remove(&mut self, id: u64) -> Option<EntryLocation> {
         let number = self.updated.remove(&id).unwrap_or(id);
-        let LocalChange { place, .. } = self.changes.remove(&number)?;
+        let LocalChange { location, .. } = self.changes.remove(&number)?;
         self.last += 1;
-        self.changes.insert(self.last, LocalChange { place: place.clone(), is_removal: true });
-        self.removals.push_back(self.last);
-        let entries = self.changes.len() - self.removals.len();
-        if self.removals.len() > entries.max(MIN_TOMBSTONES)
-            && let Some(oldest) = self.removals.pop_front()
+        self.changes
+            .insert(self.last, LocalChange { location: location.clone(), is_removal: true });
+        self.tombstones.push_back(self.last);
+        let entries = self.changes.len() - self.tombstones.len();
+        if self.tombstones.len() > entries.max(MIN_TOMBSTONES)
+            && let Some(oldest) = self.tombstones.pop_front()
         {
             self.changes.remove(&oldest);
-            self.forgotten = oldest;
+            self.last_discarded = oldest;
         }
-        Some(place)
+        Some(location)
     }
 
     /// The next batch for a peer that has all changes up to the number `after`. `value` reads the
@@ -116,11 +118,11 @@ impl LocalEntries {
         after: u64,
         value: impl Fn(&EntryLocation) -> Option<Encoded>,
     ) -> Batch {
-        let after = if after < self.forgotten || after > self.last { 0 } else { after };
+        let after = if after < self.last_discarded || after > self.last { 0 } else { after };
         let mut changes = Vec::new();
         let mut bytes = 0;
         let mut until = self.last;
-        for (&number, LocalChange { place, is_removal }) in self.changes.range(after + 1..) {
+        for (&number, LocalChange { location, is_removal }) in self.changes.range(after + 1..) {
             // A peer that starts from scratch needs no tombstones.
             if after == 0 && *is_removal {
                 continue;
@@ -129,9 +131,13 @@ impl LocalEntries {
                 until = number - 1;
                 break;
             }
-            let value = if *is_removal { None } else { value(place) };
-            bytes += cost(&place.name, &place.key, value.as_deref().unwrap_or_default());
-            let EntryLocation { id, name, key } = place;
+            let value = if *is_removal { None } else { value(location) };
+            bytes += accounted_bytes(
+                &location.name,
+                &location.key,
+                value.as_deref().unwrap_or_default(),
+            );
+            let EntryLocation { id, name, key } = location;
             changes.push(EntryChange { id: *id, name: name.to_string(), key: key.clone(), value });
         }
         Batch { after, until, changes }
@@ -142,14 +148,14 @@ impl LocalEntries {
 #[derive(Debug, Default)]
 pub(super) struct ReceivedEntries {
     /// The last change that is applied to the table.
-    shown: u64,
+    applied: u64,
     /// The highest change number that the peer has reported.
     newest: u64,
     /// Whether the table has caught up with the peer at least once.
     pub(super) is_synced: bool,
     /// Entries staged during a full resync. The table keeps the old entries until the resync
     /// completes.
-    resent: Option<ResyncEntries>,
+    resync: Option<ResyncEntries>,
 }
 
 #[derive(Debug, Default)]
@@ -162,19 +168,19 @@ struct ResyncEntries {
 impl ReceivedEntries {
     /// The sequence number of the last change received.
     pub(super) fn number(&self) -> u64 {
-        self.resent.as_ref().map_or(self.shown, |resent| resent.number)
+        self.resync.as_ref().map_or(self.applied, |resync| resync.number)
     }
 
     /// Applies a batch from `node`. A batch that is out of sequence is ignored. `last` is the
-    /// sender's last change number at send time, and `room` the remaining capacity in bytes.
+    /// sender's last change number at send time, and `capacity` the remaining capacity in bytes.
     /// Returns `false` if the batch does not fit.
-    pub(super) fn take(
+    pub(super) fn apply_batch(
         &mut self,
         node: &Arc<NodeRef>,
         batch: Option<Batch>,
         last: u64,
         table: &mut PresenceTable,
-        room: usize,
+        capacity: usize,
     ) -> bool {
         // Ignore a delayed message, whose entries are stale.
         if last < self.newest {
@@ -183,9 +189,9 @@ impl ReceivedEntries {
         self.newest = last;
         if let Some(batch) = batch {
             if batch.after == 0 && self.number() > 0 {
-                self.resent = Some(ResyncEntries::default());
+                self.resync = Some(ResyncEntries::default());
             }
-            if batch.after == self.number() && !self.append(node, batch, table, room) {
+            if batch.after == self.number() && !self.append(node, batch, table, capacity) {
                 return false;
             }
         }
@@ -201,29 +207,32 @@ impl ReceivedEntries {
         node: &Arc<NodeRef>,
         batch: Batch,
         table: &mut PresenceTable,
-        room: usize,
+        capacity: usize,
     ) -> bool {
-        let cost_of = |change: &EntryChange| {
-            change.value.as_ref().map_or(0, |value| cost(&change.name, &change.key, value))
+        let change_bytes = |change: &EntryChange| {
+            change
+                .value
+                .as_ref()
+                .map_or(0, |value| accounted_bytes(&change.name, &change.key, value))
         };
-        let bytes = batch.changes.iter().map(cost_of).sum::<usize>();
-        if bytes + self.resent.as_ref().map_or(0, |resent| resent.bytes) > room {
+        let bytes = batch.changes.iter().map(change_bytes).sum::<usize>();
+        if bytes + self.resync.as_ref().map_or(0, |resync| resync.bytes) > capacity {
             return false;
         }
-        match &mut self.resent {
-            Some(resent) => {
-                resent.number = batch.until;
-                resent.bytes += bytes;
+        match &mut self.resync {
+            Some(resync) => {
+                resync.number = batch.until;
+                resync.bytes += bytes;
             }
-            None => self.shown = batch.until,
+            None => self.applied = batch.until,
         }
         for EntryChange { id, name, key, value } in batch.changes {
-            let place = EntryLocation { id, name: name.into(), key };
-            match (&mut self.resent, value) {
-                (Some(resent), Some(value)) => drop(resent.entries.insert(place, value)),
-                (Some(resent), None) => drop(resent.entries.remove(&place)),
-                (None, Some(value)) => table.put(&place, node, value),
-                (None, None) => table.remove(&place, node),
+            let location = EntryLocation { id, name: name.into(), key };
+            match (&mut self.resync, value) {
+                (Some(resync), Some(value)) => drop(resync.entries.insert(location, value)),
+                (Some(resync), None) => drop(resync.entries.remove(&location)),
+                (None, Some(value)) => table.put(&location, node, value),
+                (None, None) => table.remove(&location, node),
             }
         }
         true
@@ -231,11 +240,11 @@ impl ReceivedEntries {
 
     /// Replaces the peer's entries in the table with those of the completed resync.
     fn apply_resync(&mut self, node: &Arc<NodeRef>, table: &mut PresenceTable) {
-        let Some(ResyncEntries { number, entries, .. }) = self.resent.take() else { return };
-        self.shown = number;
-        table.retain(node, |place| entries.contains_key(place));
-        for (place, value) in entries {
-            table.put(&place, node, value);
+        let Some(ResyncEntries { number, entries, .. }) = self.resync.take() else { return };
+        self.applied = number;
+        table.retain(node, |location| entries.contains_key(location));
+        for (location, value) in entries {
+            table.put(&location, node, value);
         }
     }
 }

@@ -38,8 +38,8 @@ impl PresenceEntry {
 /// The entries of a key, sorted by node and id, so that all nodes have the same order.
 #[derive(Debug)]
 pub(super) enum PresenceEntries {
-    Few(Vec<PresenceEntry>),
-    Many(BTreeMap<EntryId, PresenceEntry>),
+    List(Vec<PresenceEntry>),
+    Tree(BTreeMap<EntryId, PresenceEntry>),
 }
 
 impl PresenceEntries {
@@ -48,7 +48,7 @@ impl PresenceEntries {
     }
 
     /// The entries of a node.
-    pub(super) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &PresenceEntry> {
+    pub(super) fn for_node(&self, node: NodeId) -> impl Iterator<Item = &PresenceEntry> {
         self.starting_at(Bound::Included((node, 0))).take_while(move |entry| entry.node.id == node)
     }
 
@@ -62,37 +62,37 @@ impl PresenceEntries {
 
     fn starting_at(&self, from: Bound<EntryId>) -> impl Iterator<Item = &PresenceEntry> {
         let range = (from, Bound::Unbounded);
-        let (few, many) = match self {
-            Self::Few(few) => (&few[..], None),
-            Self::Many(many) => (&[][..], Some(many.range(range))),
+        let (list, tree) = match self {
+            Self::List(list) => (&list[..], None),
+            Self::Tree(tree) => (&[][..], Some(tree.range(range))),
         };
-        let few = few.iter().filter(move |entry| range.contains(&entry.full_id()));
-        few.chain(many.into_iter().flatten().map(|(_, entry)| entry))
+        let list = list.iter().filter(move |entry| range.contains(&entry.full_id()));
+        list.chain(tree.into_iter().flatten().map(|(_, entry)| entry))
     }
 
     pub(super) fn get(&self, id: EntryId) -> Option<&PresenceEntry> {
         match self {
-            Self::Few(few) => few.iter().find(|entry| entry.full_id() == id),
-            Self::Many(many) => many.get(&id),
+            Self::List(list) => list.iter().find(|entry| entry.full_id() == id),
+            Self::Tree(tree) => tree.get(&id),
         }
     }
 
     /// Inserts an entry. Returns the replaced entry, if any.
     pub(super) fn insert(&mut self, entry: PresenceEntry) -> Option<PresenceEntry> {
-        let few = match self {
-            Self::Few(few) => few,
-            Self::Many(many) => return many.insert(entry.full_id(), entry),
+        let list = match self {
+            Self::List(list) => list,
+            Self::Tree(tree) => return tree.insert(entry.full_id(), entry),
         };
-        match few.binary_search_by_key(&entry.full_id(), PresenceEntry::full_id) {
-            Ok(at) => return few.get_mut(at).map(|old| std::mem::replace(old, entry)),
-            Err(at) if few.len() < MAX_LIST_ENTRIES => {
+        match list.binary_search_by_key(&entry.full_id(), PresenceEntry::full_id) {
+            Ok(index) => return list.get_mut(index).map(|old| std::mem::replace(old, entry)),
+            Err(index) if list.len() < MAX_LIST_ENTRIES => {
                 // Most keys have one entry only.
-                few.reserve_exact(1);
-                few.insert(at, entry);
+                list.reserve_exact(1);
+                list.insert(index, entry);
             }
             Err(_) => {
-                let all = few.drain(..).chain([entry]);
-                *self = Self::Many(all.map(|entry| (entry.full_id(), entry)).collect());
+                let all = list.drain(..).chain([entry]);
+                *self = Self::Tree(all.map(|entry| (entry.full_id(), entry)).collect());
             }
         }
         None
@@ -100,23 +100,23 @@ impl PresenceEntries {
 
     pub(super) fn remove(&mut self, id: EntryId) -> Option<PresenceEntry> {
         match self {
-            Self::Few(few) => few.extract_if(.., |entry| entry.full_id() == id).next(),
-            Self::Many(many) => many.remove(&id),
+            Self::List(list) => list.extract_if(.., |entry| entry.full_id() == id).next(),
+            Self::Tree(tree) => tree.remove(&id),
         }
     }
 }
 
 impl Default for PresenceEntries {
     fn default() -> Self {
-        Self::Few(Vec::new())
+        Self::List(Vec::new())
     }
 }
 
 impl KeyEntries for PresenceEntries {
     fn is_empty(&self) -> bool {
         match self {
-            Self::Few(few) => few.is_empty(),
-            Self::Many(many) => many.is_empty(),
+            Self::List(list) => list.is_empty(),
+            Self::Tree(tree) => tree.is_empty(),
         }
     }
 }
@@ -162,7 +162,7 @@ mod tests {
             expected.sort();
             assert!(entries.iter().map(PresenceEntry::full_id).eq(expected.iter().copied()));
             let of_second = expected.iter().copied().filter(|(of, _)| *of == node(2));
-            assert!(entries.of_node(node(2)).map(PresenceEntry::full_id).eq(of_second));
+            assert!(entries.for_node(node(2)).map(PresenceEntry::full_id).eq(of_second));
             let mut nodes: Vec<_> = expected.iter().map(|(node, _)| *node).collect();
             nodes.dedup();
             assert!(entries.nodes().map(|node| node.id).eq(nodes));

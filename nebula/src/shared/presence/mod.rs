@@ -96,13 +96,13 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     pub fn contains(&self, key: impl IntoKey<K>) -> bool {
         let Ok(key) = key.with_key(Encoded::key) else { return false };
         let name = &self.object.id;
-        let is_read = |value: &Encoded| value.decode::<V>(name).is_some();
+        let is_decodable = |value: &Encoded| value.decode::<V>(name).is_some();
         let first = self.object.with_equal_keys(|state, keys| {
             keys.equal(&key).find_map(|key| state.first_value(name, key))
         });
         // The other values are decoded only if the first has a different type.
         let all = || self.object.with_equal_keys(|state, keys| state.values(name, keys, &key));
-        first.is_some_and(|first| is_read(&first) || all().iter().any(is_read))
+        first.is_some_and(|first| is_decodable(&first) || all().iter().any(is_decodable))
     }
 
     /// The nodes that have entries with this key, including this node. Useful for routing a call to
@@ -174,10 +174,10 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     /// ```
     pub fn watch(&self) -> Watch<Change<K, Vec<V>>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
-            let KeyChange { key, was_there, values } = change;
+            let KeyChange { key, was_present, values } = change;
             match decode(name, key, values) {
                 Some((key, values)) => Some(Change::Put(key, values)),
-                None if *was_there => key.decode(name).map(Change::Gone),
+                None if *was_present => key.decode(name).map(Change::Gone),
                 None => None,
             }
         })
@@ -204,7 +204,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
 }
 
 /// Starts replicating presence entries, unless already started.
-pub(super) fn take_part(node: &Node) {
+pub(super) fn replicate(node: &Node) {
     presence_hub(node);
 }
 

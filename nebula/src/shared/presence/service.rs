@@ -28,17 +28,17 @@ pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
         ObjectHub::new(PresenceState::new(this_node, run), node, "presence")
     });
     if is_new {
-        let stop = StopHook::new("CloseOnStop", &hub, finish);
+        let stop = StopHook::new("CloseOnStop", &hub, close_on_shutdown);
         let service = Service::new(PresenceService(Arc::clone(&hub))).plugin(stop);
         let client = PresenceExchangeClient::new(node);
-        spawn(node, Arc::clone(&hub).take_part(node.clone(), service, run, client));
+        spawn(node, Arc::clone(&hub).replicate(node.clone(), service, run, client));
     }
     hub
 }
 
 /// Stops replication on node shutdown. Application services may use the objects until they have
 /// stopped too.
-async fn finish(
+async fn close_on_shutdown(
     hub: Arc<ObjectHub<PresenceState>>,
     node: Option<Node>,
 ) -> crate::error::Result<()> {

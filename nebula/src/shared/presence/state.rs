@@ -30,7 +30,7 @@ pub(super) struct PresenceState {
     this_node: Arc<NodeRef>,
     /// A random id that distinguishes restarts of a node.
     run: u64,
-    own: LocalEntries,
+    local: LocalEntries,
     pub(super) table: PresenceTable,
     peers: ExchangePeers<ReceivedEntries>,
     sent: u64,
@@ -63,10 +63,10 @@ pub(super) enum Answer {
 
 impl PresenceState {
     pub(super) fn new(this_node: NodeRef, run: u64) -> Self {
-        let own = LocalEntries::default();
+        let local = LocalEntries::default();
         let table = PresenceTable::default();
         let peers = ExchangePeers::default();
-        Self { this_node: Arc::new(this_node), run, own, table, peers, sent: 0, received: 0 }
+        Self { this_node: Arc::new(this_node), run, local, table, peers, sent: 0, received: 0 }
     }
 
     /// Adds an entry of this node. Returns its location.
@@ -76,26 +76,26 @@ impl PresenceState {
         key: Encoded,
         value: Encoded,
     ) -> Result<EntryLocation, SharedError> {
-        self.check_capacity(cost(name, &key, &value))?;
-        let place = self.own.add(name, key);
-        self.table.put(&place, &self.this_node, value);
-        Ok(place)
+        self.check_capacity(accounted_bytes(name, &key, &value))?;
+        let location = self.local.add(name, key);
+        self.table.put(&location, &self.this_node, value);
+        Ok(location)
     }
 
     /// Sets the value of an entry of this node.
     pub(super) fn update(&mut self, id: u64, value: Encoded) -> Result<(), SharedError> {
-        let Some(place) = self.own.place(id) else { return Ok(()) };
-        let before = self.table.value(place, &self.this_node).map_or(0, |before| before.len());
+        let Some(location) = self.local.location(id) else { return Ok(()) };
+        let before = self.table.value(location, &self.this_node).map_or(0, |before| before.len());
         self.check_capacity(value.len().saturating_sub(before))?;
-        self.table.put(place, &self.this_node, value);
-        self.own.update(id);
+        self.table.put(location, &self.this_node, value);
+        self.local.update(id);
         Ok(())
     }
 
     /// Removes an entry of this node.
     pub(super) fn remove(&mut self, id: u64) {
-        if let Some(place) = self.own.remove(id) {
-            self.table.remove(&place, &self.this_node);
+        if let Some(location) = self.local.remove(id) {
+            self.table.remove(&location, &self.this_node);
         }
     }
 
@@ -114,18 +114,18 @@ impl PresenceState {
     /// Handles a message from a peer. Returns the reply, and whether the peer has lost some of this
     /// node's entries, which must then be resent.
     pub(super) fn receive(&mut self, from: NodeId, message: Message) -> (Answer, bool) {
-        let Message { run, last, received: (own_run, received), batch } = message;
-        let room = MAX_RECEIVED_BYTES.saturating_sub(self.table.bytes());
+        let Message { run, last, received: (local_run, received), batch } = message;
+        let capacity = MAX_RECEIVED_BYTES.saturating_sub(self.table.bytes());
         let Some(peer) = self.peers.get_mut(from).filter(|peer| peer.run == run) else {
             return (Answer::Unknown, false);
         };
         let ExchangePeer { node, confirmed, state, .. } = peer;
-        let has_lost = own_run == self.run && *confirmed > Some(received);
+        let has_lost = local_run == self.run && *confirmed > Some(received);
         if has_lost {
             *confirmed = Some(received);
         }
         self.received += batch.as_ref().map_or(0, |batch| batch.changes.len() as u64);
-        if state.take(node, batch, last, &mut self.table, room) {
+        if state.apply_batch(node, batch, last, &mut self.table, capacity) {
             (Answer::Received(state.number()), has_lost)
         } else {
             (Answer::Full, has_lost)
@@ -162,28 +162,28 @@ impl ExchangeProtocol for PresenceState {
 
     /// Removes the entries of nodes that are not listed.
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>> {
-        self.peers.set(listed, |gone| self.table.retain(&gone.node, |_| false))
+        self.peers.set(listed, |removed| self.table.retain(&removed.node, |_| false))
     }
 
     fn last_change(&self) -> u64 {
-        self.own.last()
+        self.local.last()
     }
 
     fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
         let Some(peer) = self.peers.get(peer) else { return SendDecision::Left };
-        let value = |place: &EntryLocation| self.table.value(place, &self.this_node).cloned();
+        let value = |location: &EntryLocation| self.table.value(location, &self.this_node).cloned();
         let batch = match peer.confirmed {
             // The first message only queries the peer's replication position.
             None => None,
-            Some(confirmed) if confirmed == self.own.last() => return SendDecision::Idle,
-            Some(confirmed) => Some(self.own.batch(confirmed, value)),
+            Some(confirmed) if confirmed == self.local.last() => return SendDecision::Idle,
+            Some(confirmed) => Some(self.local.batch(confirmed, value)),
         };
         self.sent += batch.as_ref().map_or(0, |batch| batch.changes.len() as u64);
         let received = (peer.run, peer.state.number());
-        SendDecision::Send(Message { run: self.run, last: self.own.last(), received, batch })
+        SendDecision::Send(Message { run: self.run, last: self.local.last(), received, batch })
     }
 
-    fn answered(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
+    fn on_reply(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
         let Some(peer) = self.peers.get_mut(peer) else { return true };
         match answer {
             Some(Answer::Received(number)) => peer.confirmed.replace(number) != Some(number),
@@ -229,7 +229,7 @@ pub(super) struct EntryLocation {
 }
 
 /// The size of an entry, as counted against the total limit.
-pub(super) fn cost(name: &str, key: &[u8], value: &[u8]) -> usize {
+pub(super) fn accounted_bytes(name: &str, key: &[u8], value: &[u8]) -> usize {
     ENTRY_BYTES + name.len() + key.len() + value.len()
 }
 
@@ -257,49 +257,49 @@ impl PresenceTable {
     }
 
     /// The value of an entry.
-    pub(super) fn value(&self, place: &EntryLocation, node: &NodeRef) -> Option<&Encoded> {
-        let entries = self.objects.find(&*place.name, &place.key)?;
-        entries.get((node.id, place.id)).map(|entry| &entry.value)
+    pub(super) fn value(&self, location: &EntryLocation, node: &NodeRef) -> Option<&Encoded> {
+        let entries = self.objects.find(&*location.name, &location.key)?;
+        entries.get((node.id, location.id)).map(|entry| &entry.value)
     }
 
     /// Adds an entry, or sets its value.
-    pub(super) fn put(&mut self, place: &EntryLocation, node: &Arc<NodeRef>, value: Encoded) {
-        let EntryLocation { id, name, key } = place;
+    pub(super) fn put(&mut self, location: &EntryLocation, node: &Arc<NodeRef>, value: Encoded) {
+        let EntryLocation { id, name, key } = location;
         let Self { objects, entries: count, bytes } = self;
         objects.edit(name, key, |entries| {
-            *bytes += cost(name, key, &value);
+            *bytes += accounted_bytes(name, key, &value);
             let entry = PresenceEntry { node: Arc::clone(node), id: *id, value: value.clone() };
             let Some(old) = entries.insert(entry) else {
                 *count += 1;
                 return true;
             };
-            *bytes -= cost(name, key, &old.value);
+            *bytes -= accounted_bytes(name, key, &old.value);
             old.value != value
         });
     }
 
     /// Removes an entry.
-    pub(super) fn remove(&mut self, place: &EntryLocation, node: &NodeRef) {
-        let EntryLocation { id, name, key } = place;
+    pub(super) fn remove(&mut self, location: &EntryLocation, node: &NodeRef) {
+        let EntryLocation { id, name, key } = location;
         let Self { objects, entries: count, bytes } = self;
         objects.edit(name, key, |entries| {
             let Some(removed) = entries.remove((node.id, *id)) else { return false };
             *count -= 1;
-            *bytes -= cost(name, key, &removed.value);
+            *bytes -= accounted_bytes(name, key, &removed.value);
             true
         });
     }
 
     /// Removes the entries of a node for which `keep` returns `false`.
     pub(super) fn retain(&mut self, node: &NodeRef, keep: impl Fn(&EntryLocation) -> bool) {
-        let places = self.objects.iter().flat_map(|(name, key, entries)| {
-            entries.of_node(node.id).map(move |entry| EntryLocation {
+        let locations = self.objects.iter().flat_map(|(name, key, entries)| {
+            entries.for_node(node.id).map(move |entry| EntryLocation {
                 id: entry.id,
                 name: Arc::clone(name),
                 key: key.clone(),
             })
         });
-        let gone: Vec<_> = places.filter(|place| !keep(place)).collect();
-        gone.iter().for_each(|place| self.remove(place, node));
+        let removed: Vec<_> = locations.filter(|location| !keep(location)).collect();
+        removed.iter().for_each(|location| self.remove(location, node));
     }
 }

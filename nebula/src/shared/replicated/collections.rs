@@ -102,7 +102,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
             let key = change.key.decode(name)?;
             match change.values.first().and_then(|value| value.decode(name)) {
                 Some(value) => Some(Change::Put(key, value)),
-                None => change.was_there.then_some(Change::Gone(key)),
+                None => change.was_present.then_some(Change::Gone(key)),
             }
         })
     }
@@ -211,9 +211,9 @@ impl<T: Wire> Set<T> {
     /// Watches the set: first the existing values, in no particular order, then each change.
     pub fn watch(&self) -> Watch<SetChange<T>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
-            let is_there = !change.values.is_empty();
-            let told = if is_there { SetChange::Inserted } else { SetChange::Removed };
-            change.key.decode(name).map(told)
+            let is_present = !change.values.is_empty();
+            let to_change = if is_present { SetChange::Inserted } else { SetChange::Removed };
+            change.key.decode(name).map(to_change)
         })
     }
 

@@ -23,9 +23,9 @@ use crate::shared::protocol::ExchangeProtocol as _;
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of nodes to which a stopping node offers its ids in turn.
-const MAX_HEIRS: usize = 3;
+const MAX_SUCCESSORS: usize = 3;
 /// From this number of abandoned ids on, `nebula doctor` suggests to reclaim them.
-const MANY_ABANDONED_IDS: usize = 256;
+const ABANDONED_IDS_THRESHOLD: usize = 256;
 
 impl ReplicatedHub {
     /// Waits until local changes may leave this node, or the node has stopped.
@@ -54,7 +54,7 @@ pub(super) fn reuses_ids(instance: &ServiceInstance) -> bool {
 }
 
 /// The nodes that reuse writer ids, including this one, from the oldest to the newest.
-pub(super) fn by_age(node: &Node) -> Vec<NodeId> {
+pub(super) fn nodes_by_age(node: &Node) -> Vec<NodeId> {
     let mut instances = node.cluster().instances(SERVICE);
     instances.retain(reuses_ids);
     instances.sort_by_key(|instance| (instance.started, instance.node));
@@ -62,7 +62,7 @@ pub(super) fn by_age(node: &Node) -> Vec<NodeId> {
 }
 
 fn peers_by_age(node: &Node, unresponsive: &[NodeRef]) -> Vec<NodeId> {
-    let mut peers = by_age(node);
+    let mut peers = nodes_by_age(node);
     peers.retain(|id| *id != node.id() && unresponsive.iter().all(|other| other.id != *id));
     peers
 }
@@ -93,20 +93,21 @@ pub(super) async fn borrow_id(
 /// Hands over all ids of a node that has stopped writing.
 pub(super) async fn retire_ids(hub: &ReplicatedHub, node: &Node, unresponsive: &[NodeRef]) {
     let ids = hub.with(|state| state.retire_ids(rand::random()));
-    for heir in peers_by_age(node, unresponsive).into_iter().take(MAX_HEIRS) {
-        if give_ids(node, heir, &ids).await {
+    for successor in peers_by_age(node, unresponsive).into_iter().take(MAX_SUCCESSORS) {
+        if transfer_ids(node, successor, &ids).await {
             return;
         }
     }
 }
 
 /// Returns `false` only if this node certainly still owns the ids.
-async fn give_ids(node: &Node, heir: NodeId, ids: &[ChangeId]) -> bool {
+async fn transfer_ids(node: &Node, successor: NodeId, ids: &[ChangeId]) -> bool {
     if ids.is_empty() {
         return true;
     }
-    let given = ReplicaContractClient::new(node).accept_ids(ids.to_vec()).to(heir).no_wait().await;
-    given.inspect_err(log_failure).unwrap_or_else(|error| error.executed() != Executed::No)
+    let accepted =
+        ReplicaContractClient::new(node).accept_ids(ids.to_vec()).to(successor).no_wait().await;
+    accepted.inspect_err(log_failure).unwrap_or_else(|error| error.executed() != Executed::No)
 }
 
 fn log_failure(error: &impl std::fmt::Display) {
@@ -119,10 +120,10 @@ pub(super) async fn run_upkeep(hub: Arc<ReplicatedHub>, node: Node) {
     hub.end_hold();
     while timeout(UPKEEP_INTERVAL, hub.closed()).await.is_err() {
         hub.with(|state| state.replica.trim_removals());
-        let Some(&custodian) = by_age(&node).first() else { continue };
+        let Some(&custodian) = nodes_by_age(&node).first() else { continue };
         if custodian == node.id() {
             let abandoned = hub.with(|state| state.count_abandoned_ids());
-            if abandoned >= MANY_ABANDONED_IDS {
+            if abandoned >= ABANDONED_IDS_THRESHOLD {
                 let count = abandoned.to_string();
                 node.mesh().note_incident(IncidentKind::AbandonedWriterIds, "shared state", &count);
             }
@@ -130,7 +131,7 @@ pub(super) async fn run_upkeep(hub: Arc<ReplicatedHub>, node: Node) {
         }
         // This node may have been the custodian of one side of a partition.
         let ids = hub.with(ReplicatedState::take_spare_ids);
-        if !give_ids(&node, custodian, &ids).await {
+        if !transfer_ids(&node, custodian, &ids).await {
             hub.with(|state| state.accept_ids(&ids));
         }
     }

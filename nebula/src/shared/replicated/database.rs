@@ -55,7 +55,7 @@ impl UnsavedChanges {
 }
 
 /// The error for corrupt content.
-fn damaged(reason: impl Display) -> DatabaseFailure {
+fn corruption_error(reason: impl Display) -> DatabaseFailure {
     format!("{reason}; if the file is corrupt, delete it, and the node resyncs from its peers")
         .into()
 }
@@ -77,12 +77,12 @@ impl StoredFile {
 
     /// Reads the stored state.
     pub(super) fn read(&self) -> Result<Delta, SharedError> {
-        read(&self.database).map_err(|reason| self.error(damaged(reason)))
+        read(&self.database).map_err(|reason| self.error(corruption_error(reason)))
     }
 
     /// The error for a corrupt file.
-    pub(super) fn damaged(dir: &Path) -> SharedError {
-        storage_error(&dir.join(NAME), damaged("invalid file content"))
+    pub(super) fn corruption_error(dir: &Path) -> SharedError {
+        storage_error(&dir.join(NAME), corruption_error("invalid file content"))
     }
 
     pub(super) fn error(&self, reason: impl Display) -> SharedError {
@@ -108,9 +108,11 @@ impl StoredFile {
         }
         drop(seen);
         let mut values = transaction.open_table(VALUES)?;
-        for (place, versions) in &changes.values {
-            let key =
-                codec::encode(&(ObjectId::clone(&place.object), place.key.clone()), Format::Cbor)?;
+        for (location, versions) in &changes.values {
+            let key = codec::encode(
+                &(ObjectId::clone(&location.object), location.key.clone()),
+                Format::Cbor,
+            )?;
             if versions.is_empty() {
                 values.remove(&*key)?;
             } else {
@@ -140,7 +142,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
             DatabaseError::DatabaseAlreadyOpen => {
                 "in use by another node; give each node its own directory".into()
             }
-            error => damaged(error),
+            error => corruption_error(error),
         },
     )
 }
@@ -167,11 +169,11 @@ fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     for entry in transaction.open_table(VALUES)?.iter()? {
         let (key, value) = entry?;
         let (object, key): (ObjectId, Encoded) = codec::decode(key.value(), Format::Cbor)?;
-        let place = ValueLocation { object: Arc::new(object), key };
+        let location = ValueLocation { object: Arc::new(object), key };
         let all: Vec<Version> = codec::decode(value.value(), Format::Cbor)?;
-        versions.extend(all.into_iter().map(|version| (place.clone(), version)));
+        versions.extend(all.into_iter().map(|version| (location.clone(), version)));
     }
-    versions.iter().for_each(|(place, version)| values.add(place, version));
+    versions.iter().for_each(|(location, version)| values.add(location, version));
     Ok(values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new())))
 }
 
@@ -183,7 +185,7 @@ mod tests {
     use super::*;
 
     fn changes(first: u64) -> UnsavedChanges {
-        let place = |number: u64| ValueLocation {
+        let location = |number: u64| ValueLocation {
             object: Arc::new(ObjectId { kind: Kind::SET, name: format!("object {}", number % 3) }),
             key: format!("user {number}").as_bytes().into(),
         };
@@ -192,7 +194,7 @@ mod tests {
             time: 1,
             value: [number as u8; 20][..].into(),
         };
-        let values = (first..first + 100).map(|number| (place(number), vec![version(number)]));
+        let values = (first..first + 100).map(|number| (location(number), vec![version(number)]));
         UnsavedChanges { values: values.collect(), seen: [(7, first + 99)].into() }
     }
 

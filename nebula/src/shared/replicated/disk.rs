@@ -16,7 +16,7 @@ use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;
 use super::logic::versions::Seen;
 use super::service::{ReplicatedHub, SERVICE};
-use super::steps::{STEP, repeat};
+use super::steps::{VALUES_PER_STEP, run_steps};
 use crate::builtin::{StopHook, run_in_task, spawn};
 use crate::node::Node;
 use crate::shared::SharedError;
@@ -33,10 +33,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Loads the state stored in a directory, and saves all further changes there.
 pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), SharedError> {
-    run_in_task(node, begin(node.clone(), dir)).await
+    run_in_task(node, start_persistence(node.clone(), dir)).await
 }
 
-async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
+async fn start_persistence(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     let hub = ReplicatedHub::for_node(&node);
     // Locked until persistence has started, so that a node never keeps two copies.
     let mut is_persisted = hub.is_persisted.lock().await;
@@ -50,7 +50,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
         Ok::<_, SharedError>((file, stored))
     });
     // The database may panic when it reads a damaged file.
-    let (file, stored) = opened.await.map_err(|_| StoredFile::damaged(&dir))??;
+    let (file, stored) = opened.await.map_err(|_| StoredFile::corruption_error(&dir))??;
     hub.merge(stored, true).await.map_err(|error: MergeError| {
         file.error(format_args!("cannot load the file's content: {error:?}"))
     })?;
@@ -65,7 +65,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     if let Some(service) = node.service(SERVICE) {
         service.add_plugin(StopHook::new("SaveOnStop", &copy, flush_on_shutdown)).await?;
     }
-    spawn(&node, copy.keep_saving());
+    spawn(&node, copy.save_periodically());
     *is_persisted = true;
     Ok(())
 }
@@ -141,51 +141,51 @@ impl DiskCopy {
     /// The changed keys, or `all` keys, with their versions and the matching version vector.
     async fn take_unsaved(&self, all: bool) -> Result<(KeyVersions, Seen), SharedError> {
         let merging = Arc::clone(&self.hub.merging).lock_owned().await;
-        let mut left = self.hub.with(|state| {
+        let mut remaining = self.hub.with(|state| {
             state.end_hold_if_written();
-            state.write_gathered();
+            state.flush_buffered();
             if all {
                 state.replica.store.begin_saving();
             }
             state.replica.store.count_unsaved()
         });
         let hub = Arc::clone(&self.hub.hub);
-        let is_short = left <= STEP;
+        let fits_one_step = remaining <= VALUES_PER_STEP;
         let take = move || {
             let mut values = Vec::new();
             let mut seen = Seen::default();
             // A key that changes again is reread, so the last step yields a point-in-time snapshot.
             let mut step = |state: &mut ReplicatedState| {
                 state.end_hold_if_written();
-                left = left.saturating_sub(STEP);
-                values.extend(state.replica.store.take_unsaved(left));
-                if left == 0 {
+                remaining = remaining.saturating_sub(VALUES_PER_STEP);
+                values.extend(state.replica.store.take_unsaved(remaining));
+                if remaining == 0 {
                     seen = state.replica.seen().clone();
                 }
-                left == 0
+                remaining == 0
             };
             if !hub.with(&mut step) {
-                repeat(&hub, step);
+                run_steps(&hub, step);
             }
             drop(merging);
             let mut latest = KeyVersions::new();
             latest.extend(values);
             (latest, seen)
         };
-        if is_short {
+        if fits_one_step {
             Ok(take())
         } else {
             spawn_blocking(take).await.map_err(|_| SharedError::NodeStopped)
         }
     }
 
-    async fn keep_saving(self: Arc<Self>) {
+    async fn save_periodically(self: Arc<Self>) {
         let _ = timeout(HOLD_TIMEOUT, self.hub.hold_ended()).await;
         let mut backoff = Backoff::new(2 * SAVE_INTERVAL, MAX_BACKOFF);
         // Set while saves fail.
         let mut failure_log: Option<LogThrottle> = None;
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let delay = match self.save().await {
                 Ok(()) => {
                     backoff.reset();
@@ -209,7 +209,7 @@ impl DiskCopy {
                 }
             };
             tokio::select! {
-                () = sleep_until(began + delay) => {}
+                () = sleep_until(started_at + delay) => {}
                 () = self.hub.closed() => break,
             }
         }

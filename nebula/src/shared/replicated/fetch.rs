@@ -30,7 +30,7 @@ use crate::shared::MAX_RECEIVED_BYTES;
 /// compare at the same time.
 const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of peers tried in turn until one replies.
-const MAX_COMPARED: usize = 3;
+const MAX_COMPARED_PEERS: usize = 3;
 /// The retry delay during startup, after a round in which some peer did not reply.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// After this time, a starting node proceeds without the unresponsive peers.
@@ -53,7 +53,7 @@ pub(super) enum FetchError {
     #[error(transparent)]
     Encoding(#[from] CodecError),
     #[error("the peer aborted the transfer")]
-    Ended,
+    Aborted,
     #[error("delta too large: {0} bytes, but the limit is {MAX_DELTA_BYTES}")]
     TooLong(u64),
     #[error("cannot merge the delta: {0:?}")]
@@ -79,9 +79,9 @@ pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
     hub.notify_changed();
     hub.notify_progress();
     loop {
-        let pause = ANTI_ENTROPY_INTERVAL.mul_f64(rand::random_range(0.75..1.25));
-        let has_ahead = hub.wait_until(|| hub.with(|state| state.ahead.is_some()));
-        if let Ok(Err(_)) = timeout(pause, has_ahead).await {
+        let interval = ANTI_ENTROPY_INTERVAL.mul_f64(rand::random_range(0.75..1.25));
+        let peer_is_ahead = hub.wait_until(|| hub.with(|state| state.ahead.is_some()));
+        if let Ok(Err(_)) = timeout(interval, peer_is_ahead).await {
             return;
         }
         hub.transfers.expire_idle();
@@ -119,7 +119,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
     let mut leaving = nodes_leaving(node);
     let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     leaving.extend(nodes_leaving(node));
-    hub.with(|state| leaving.into_iter().for_each(|one| state.sources.add(one, true)));
+    hub.with(|state| leaving.into_iter().for_each(|peer| state.sources.add(peer, true)));
     let lender = borrow_id(hub, node, &unresponsive).await;
     while hub.check_open().is_ok() {
         let mut others = others_serving(node, SERVICE);
@@ -140,8 +140,8 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
                         "cannot fetch shared state"
                     );
                     has_failed = true;
-                    let has_more = !matches!(error, FetchError::Call(_));
-                    hub.with(|state| state.sources.add(other, has_more));
+                    let has_unfetched = !matches!(error, FetchError::Call(_));
+                    hub.with(|state| state.sources.add(other, has_unfetched));
                 }
             }
         }
@@ -162,7 +162,7 @@ async fn compare(
     let mut others = others_serving(node, SERVICE);
     others.shuffle(&mut rand::rng());
     let mut result = Ok(());
-    for other in others.into_iter().take(MAX_COMPARED) {
+    for other in others.into_iter().take(MAX_COMPARED_PEERS) {
         result = compare_with(hub, client, other.id).await;
         if result.is_ok() {
             break;
@@ -180,7 +180,7 @@ async fn compare_with(
 ) -> Result<(), FetchError> {
     let message = hub.with(|state| state.comparison());
     let answer = client.exchange(message).to(other).no_wait().await?;
-    if answer == Answer::Different || hub.with(|state| state.sources.have_more()) {
+    if answer == Answer::Different || hub.with(|state| state.sources.any_unfetched()) {
         fetch(hub, client, other).await?;
     }
     Ok(())
@@ -204,16 +204,16 @@ pub(super) async fn fetch(
         hub.notify_progress();
         return Ok(is_synced);
     }
-    let mut all = Vec::from(bytes);
-    while (all.len() as u64) < length {
-        let next = client.fetch_more(transfer, all.len() as u64).to(from).no_wait().await;
+    let mut encoded = Vec::from(bytes);
+    while (encoded.len() as u64) < length {
+        let next = client.fetch_more(transfer, encoded.len() as u64).to(from).no_wait().await;
         let next = next.map_err(FetchError::Interrupted)?;
-        let piece = next.filter(|piece| !piece.is_empty()).ok_or(FetchError::Ended)?;
-        all.extend_from_slice(&piece);
+        let chunk = next.filter(|chunk| !chunk.is_empty()).ok_or(FetchError::Aborted)?;
+        encoded.extend_from_slice(&chunk);
     }
     // The delta may be large.
-    let decoded = spawn_blocking(move || codec::decode::<Delta>(&all, Format::Cbor)).await;
-    let delta = decoded.map_err(|_| FetchError::Ended)??;
+    let decoded = spawn_blocking(move || codec::decode::<Delta>(&encoded, Format::Cbor)).await;
+    let delta = decoded.map_err(|_| FetchError::Aborted)??;
     // Until its initial sync is done, a node makes no guarantee about what reads return.
     let is_starting = hub.with(|state| !state.is_synced);
     hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
@@ -252,11 +252,11 @@ impl OutgoingTransfers {
         let begin =
             usize::try_from(position).ok().filter(|begin| *begin <= transfer.bytes.len())?;
         let end = transfer.bytes.len().min(begin + CHUNK_BYTES);
-        let piece = transfer.bytes.slice(begin..end);
+        let chunk = transfer.bytes.slice(begin..end);
         if end == transfer.bytes.len() {
             transfers.remove(&to);
         }
-        Some(piece)
+        Some(chunk)
     }
 
     /// Expires idle transfers.

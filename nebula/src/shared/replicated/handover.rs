@@ -40,7 +40,7 @@ pub(super) struct HandOver(pub(super) fn(&Node) -> BoxFuture<'_, ()>);
 
 pub(super) async fn hand_over_replica(node: &Node) {
     if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
-        wait_for_others(&hub, node, false).await;
+        wait_for_peers(&hub, node, false).await;
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn finish(
         return Ok(());
     };
     other_services_stopped(&node).await;
-    let unresponsive = wait_for_others(&hub, &node, true).await;
+    let unresponsive = wait_for_peers(&hub, &node, true).await;
     hub.close(SharedError::NodeStopped);
     retire_ids(&hub, &node, &unresponsive).await;
     Ok(())
@@ -63,43 +63,43 @@ pub(super) async fn finish(
 
 /// Waits until all peers have the state that must outlive this node, as long as there is progress.
 /// Returns the peers that were unresponsive.
-async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) -> Vec<NodeRef> {
+async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) -> Vec<NodeRef> {
     hub.hold_ended().await;
     if hub.check_open().is_err() {
         return Vec::new();
     }
     let has_values = hub.with(|state| {
-        state.write_gathered();
-        state.begin_hand_over(only_sends)
+        state.flush_buffered();
+        state.begin_hand_over(is_push_only)
     });
-    if !has_values && !only_sends {
+    if !has_values && !is_push_only {
         return Vec::new();
     }
-    let silent = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     hub.notify_changed();
     let mut progress = hub.watch_progress(node);
-    let began = Instant::now();
-    let mut before = None;
-    let mut last_progress = began;
+    let started_at = Instant::now();
+    let mut previous = None;
+    let mut last_progress = started_at;
     loop {
         let mut lagging_peers = lagging_peers(hub, node, has_values);
-        lagging_peers.retain(|peer| !silent.contains(peer));
+        lagging_peers.retain(|peer| !unresponsive.contains(peer));
         if lagging_peers.is_empty() || hub.check_open().is_err() {
-            return silent;
+            return unresponsive;
         }
-        let now = Some((lagging_peers.len(), hub.with(|state| state.fetches)));
-        if now != before {
-            before = now;
+        let current = Some((lagging_peers.len(), hub.with(|state| state.fetches)));
+        if current != previous {
+            previous = current;
             last_progress = Instant::now();
         }
-        if last_progress.elapsed() > STALL_TIMEOUT || began.elapsed() > PHASE_TIMEOUT {
+        if last_progress.elapsed() > STALL_TIMEOUT || started_at.elapsed() > PHASE_TIMEOUT {
             let nodes: Vec<_> = lagging_peers.iter().map(ToString::to_string).collect();
             tracing::warn!(
                 target: "nebula::shared::replicated::service",
                 ?nodes,
                 "shared state handover to these nodes is incomplete"
             );
-            lagging_peers.extend(silent);
+            lagging_peers.extend(unresponsive);
             return lagging_peers;
         }
         let _ = timeout(TIMEOUT_CHECK_INTERVAL, progress.changed()).await;
@@ -112,9 +112,9 @@ fn lagging_peers(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<Node
     let others = view.nodes().iter().filter(|other| other.id != node.id());
     let records = others.filter_map(|other| other.record.as_deref());
     let lagging_peers = records.filter(|record| {
-        let takes_part = record.services.iter().any(|service| service.name == SERVICE);
+        let participates = record.services.iter().any(|service| service.name == SERVICE);
         record.status == NodeStatus::Serving
-            && if takes_part {
+            && if participates {
                 !hub.with(|state| state.has_handed_over(record.node))
             } else {
                 has_values && is_recent(record.incarnation)

@@ -49,6 +49,6 @@ pub(crate) fn storage_error(node: &Node) -> Option<String> {
 }
 
 /// Starts replication with other nodes, unless already started.
-pub(super) fn take_part(node: &Node) {
+pub(super) fn replicate(node: &Node) {
     service::ReplicatedHub::for_node(node);
 }

@@ -31,7 +31,7 @@ impl ReplicatedObject {
         Arc::new(Self { node: node.clone(), hub, handle })
     }
 
-    fn place(&self, key: &Encoded) -> ValueLocation {
+    fn location(&self, key: &Encoded) -> ValueLocation {
         ValueLocation { object: Arc::clone(&self.handle.id), key: key.clone() }
     }
 
@@ -49,9 +49,11 @@ impl ReplicatedObject {
             // finds it.
             let stored = self.stored(state, keys, &key);
             if stored.is_empty() {
-                return state.replica.put(self.place(&key), now, value.clone());
+                return state.replica.put(self.location(&key), now, value.clone());
             }
-            stored.into_iter().try_for_each(|place| state.replica.put(place, now, value.clone()))
+            stored
+                .into_iter()
+                .try_for_each(|location| state.replica.put(location, now, value.clone()))
         })?;
         self.hub.notify_changed();
         Ok(ReplicatedWrite(self))
@@ -61,8 +63,8 @@ impl ReplicatedObject {
     pub(super) fn remove(&self, key: Encoded) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.handle.with_equal_keys(|state, keys| {
             self.hub.check_open()?;
-            for place in self.stored(state, keys, &key) {
-                state.replica.remove(&place);
+            for location in self.stored(state, keys, &key) {
+                state.replica.remove(&location);
             }
             Ok::<_, SharedError>(())
         })?;
@@ -79,7 +81,7 @@ impl ReplicatedObject {
     ) -> Vec<ValueLocation> {
         let objects = &state.replica.store.objects;
         let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
-        stored.map(|key| self.place(key)).collect()
+        stored.map(|key| self.location(key)).collect()
     }
 
     /// The value of a key.
@@ -119,13 +121,13 @@ impl ReplicatedObject {
     pub(super) async fn synced(&self) -> Result<(), SharedError> {
         let missing = |node: &Node, hub: &ObjectHub<ReplicatedState>| {
             let view = node.mesh().view();
-            let is_there = |node| view.node(&node).is_some();
+            let is_present = |node| view.node(&node).is_some();
             let others = others_serving(node, SERVICE);
             hub.with(|state| {
                 if state.is_synced {
-                    let mut missing = state.sources.expected(is_there);
+                    let mut missing = state.sources.expected(is_present);
                     // Another node may have a copy of the lost state.
-                    let lost = state.sources.lost(is_there).filter(|_| !others.is_empty());
+                    let lost = state.sources.lost(is_present).filter(|_| !others.is_empty());
                     missing.extend(lost);
                     Some(missing).filter(|missing| !missing.is_empty())
                 } else {

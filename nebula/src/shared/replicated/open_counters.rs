@@ -41,18 +41,18 @@ pub(super) struct OpenCounters {
 struct OpenCounter {
     cell: Arc<AtomicCounter>,
     /// The total in the replica under this node's writer id.
-    own: i64,
+    local: i64,
     /// The other writers' total that is included in `cell`.
-    others: i64,
+    remote: i64,
 }
 
 /// The key of the total under this node's writer id.
-fn own_key(replica: &Replica) -> Encoded {
+fn local_key(replica: &Replica) -> Encoded {
     replica.writer().to_le_bytes()[..].into()
 }
 
-fn own_total(id: &ObjectId, replica: &Replica) -> i64 {
-    replica.store.get(id, &own_key(replica)).map_or(0, |value| read_number(value))
+fn local_total(id: &ObjectId, replica: &Replica) -> i64 {
+    replica.store.get(id, &local_key(replica)).map_or(0, |value| read_number(value))
 }
 
 impl OpenCounters {
@@ -60,9 +60,9 @@ impl OpenCounters {
     pub(super) fn open(&mut self, id: &Arc<ObjectId>, replica: &Replica) -> Arc<AtomicCounter> {
         let counter = self.all.entry(Arc::clone(id)).or_insert_with(|| {
             let sum = replica.store.sum(id);
-            let own = own_total(id, replica);
+            let local = local_total(id, replica);
             let cell = AtomicCounter { sum: sum.into(), ..AtomicCounter::default() };
-            OpenCounter { cell: Arc::new(cell), own, others: sum.wrapping_sub(own) }
+            OpenCounter { cell: Arc::new(cell), local, remote: sum.wrapping_sub(local) }
         });
         Arc::clone(&counter.cell)
     }
@@ -70,9 +70,9 @@ impl OpenCounters {
     /// Continues from the totals of the replica's new writer id.
     pub(super) fn change_writer(&mut self, replica: &Replica) {
         for (id, counter) in &mut self.all {
-            let sum = counter.own.wrapping_add(counter.others);
-            counter.own = own_total(id, replica);
-            counter.others = sum.wrapping_sub(counter.own);
+            let sum = counter.local.wrapping_add(counter.remote);
+            counter.local = local_total(id, replica);
+            counter.remote = sum.wrapping_sub(counter.local);
         }
     }
 
@@ -90,9 +90,9 @@ impl OpenCounters {
             let has_handles = Arc::strong_count(&counter.cell) > 1;
             let added = counter.cell.unwritten.swap(0, Ordering::AcqRel);
             if added != 0 {
-                counter.own = counter.own.wrapping_add(added);
-                let place = ValueLocation { object: Arc::clone(id), key: own_key(replica) };
-                replica.put_unlimited(place, 0, counter.own.to_le_bytes()[..].into());
+                counter.local = counter.local.wrapping_add(added);
+                let location = ValueLocation { object: Arc::clone(id), key: local_key(replica) };
+                replica.put_unlimited(location, 0, counter.local.to_le_bytes()[..].into());
             }
             has_handles
         });
@@ -101,9 +101,9 @@ impl OpenCounters {
     /// Applies the other writers' deltas since the last call to each open counter.
     pub(super) fn read(&mut self, replica: &Replica) {
         for (id, counter) in &mut self.all {
-            let others = replica.store.sum(id).wrapping_sub(counter.own);
-            let added = others.wrapping_sub(counter.others);
-            counter.others = others;
+            let remote = replica.store.sum(id).wrapping_sub(counter.local);
+            let added = remote.wrapping_sub(counter.remote);
+            counter.remote = remote;
             counter.cell.sum.fetch_add(added, Ordering::Relaxed);
         }
     }

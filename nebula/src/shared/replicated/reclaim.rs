@@ -11,7 +11,7 @@ use macula::directory::NodeStatus;
 use macula::identity::NodeId;
 use tokio::time::sleep;
 
-use super::custody::{by_age, reuses_ids};
+use super::custody::{nodes_by_age, reuses_ids};
 use super::fetch::fetch;
 use super::service::{ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::builtin::DIRECTORY_TIMEOUT;
@@ -28,7 +28,7 @@ const MAX_NAMES: usize = 20;
 /// Asks the custodian to reclaim the abandoned ids.
 pub(in super::super) async fn request_reclaim(node: &Node) -> Result<usize, SharedError> {
     node.cluster().refresh(DIRECTORY_TIMEOUT).await;
-    let reclaimed = match by_age(node).first() {
+    let reclaimed = match nodes_by_age(node).first() {
         None => Err("no node of release 0.1.1 or later uses shared state".to_owned()),
         Some(&custodian) => {
             let reply = ReplicaContractClient::new(node).reclaim_ids().to(custodian).await;
@@ -40,11 +40,11 @@ pub(in super::super) async fn request_reclaim(node: &Node) -> Result<usize, Shar
 
 /// Runs on the custodian. Returns the number of reclaimed ids, or why nothing was changed.
 pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, String> {
-    let _only = hub.reclaiming.try_lock().map_err(|_| "another reclaim is in progress")?;
+    let _guard = hub.reclaiming.try_lock().map_err(|_| "another reclaim is in progress")?;
     let owners = survey(hub, node).await?;
     let earlier = hub.with(|state| state.replica.seen().clone());
     sleep(SURVEY_INTERVAL).await;
-    if survey(hub, node).await? != owners || by_age(node).first() != Some(&node.id()) {
+    if survey(hub, node).await? != owners || nodes_by_age(node).first() != Some(&node.id()) {
         return Err("a node has started or stopped meanwhile; try again".into());
     }
     let owned: BTreeSet<_> = owners.into_values().flatten().collect();
@@ -88,8 +88,9 @@ async fn check_members(node: &Node) -> Result<(), String> {
         return Err(format!("{} is stopping; try again", stopping.name));
     }
     let departures = node.cluster().history().await.departures;
-    let lost = departures.into_iter().filter(|gone| !gone.has_left && !gone.is_forgotten);
-    let names: Vec<_> = lost.take(MAX_NAMES).map(|gone| gone.name).collect();
+    let lost =
+        departures.into_iter().filter(|departure| !departure.has_left && !departure.is_forgotten);
+    let names: Vec<_> = lost.take(MAX_NAMES).map(|departure| departure.name).collect();
     if names.is_empty() {
         return Ok(());
     }

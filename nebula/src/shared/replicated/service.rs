@@ -72,7 +72,7 @@ impl ReplicatedHub {
             let service = Service::new(ReplicaService(Arc::clone(&hub), node.weak())).plugin(stop);
             let client = ReplicaContractClient::new(node);
             let run = hub.with(|state| state.replica.writer());
-            spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
+            spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, run, client));
             spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
             spawn(node, run_upkeep(Arc::clone(&hub), node.clone()));
             spawn(node, Arc::clone(&hub).write_counters());
@@ -86,7 +86,7 @@ impl ReplicatedHub {
                 () = self.added.notified() => {}
                 () = self.closed() => return,
             }
-            self.with(ReplicatedState::write_gathered);
+            self.with(ReplicatedState::flush_buffered);
             // Always notify, because another task may have flushed the additions.
             self.notify_changed();
             sleep(COUNTER_FLUSH_INTERVAL).await;

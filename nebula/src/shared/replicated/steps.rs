@@ -15,14 +15,14 @@ use super::service::ReplicatedHub;
 use crate::shared::hub::ObjectHub;
 
 /// The number of values per step.
-pub(super) const STEP: usize = 1024;
+pub(super) const VALUES_PER_STEP: usize = 1024;
 /// The pause between two steps. The lock is not fair, so waiting threads would starve without the
 /// pause.
 const STEP_DELAY: Duration = Duration::from_micros(50);
 
 /// Calls `step` with the state until it returns `true`, sleeping before each call. Blocks the
 /// thread.
-pub(super) fn repeat(
+pub(super) fn run_steps(
     hub: &ObjectHub<ReplicatedState>,
     mut step: impl FnMut(&mut ReplicatedState) -> bool,
 ) {
@@ -40,37 +40,37 @@ impl ReplicatedHub {
     pub(super) async fn copy(&self, since: &Seen) -> Option<(bool, Option<Delta>)> {
         let copying = Arc::clone(&self.copying).lock_owned().await;
         let merging = self.merging.lock().await;
-        let (has_everything, copy) =
-            self.with(|state| (state.has_everything(), state.replica.begin_copy(since)));
+        let (is_fully_synced, copy) =
+            self.with(|state| (state.is_fully_synced(), state.replica.begin_copy(since)));
         drop(merging);
-        let Some(mut copy) = copy else { return Some((has_everything, None)) };
-        if !self.with(|state| state.replica.copy_more(&mut copy, STEP)) {
+        let Some(mut copy) = copy else { return Some((is_fully_synced, None)) };
+        if !self.with(|state| state.replica.copy_more(&mut copy, VALUES_PER_STEP)) {
             let hub = Arc::clone(&self.hub);
             let rest = spawn_blocking(move || {
                 let _copying = copying;
-                repeat(&hub, |state| state.replica.copy_more(&mut copy, STEP));
+                run_steps(&hub, |state| state.replica.copy_more(&mut copy, VALUES_PER_STEP));
                 copy
             });
             copy = rest.await.ok()?;
         }
-        Some((has_everything, Some(copy.into_delta())))
+        Some((is_fully_synced, Some(copy.into_delta())))
     }
 
-    /// Merges a delta. With `in_steps`, the application may see a partial merge, in which a later
-    /// change can appear before an earlier one.
-    pub(super) async fn merge(&self, delta: Delta, in_steps: bool) -> Result<(), MergeError> {
+    /// Merges a delta. With `is_incremental`, the application may see a partial merge, in which a
+    /// later change can appear before an earlier one.
+    pub(super) async fn merge(&self, delta: Delta, is_incremental: bool) -> Result<(), MergeError> {
         let merging = Arc::clone(&self.merging).lock_owned().await;
-        if delta.len() <= STEP {
+        if delta.len() <= VALUES_PER_STEP {
             return self.with(|state| state.merge(delta));
         }
         let hub = Arc::clone(&self.hub);
-        let count = if in_steps { STEP } else { usize::MAX };
+        let count = if is_incremental { VALUES_PER_STEP } else { usize::MAX };
         let merged = spawn_blocking(move || {
             let _merging = merging;
             let seen = hub.with(|state| state.replica.seen().clone());
             let mut merge = Merge::new(delta, &seen)?;
             hub.with(|state| state.begin_merge(&merge))?;
-            repeat(&hub, |state| state.merge_more(&mut merge, count));
+            run_steps(&hub, |state| state.merge_more(&mut merge, count));
             Ok(())
         });
         // An error means that the runtime is shutting down.

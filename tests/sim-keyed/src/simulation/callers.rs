@@ -36,7 +36,7 @@ impl World {
         let is_candidate = |node: &usize| {
             self.views[site][*node].serves && !asked[*node] && !self.is_unresponsive(site, *node)
         };
-        let weight = |node: &usize| (*node as u8).weight(self.places[key]);
+        let weight = |node: &usize| (*node as u8).weight(self.key_hashes[key]);
         let Some(node) = (0..NODES).filter(is_candidate).max_by_key(weight) else {
             self.callers[caller].asked = [false; NODES];
             let backoff = self.rng.random_range(10..self.pause());

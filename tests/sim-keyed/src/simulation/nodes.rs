@@ -26,11 +26,11 @@ pub(super) struct Call {
 struct Queued(Arc<Call>);
 
 impl Waiter for Queued {
-    fn has_given_up(&self) -> bool {
+    fn is_cancelled(&self) -> bool {
         false
     }
 
-    fn demand(&self) -> Option<(u16, Duration)> {
+    fn method_and_timeout(&self) -> Option<(u16, Duration)> {
         Some((0, Duration::from_secs(3600)))
     }
 }
@@ -50,14 +50,14 @@ pub(super) struct ShardLock {
     /// the grant.
     holder: Option<(usize, u64, Arc<u64>)>,
     /// When the holder's lease expires, and when the voters grant the lock to another node.
-    ends: Option<(u64, u64)>,
+    expiries: Option<(u64, u64)>,
 }
 
 /// Identifies a task on a node.
 #[derive(Clone, Copy)]
 pub(super) struct Task {
     node: usize,
-    life: u64,
+    incarnation: u64,
     number: u64,
 }
 
@@ -68,14 +68,14 @@ struct Turn {
     key: usize,
     /// `None` if the task deactivates the actor.
     call: Option<Call>,
-    object: Option<Actor>,
+    actor: Option<Actor>,
     lock: Option<Arc<u64>>,
     /// When the actor's currently running code finishes.
     runs_until: Option<u64>,
-    is_making: bool,
+    is_activating: bool,
     round: u32,
     /// The nodes that were queried in this round and have not replied, and when they were queried.
-    open: Vec<usize>,
+    pending: Vec<usize>,
     asked_at: u64,
 }
 
@@ -110,15 +110,16 @@ impl Node {
 impl World {
     pub(super) fn start(&mut self, node: usize) {
         let old = self.nodes[node].record;
-        let record = Record { life: old.life + 1, is_member: true, serves: true, ..old };
-        let mut table = Table::new((node as u8, record.life));
+        let record =
+            Record { incarnation: old.incarnation + 1, is_member: true, serves: true, ..old };
+        let mut table = Table::new((node as u8, record.incarnation));
         let settings = Settings {
             max_objects: KEYS.len(),
             idle_after: Duration::from_millis([0, 600_000, 600_000][self.rng.random_range(0..3)]),
             is_exclusive: self.scenario == Scenario::Faults { is_exclusive: true },
             ..Settings::DEFAULT
         };
-        table.start((node as u8, record.life), settings);
+        table.start((node as u8, record.incarnation), settings);
         table.tick(Duration::from_millis(self.now));
         table.set_availability(Availability::Serving);
         let known_from = self.now + MAX_LAG;
@@ -130,8 +131,8 @@ impl World {
             self.after(lag, Event::RecordUpdate { observer: node, of, record });
         }
         let refresh = 2 * self.delay();
-        self.later(node, refresh, Local::Refreshed);
-        self.later(node, TICK.as_millis() as u64, Local::Tick);
+        self.schedule_local(node, refresh, Local::Refreshed);
+        self.schedule_local(node, TICK.as_millis() as u64, Local::Tick);
     }
 
     pub(super) fn set_serves(&mut self, node: usize, serves: bool) {
@@ -145,7 +146,7 @@ impl World {
         };
         self.nodes[node].table().set_availability(availability);
         self.announce(node, 0);
-        self.tidy(node);
+        self.run_maintenance(node);
     }
 
     pub(super) fn shut_down(&mut self, node: usize) {
@@ -169,12 +170,14 @@ impl World {
     pub(super) fn stop_renewing(&mut self, node: usize) {
         let renewed = self.now.saturating_sub(self.rng.random_range(0..1000));
         let [lease, expiry] = [LEASE_DURATION, EXPIRES_AFTER].map(|it| it.as_millis() as u64);
-        for part in 0..SHARDS {
-            let lock = &mut self.locks[part];
-            if lock.holder.as_ref().is_some_and(|holder| holder.0 == node) && lock.ends.is_none() {
-                lock.ends = Some((renewed + lease, renewed + expiry));
-                let what = Local::LeaseEnds { part, token: lock.token };
-                self.later(node, renewed + lease - self.now, what);
+        for shard in 0..SHARDS {
+            let lock = &mut self.locks[shard];
+            if lock.holder.as_ref().is_some_and(|holder| holder.0 == node)
+                && lock.expiries.is_none()
+            {
+                lock.expiries = Some((renewed + lease, renewed + expiry));
+                let local_event = Local::LeaseEnds { shard, token: lock.token };
+                self.schedule_local(node, renewed + lease - self.now, local_event);
             }
         }
     }
@@ -183,7 +186,7 @@ impl World {
         let listed = self.views[node].iter().enumerate().filter(|(_, record)| record.is_member);
         let listing = |(id, record): (usize, &Record)| Listing {
             id: id as u8,
-            life: record.life,
+            incarnation: record.incarnation,
             serves: record.serves,
         };
         let listed: Vec<_> = listed.map(listing).collect();
@@ -192,15 +195,15 @@ impl World {
         }
     }
 
-    pub(super) fn local(&mut self, node: usize, life: u64, what: Local) {
-        if self.nodes[node].record.life != life || self.nodes[node].table.is_none() {
+    pub(super) fn local(&mut self, node: usize, incarnation: u64, local_event: Local) {
+        if self.nodes[node].record.incarnation != incarnation || self.nodes[node].table.is_none() {
             return;
         }
-        match what {
+        match local_event {
             Local::Tick => {
                 self.nodes[node].table().tick(Duration::from_millis(self.now));
                 self.notify_successors(node);
-                self.later(node, TICK.as_millis() as u64, Local::Tick);
+                self.schedule_local(node, TICK.as_millis() as u64, Local::Tick);
             }
             // The node queries the members that it knows, so it may miss nodes that have just
             // started.
@@ -210,16 +213,18 @@ impl World {
                         self.learn(node, of, self.nodes[of].record);
                     }
                 }
-                self.nodes[node].table().peers_are_known();
+                self.nodes[node].table().mark_peers_discovered();
             }
             Local::Wake { task } => self.wake(node, task),
             Local::Answer { task, round, by, answer, question } => {
-                self.answered(node, (task, round), by, question, &answer);
+                self.on_answer(node, (task, round), by, question, &answer);
             }
-            Local::GiveUp { heir, keys } => self.nodes[node].table().give_up(heir, &keys),
-            Local::LeaseEnds { part, token } => self.lease_expires(node, part, token),
+            Local::ReleaseKeys { new_owner, keys } => {
+                self.nodes[node].table().release_keys(new_owner, &keys)
+            }
+            Local::LeaseEnds { shard, token } => self.lease_expires(node, shard, token),
         }
-        self.tidy(node);
+        self.run_maintenance(node);
     }
 
     pub(super) fn question(
@@ -233,48 +238,60 @@ impl World {
             return;
         }
         self.nodes[to].connected_from[task.node] = Some(self.now);
-        let key = (KEYS[key], self.places[key]);
+        let key = (KEYS[key], self.key_hashes[key]);
         let answer = self.nodes[to].table().answer(task.node as u8, key, question);
-        let what = Local::Answer { task: task.number, round, by: to, answer, question };
+        let local_event = Local::Answer { task: task.number, round, by: to, answer, question };
         let delay = self.delay();
-        self.after(delay, Event::Local { node: task.node, life: task.life, what });
-        self.tidy(to);
+        self.after(
+            delay,
+            Event::Local { node: task.node, incarnation: task.incarnation, local_event },
+        );
+        self.run_maintenance(to);
     }
 
-    pub(super) fn strays(&mut self, to: usize, (node, life): (usize, u64), keys: Vec<Arc<str>>) {
+    pub(super) fn misplaced_actors(
+        &mut self,
+        to: usize,
+        (node, incarnation): (usize, u64),
+        keys: Vec<Arc<str>>,
+    ) {
         if self.partitioned_since(node, to).is_some() || self.nodes[to].table.is_none() {
             return;
         }
-        if self.nodes[to].table().had(node as u8, &keys) {
+        if self.nodes[to].table().on_misplaced_report(node as u8, &keys) {
             let delay = self.delay();
             self.after(
                 delay,
-                Event::Local { node, life, what: Local::GiveUp { heir: to as u8, keys } },
+                Event::Local {
+                    node,
+                    incarnation,
+                    local_event: Local::ReleaseKeys { new_owner: to as u8, keys },
+                },
             );
         }
-        self.tidy(to);
+        self.run_maintenance(to);
     }
 
     fn notify_successors(&mut self, node: usize) {
-        for heir in self.nodes[node].table().heirs().collect::<Vec<_>>() {
-            let keys = self.nodes[node].table().strays(heir, &mut 0);
+        for new_owner in self.nodes[node].table().new_owners().collect::<Vec<_>>() {
+            let keys = self.nodes[node].table().misplaced_actors(new_owner, &mut 0);
             if !keys.is_empty() {
-                let (from, delay) = ((node, self.nodes[node].record.life), self.delay());
-                self.after(delay, Event::Strays { to: heir.into(), from, keys });
+                let (from, delay) = ((node, self.nodes[node].record.incarnation), self.delay());
+                self.after(delay, Event::MisplacedReport { to: new_owner.into(), from, keys });
             }
         }
     }
 
     /// Rejects the calls that the table has dropped, deactivates actors, and completes a shutdown.
-    fn tidy(&mut self, node: usize) {
+    fn run_maintenance(&mut self, node: usize) {
         while let Some(at) =
             self.nodes[node].queued.iter().position(|it| Arc::strong_count(it) == 1)
         {
             let call = self.nodes[node].queued.swap_remove(at);
             self.reply(node, *call, false);
         }
-        while let Some((id, object, _)) = self.nodes[node].table().next_ending() {
-            self.take_turn(node, id, object.key, None, Some(object));
+        while let Some((id, actor, _)) = self.nodes[node].table().next_deactivation() {
+            self.take_turn(node, id, actor.key, None, Some(actor));
         }
         if self.nodes[node].is_shutting_down && self.nodes[node].table().len() == 0 {
             self.crash(node);
@@ -282,7 +299,10 @@ impl World {
         }
     }
 
-    fn later(&mut self, node: usize, time: u64, what: Local) {
-        self.after(time, Event::Local { node, life: self.nodes[node].record.life, what });
+    fn schedule_local(&mut self, node: usize, time: u64, local_event: Local) {
+        self.after(
+            time,
+            Event::Local { node, incarnation: self.nodes[node].record.incarnation, local_event },
+        );
     }
 }

@@ -32,15 +32,15 @@ pub(super) enum Scenario {
 }
 
 impl Member for u8 {
-    type Place = u64;
+    type KeyHash = u64;
 
-    fn weight(self, place: u64) -> u64 {
-        let mixed = (place ^ u64::from(self)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    fn weight(self, key_hash: u64) -> u64 {
+        let mixed = (key_hash ^ u64::from(self)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9)
     }
 
-    fn digest(self, life: u64) -> u64 {
-        self.weight(life << 8)
+    fn digest(self, incarnation: u64) -> u64 {
+        self.weight(incarnation << 8)
     }
 }
 
@@ -48,7 +48,7 @@ impl Member for u8 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Record {
     pub(super) version: u64,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) is_member: bool,
     pub(super) serves: bool,
 }
@@ -77,8 +77,8 @@ pub(super) enum Event {
     /// An event local to one incarnation of a node.
     Local {
         node: usize,
-        life: u64,
-        what: Local,
+        incarnation: u64,
+        local_event: Local,
     },
     Question {
         to: usize,
@@ -87,7 +87,7 @@ pub(super) enum Event {
         key: usize,
         question: Question,
     },
-    Strays {
+    MisplacedReport {
         to: usize,
         from: (usize, u64),
         keys: Vec<Arc<str>>,
@@ -108,12 +108,12 @@ pub(super) enum Local {
         answer: Answer<u8>,
         question: Question,
     },
-    GiveUp {
-        heir: u8,
+    ReleaseKeys {
+        new_owner: u8,
         keys: Vec<Arc<str>>,
     },
     LeaseEnds {
-        part: usize,
+        shard: usize,
         token: u64,
     },
 }
@@ -203,7 +203,7 @@ pub(super) struct World {
     /// The nodes and sites that are partitioned from the others and from the voters, and since
     /// when.
     pub(super) cut: Option<(Vec<bool>, u64)>,
-    pub(super) places: [u64; KEYS.len()],
+    pub(super) key_hashes: [u64; KEYS.len()],
     pub(super) rows: [Row; KEYS.len()],
     pub(super) locks: [ShardLock; SHARDS],
     pub(super) outcome: Outcome,
@@ -212,9 +212,9 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, scenario: Scenario) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut places: [u64; KEYS.len()] = std::array::from_fn(|_| rng.random());
+        let mut key_hashes: [u64; KEYS.len()] = std::array::from_fn(|_| rng.random());
         if scenario == (Scenario::Faults { is_exclusive: true }) {
-            places = std::array::from_fn(|key| places[key % SHARDS]);
+            key_hashes = std::array::from_fn(|key| key_hashes[key % SHARDS]);
         }
         let max_delay = match scenario {
             Scenario::Kill => 2,
@@ -234,7 +234,7 @@ impl World {
             callers: Vec::new(),
             views: Vec::new(),
             cut: None,
-            places,
+            key_hashes,
             rows: Default::default(),
             locks: Default::default(),
             outcome: Outcome::default(),
@@ -245,23 +245,25 @@ impl World {
     }
 
     pub(super) fn run(mut self) -> Outcome {
-        while let Some(Reverse((time, _, place))) = self.queue.pop()
+        while let Some(Reverse((time, _, slot))) = self.queue.pop()
             && time < self.end()
         {
             self.now = time;
-            self.vacant.push(place);
-            match self.events[place as usize].take().unwrap() {
+            self.vacant.push(slot);
+            match self.events[slot as usize].take().unwrap() {
                 Event::Fault => self.fault(),
                 Event::Heal => self.heal(),
                 Event::RecordUpdate { observer, of, record } => self.learn(observer, of, record),
                 Event::Send { caller } => self.send(caller),
                 Event::Arrive { node, call } => self.arrive(node, call),
                 Event::Reply { call, has_run } => self.replied(call, has_run),
-                Event::Local { node, life, what } => self.local(node, life, what),
+                Event::Local { node, incarnation, local_event } => {
+                    self.local(node, incarnation, local_event)
+                }
                 Event::Question { to, task, round, key, question } => {
                     self.question(to, (task, round), key, question);
                 }
-                Event::Strays { to, from, keys } => self.strays(to, from, keys),
+                Event::MisplacedReport { to, from, keys } => self.misplaced_actors(to, from, keys),
             }
         }
         self.judge()
@@ -269,8 +271,8 @@ impl World {
 
     fn judge(mut self) -> Outcome {
         for (key, row) in self.rows.iter().enumerate() {
-            let objects = self.nodes.iter().filter(|node| node.has_active_actor(key)).count();
-            self.outcome.stale_objects += u64::from(objects > 1);
+            let actors = self.nodes.iter().filter(|node| node.has_active_actor(key)).count();
+            self.outcome.stale_objects += u64::from(actors > 1);
             self.outcome.unserved_keys += u64::from(row.replied_at < self.quiet_from());
             self.outcome.silences.push(row.longest_silence.max(self.now - row.replied_at));
         }
@@ -281,13 +283,13 @@ impl World {
     }
 
     pub(super) fn after(&mut self, time: u64, event: Event) {
-        let place = self.vacant.pop().unwrap_or_else(|| {
+        let slot = self.vacant.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() as u32 - 1
         });
-        self.events[place as usize] = Some(event);
+        self.events[slot as usize] = Some(event);
         self.scheduled += 1;
-        self.queue.push(Reverse((self.now + time, self.scheduled, place)));
+        self.queue.push(Reverse((self.now + time, self.scheduled, slot)));
     }
 
     /// The latency of a message. Messages may be reordered.

@@ -90,13 +90,13 @@ impl World {
             if self.rng.random_bool(0.2) {
                 self.late.push((from, to, message));
             }
-            self.nodes[from].state.answered(peer, None);
+            self.nodes[from].state.on_reply(peer, None);
             return;
         }
         let (answer, _) = self.nodes[to].state.receive(node_ref(from).id, message);
         let is_lost = self.rng.random_bool(loss);
         let answer = (!is_lost).then_some(answer);
-        self.nodes[from].state.answered(peer, answer);
+        self.nodes[from].state.on_reply(peer, answer);
     }
 
     fn change(&mut self, at: usize) {
@@ -125,8 +125,8 @@ impl World {
         let all = all.flat_map(|(name, (key, entries))| {
             let own = entries.iter().filter(|entry| entry.node.id == id);
             own.map(move |entry| {
-                let place = EntryLocation { id: entry.id, name: name.into(), key: key.clone() };
-                (place, entry.value.clone())
+                let location = EntryLocation { id: entry.id, name: name.into(), key: key.clone() };
+                (location, entry.value.clone())
             })
         });
         all.collect()
@@ -203,7 +203,7 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
         let table = &world.nodes[0].state.table;
         let entries = (0..NODES).map(|node| world.entries_of(node, 0));
         let bytes = entries.clone().flatten().map(|(EntryLocation { name, key, .. }, value)| {
-            crate::shared::presence::state::cost(&name, &key, &value)
+            crate::shared::presence::state::accounted_bytes(&name, &key, &value)
         });
         assert_eq!(table.bytes(), bytes.sum::<usize>());
         assert_eq!(table.entries(), entries.map(|entries| entries.len()).sum::<usize>());

@@ -51,11 +51,11 @@ impl Replica {
         if !copy.next_removals.is_empty() {
             return false;
         }
-        for (place, version) in self.store.removed.take().into_iter().flatten() {
+        for (location, version) in self.store.removed.take().into_iter().flatten() {
             let ChangeId { writer, number } = version.change;
             let is_ahead = copy.next_values.get(&writer).is_some_and(|after| number > *after);
             if is_ahead && copy.until.contains(version.change) {
-                copy.add(&place, &version);
+                copy.add(&location, &version);
             }
         }
         copy.copy_values(self, count);
@@ -89,8 +89,8 @@ impl DeltaCopy {
             && let Some((writer, after)) = self.next_removals.pop_first()
         {
             let last = self.until.last(writer);
-            let end = replica.removals.end_of_part(writer, after, last, count);
-            let Some(removals) = replica.removals.of_writer(writer, after, end) else {
+            let end = replica.removals.chunk_end(writer, after, last, count);
+            let Some(removals) = replica.removals.for_writer(writer, after, end) else {
                 // Some removals were discarded, so list all live values instead.
                 self.removed = Removed::AllBut(Vec::new());
                 self.next_removals.clear();
@@ -98,8 +98,9 @@ impl DeltaCopy {
                 return;
             };
             count = count.saturating_sub(removals.len());
-            let is_earlier =
-                |one: &Removal| self.until.contains(one.by) && self.until.contains(one.of);
+            let is_earlier = |removal: &Removal| {
+                self.until.contains(removal.by) && self.until.contains(removal.of)
+            };
             copied.extend(removals.into_iter().filter(is_earlier));
             if end < last {
                 self.next_removals.insert(writer, end);
@@ -109,7 +110,7 @@ impl DeltaCopy {
 
     fn copy_values(&mut self, replica: &Replica, mut count: usize) {
         while let Some((writer, mut after)) = self.next_values.pop_first() {
-            for (place, version) in replica.store.written_after(writer, after) {
+            for (location, version) in replica.store.written_after(writer, after) {
                 if !self.until.contains(version.change) {
                     break;
                 }
@@ -117,19 +118,19 @@ impl DeltaCopy {
                     self.next_values.insert(writer, after);
                     return;
                 }
-                self.add(place, version);
+                self.add(location, version);
                 after = version.change.number;
                 count = count - 1;
             }
         }
     }
 
-    fn add(&mut self, place: &ValueLocation, version: &Version) {
+    fn add(&mut self, location: &ValueLocation, version: &Version) {
         match &mut self.removed {
             Removed::AllBut(others) if self.since.contains(version.change) => {
                 others.push(version.change);
             }
-            _ => self.values.add(place, version),
+            _ => self.values.add(location, version),
         }
     }
 }

@@ -140,7 +140,7 @@ impl ReplicatedState {
     /// Records that a peer is fetching a delta, or a chunk of one.
     pub(crate) fn fetched(&mut self, by: NodeId, seen: Option<&Seen>) {
         let peer = self.peers.get_mut(by).filter(|_| self.hand_over.is_some());
-        if peer.is_none_or(|peer| peer.state.fetches(seen)) {
+        if peer.is_none_or(|peer| peer.state.record_fetch(seen)) {
             self.fetches += 1;
         }
     }
@@ -177,8 +177,8 @@ impl ReplicatedState {
 
     /// Whether this node is fully synced: as far as it can tell, it has the state that its peers
     /// had when it started.
-    pub(crate) fn has_everything(&self) -> bool {
-        self.is_synced && !self.sources.have_more()
+    pub(crate) fn is_fully_synced(&self) -> bool {
+        self.is_synced && !self.sources.any_unfetched()
     }
 
     /// Opens a counter.
@@ -186,15 +186,15 @@ impl ReplicatedState {
         self.counters.open(id, &self.replica)
     }
 
-    /// Starts the handover of the state that must outlive this node. With `only_sends`, peers can
+    /// Starts the handover of the state that must outlive this node. With `is_push_only`, peers can
     /// no longer fetch it. Returns whether there is anything to hand over.
-    pub(crate) fn begin_hand_over(&mut self, only_sends: bool) -> bool {
-        let own = self.replica.writer();
+    pub(crate) fn begin_hand_over(&mut self, is_push_only: bool) -> bool {
+        let local = self.replica.writer();
         let seen = self.replica.seen();
-        let new = || HandOverState { seen: seen.of_others(own), ..HandOverState::default() };
-        let all = self.hand_over.get_or_insert_with(new);
-        all.last = self.replica.last();
-        all.only_sends = only_sends;
+        let new = || HandOverState { seen: seen.without_writer(local), ..HandOverState::default() };
+        let target = self.hand_over.get_or_insert_with(new);
+        target.last = self.replica.last();
+        target.is_push_only = is_push_only;
         seen.len() > 0
     }
 
@@ -205,11 +205,13 @@ impl ReplicatedState {
 
     /// Whether a peer has all the state being handed over.
     pub(crate) fn has_handed_over(&self, to: NodeId) -> bool {
-        let has = |all: &HandOverState| {
+        let has_reached = |target: &HandOverState| {
             let peer = self.peers.get(to);
-            peer.is_some_and(|peer| peer.confirmed >= Some(all.last) && peer.state.has(all))
+            peer.is_some_and(|peer| {
+                peer.confirmed >= Some(target.last) && peer.state.has_reached(target)
+            })
         };
-        self.hand_over.as_ref().is_none_or(has)
+        self.hand_over.as_ref().is_none_or(has_reached)
     }
 }
 
@@ -249,7 +251,7 @@ impl ExchangeProtocol for ReplicatedState {
         new
     }
 
-    fn write_gathered(&mut self) {
+    fn flush_buffered(&mut self) {
         // The key of a counter's entry is the writer id, so additions wait until that is final.
         if !self.is_held() {
             self.counters.write(&mut self.replica);
@@ -276,10 +278,12 @@ impl ExchangeProtocol for ReplicatedState {
         let Some(confirmed) = confirmed.filter(|confirmed| *confirmed <= last) else {
             return SendDecision::Send(self.message(Content::Ask));
         };
-        let own = if confirmed < last { replica.own_changes(confirmed) } else { None };
-        let delta = own.or_else(|| state.last_delta(hand_over.as_ref()?, replica, confirmed));
+        let local = if confirmed < last { replica.local_changes(confirmed) } else { None };
+        let delta = local.or_else(|| state.last_delta(hand_over.as_ref()?, replica, confirmed));
         let Some(delta) = delta else {
-            if confirmed == last && hand_over.as_ref().is_none_or(|all| state.has(all)) {
+            if confirmed == last
+                && hand_over.as_ref().is_none_or(|target| state.has_reached(target))
+            {
                 return SendDecision::Idle;
             }
             state.unconfirmed = hand_over.is_some().then(|| replica.seen().clone());
@@ -289,11 +293,11 @@ impl ExchangeProtocol for ReplicatedState {
         SendDecision::Send(self.message(Content::Changes(delta)))
     }
 
-    fn answered(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
+    fn on_reply(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
         let Some(ExchangePeer { confirmed, state, .. }) = self.peers.get_mut(peer) else {
             return true;
         };
-        state.answered(answer);
+        state.on_reply(answer);
         match answer {
             Some(Answer::Seen(number)) => confirmed.replace(number) != Some(number),
             // The next message asks for the peer's position, since there may be new changes.

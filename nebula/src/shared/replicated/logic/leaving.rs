@@ -23,7 +23,7 @@ pub(crate) struct HandOverState {
     /// The node's version vector for other writers.
     pub(crate) seen: Seen,
     /// Whether peers can no longer fetch the state.
-    pub(crate) only_sends: bool,
+    pub(crate) is_push_only: bool,
 }
 
 /// One peer's progress in the handover.
@@ -38,7 +38,7 @@ pub(crate) struct HandOverProgress {
     /// Whether the peer has confirmed that the version vectors are equal.
     has_confirmed: bool,
     /// The number of consecutive fetches that the peer has started without progress.
-    repeated: u32,
+    stalled_fetches: u32,
 }
 
 /// After this many fetches without progress, a peer probably has no capacity for the state.
@@ -47,27 +47,31 @@ const MAX_STALLED_FETCHES: u32 = 3;
 impl HandOverProgress {
     /// Records that the peer starts a fetch from the version vector `seen`, or continues a fetch if
     /// `seen` is `None`. Returns whether that is progress.
-    pub(crate) fn fetches(&mut self, seen: Option<&Seen>) -> bool {
+    pub(crate) fn record_fetch(&mut self, seen: Option<&Seen>) -> bool {
         if let Some(seen) = seen {
-            self.repeated = if self.seen.contains_all(seen) { self.repeated + 1 } else { 0 };
+            self.stalled_fetches =
+                if self.seen.contains_all(seen) { self.stalled_fetches + 1 } else { 0 };
             self.seen.add_all(seen);
         }
-        self.repeated <= MAX_STALLED_FETCHES
+        self.stalled_fetches <= MAX_STALLED_FETCHES
     }
 
-    pub(crate) fn has(&self, all: &HandOverState) -> bool {
-        self.seen.contains_all(&all.seen) && (self.has_confirmed || !all.only_sends)
+    pub(crate) fn has_reached(&self, target: &HandOverState) -> bool {
+        self.seen.contains_all(&target.seen) && (self.has_confirmed || !target.is_push_only)
     }
 
     /// The delta that the peer lacks, if it cannot fetch it. The peer has this node's own changes
     /// up to `confirmed`.
     pub(crate) fn last_delta(
         &mut self,
-        all: &HandOverState,
+        target: &HandOverState,
         replica: &Replica,
         confirmed: u64,
     ) -> Option<Delta> {
-        if !all.only_sends || !self.is_different || self.has(all) && confirmed == replica.last() {
+        if !target.is_push_only
+            || !self.is_different
+            || self.has_reached(target) && confirmed == replica.last()
+        {
             return None;
         }
         if replica.is_merging {
@@ -87,7 +91,7 @@ impl HandOverProgress {
     }
 
     /// Records the peer's reply to the last message, or the lack of one.
-    pub(crate) fn answered(&mut self, answer: Option<Answer>) {
+    pub(crate) fn on_reply(&mut self, answer: Option<Answer>) {
         let unconfirmed = self.unconfirmed.take();
         match answer {
             Some(Answer::Same | Answer::Seen(_)) => {
@@ -112,21 +116,21 @@ pub(crate) struct SyncSources(BTreeMap<NodeId, SyncSource>);
 struct SyncSource {
     node: NodeRef,
     /// Whether state is lost if the peer leaves now.
-    has_more: bool,
+    has_unfetched: bool,
 }
 
 impl SyncSources {
-    /// Adds a peer. `has_more` means that it has state which this node will not get if the peer
-    /// leaves.
-    pub(crate) fn add(&mut self, node: NodeRef, has_more: bool) {
-        let source = self.0.entry(node.id).or_insert(SyncSource { node, has_more });
-        source.has_more |= has_more;
+    /// Adds a peer. `has_unfetched` means that it has state which this node will not get if the
+    /// peer leaves.
+    pub(crate) fn add(&mut self, node: NodeRef, has_unfetched: bool) {
+        let source = self.0.entry(node.id).or_insert(SyncSource { node, has_unfetched });
+        source.has_unfetched |= has_unfetched;
     }
 
-    /// Records that this node has everything that `from` has seen. `has_everything` means that
+    /// Records that this node has everything that `from` has seen. `is_fully_synced` means that
     /// `from` is fully synced, so it also has the state of departed nodes.
-    pub(crate) fn fetched_all(&mut self, from: NodeId, has_everything: bool) {
-        if has_everything {
+    pub(crate) fn fetched_all(&mut self, from: NodeId, is_fully_synced: bool) {
+        if is_fully_synced {
             self.0.clear();
         } else {
             self.0.remove(&from);
@@ -134,27 +138,27 @@ impl SyncSources {
     }
 
     /// Whether this node is still missing state, or has lost some.
-    pub(crate) fn have_more(&self) -> bool {
-        self.0.values().any(|source| source.has_more)
+    pub(crate) fn any_unfetched(&self) -> bool {
+        self.0.values().any(|source| source.has_unfetched)
     }
 
     /// Records that a peer is comparing version vectors with this node. A stopping peer keeps
     /// comparing until this node has caught up.
     pub(crate) fn note_comparison(&mut self, with: NodeId) {
         if let Some(source) = self.0.get_mut(&with) {
-            source.has_more = false;
+            source.has_unfetched = false;
         }
     }
 
     /// The sources that are still live.
-    pub(crate) fn expected(&self, is_there: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
-        let expected = self.0.values().filter(|source| is_there(source.node.id));
+    pub(crate) fn expected(&self, is_present: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
+        let expected = self.0.values().filter(|source| is_present(source.node.id));
         expected.map(|source| source.node.clone()).collect()
     }
 
     /// A source that left before its state was received.
-    pub(crate) fn lost(&self, is_there: impl Fn(NodeId) -> bool) -> Option<NodeRef> {
-        let mut lost = self.0.values().filter(|it| it.has_more && !is_there(it.node.id));
+    pub(crate) fn lost(&self, is_present: impl Fn(NodeId) -> bool) -> Option<NodeRef> {
+        let mut lost = self.0.values().filter(|it| it.has_unfetched && !is_present(it.node.id));
         lost.next().map(|source| source.node.clone())
     }
 }
@@ -172,13 +176,13 @@ mod tests {
         let mut sources = SyncSources::default();
         (1..=3).for_each(|number| sources.add(node(number), true));
         sources.fetched_all(node(1).id, false);
-        let is_there = |id| id == node(2).id;
-        assert_eq!(sources.expected(is_there), [node(2)]);
-        assert_eq!(sources.lost(is_there), Some(node(3)));
+        let is_present = |id| id == node(2).id;
+        assert_eq!(sources.expected(is_present), [node(2)]);
+        assert_eq!(sources.lost(is_present), Some(node(3)));
         // This peer may have lost the same state.
         sources.fetched_all(node(4).id, false);
-        assert!(sources.have_more() && sources.lost(is_there).is_some());
+        assert!(sources.any_unfetched() && sources.lost(is_present).is_some());
         sources.fetched_all(node(4).id, true);
-        assert!(!sources.have_more() && sources.lost(is_there).is_none());
+        assert!(!sources.any_unfetched() && sources.lost(is_present).is_none());
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::vec;
 
 use super::replica::Replica;
-use super::store::cost;
+use super::store::accounted_bytes;
 use super::versions::{
     ChangeId, Delta, DeltaValue, Removal, Removed, Seen, ValueLocation, Version,
 };
@@ -59,7 +59,9 @@ impl Merge {
         let Delta { since, until, objects, values, removed } = delta;
         let is_known = |change| seen.contains(change) || until.contains(change);
         let has_all_seen = match &removed {
-            Removed::These(all) => all.iter().all(|one| is_known(one.by) && is_known(one.of)),
+            Removed::These(all) => {
+                all.iter().all(|removal| is_known(removal.by) && is_known(removal.of))
+            }
             Removed::AllBut(_) => true,
         };
         if !has_all_seen || !seen.contains_all(&since) {
@@ -82,7 +84,10 @@ impl Merge {
             }
         };
         values.retain(|(_, version)| !seen.contains(version.change));
-        let bytes = values.iter().map(|(place, version)| cost(place, &version.value)).sum();
+        let bytes = values
+            .iter()
+            .map(|(location, version)| accounted_bytes(location, &version.value))
+            .sum();
         Ok(Self { until, values: values.into_iter(), bytes, removals, received })
     }
 }

@@ -25,13 +25,13 @@ type Pair = (ChangeId, ChangeId);
 /// The bounded log of removals.
 #[derive(Debug, Default)]
 pub(crate) struct RemovalLog {
-    by: BTreeSet<Pair>,
-    of: BTreeSet<Pair>,
+    by_remover: BTreeSet<Pair>,
+    by_removed: BTreeSet<Pair>,
     /// From the oldest to the newest.
     order: VecDeque<Removal>,
     /// The changes for which removals may have been discarded: both the removals that they made,
     /// and those that removed their values.
-    forgotten: Seen,
+    discarded: Seen,
     /// The number of removals added since the last trim, and in the period before it.
     recent: [usize; 2],
 }
@@ -40,10 +40,10 @@ impl RemovalLog {
     /// Records a removal. `values` is the total number of values.
     pub(crate) fn add(&mut self, removal: Removal, values: usize) {
         let Removal { by, of } = removal;
-        if !self.by.insert((by, of)) {
+        if !self.by_remover.insert((by, of)) {
             return;
         }
-        self.of.insert((of, by));
+        self.by_removed.insert((of, by));
         self.order.push_back(removal);
         self.recent[0] = self.recent[0].saturating_add(1);
         if self.order.len() > max_removals(values) {
@@ -71,61 +71,61 @@ impl RemovalLog {
     pub(crate) fn rename(&mut self, writer: u64, rename: impl Fn(ChangeId) -> ChangeId) {
         for removal in self.order.iter_mut().filter(|removal| removal.by.writer == writer) {
             let Removal { by, of } = *removal;
-            self.by.remove(&(by, of));
-            self.of.remove(&(of, by));
+            self.by_remover.remove(&(by, of));
+            self.by_removed.remove(&(of, by));
             let by = rename(by);
             let of = rename(of);
-            self.by.insert((by, of));
-            self.of.insert((of, by));
+            self.by_remover.insert((by, of));
+            self.by_removed.insert((of, by));
             *removal = Removal { by, of };
         }
-        if let Some(number) = self.forgotten.remove(writer) {
+        if let Some(number) = self.discarded.remove(writer) {
             let last = rename(ChangeId { writer, number });
-            self.forgotten.add(last.writer, last.number);
+            self.discarded.add(last.writer, last.number);
         }
     }
 
     fn discard_oldest(&mut self) {
         if let Some(Removal { by, of }) = self.order.pop_front() {
-            self.by.remove(&(by, of));
-            self.of.remove(&(of, by));
-            self.forgotten.add(by.writer, by.number);
-            self.forgotten.add(of.writer, of.number);
+            self.by_remover.remove(&(by, of));
+            self.by_removed.remove(&(of, by));
+            self.discarded.add(by.writer, by.number);
+            self.discarded.add(of.writer, of.number);
         }
     }
 
     /// Marks the removals of all changes in `seen` as possibly unknown.
     pub(crate) fn forget(&mut self, seen: &Seen) {
-        self.forgotten.add_all(seen);
+        self.discarded.add_all(seen);
     }
 
-    /// Returns where to split the range `(after, until]` so that [`of_writer`](Self::of_writer)
+    /// Returns where to split the range `(after, until]` so that [`for_writer`](Self::for_writer)
     /// returns about `count` removals of each kind for the first part.
-    pub(crate) fn end_of_part(&self, writer: u64, after: u64, until: u64, count: usize) -> u64 {
+    pub(crate) fn chunk_end(&self, writer: u64, after: u64, until: u64, count: usize) -> u64 {
         let end = |pairs: &BTreeSet<Pair>| {
             pairs
-                .range(pairs_of(writer, after, until))
+                .range(pair_range(writer, after, until))
                 .nth(count)
-                .map_or(until, |(one, _)| one.number)
+                .map_or(until, |(change, _)| change.number)
         };
-        end(&self.by).min(end(&self.of))
+        end(&self.by_remover).min(end(&self.by_removed))
     }
 
     /// The removals made by a writer's changes in this range, and the removals of their values.
     /// `None` if some may have been discarded.
-    pub(crate) fn of_writer(&self, writer: u64, after: u64, until: u64) -> Option<Vec<Removal>> {
-        if after < self.forgotten.last(writer) {
+    pub(crate) fn for_writer(&self, writer: u64, after: u64, until: u64) -> Option<Vec<Removal>> {
+        if after < self.discarded.last(writer) {
             return None;
         }
-        let range = pairs_of(writer, after, until);
-        let by = self.by.range(range).map(|&(by, of)| Removal { by, of });
-        let of = self.of.range(range).map(|&(of, by)| Removal { by, of });
+        let range = pair_range(writer, after, until);
+        let by = self.by_remover.range(range).map(|&(by, of)| Removal { by, of });
+        let of = self.by_removed.range(range).map(|&(of, by)| Removal { by, of });
         Some(by.chain(of).collect())
     }
 }
 
 /// The bounds of the pairs whose first change is by `writer`, with a number in `(after, until]`.
-fn pairs_of(writer: u64, after: u64, until: u64) -> (Bound<Pair>, Bound<Pair>) {
+fn pair_range(writer: u64, after: u64, until: u64) -> (Bound<Pair>, Bound<Pair>) {
     let greatest = ChangeId { writer: u64::MAX, number: u64::MAX };
     let last_of = |number| (ChangeId { writer, number }, greatest);
     (Bound::Excluded(last_of(after)), Bound::Included(last_of(until.max(after))))

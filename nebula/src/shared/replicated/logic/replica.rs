@@ -10,7 +10,7 @@
 //! version vector.
 
 use super::removals::RemovalLog;
-use super::store::{VersionStore, cost};
+use super::store::{VersionStore, accounted_bytes};
 use super::versions::{
     ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_BYTES, ValueLocation, Version,
 };
@@ -69,10 +69,11 @@ impl Replica {
             ChangeId { writer: last.writer, number: last.number + change.number }
         };
         let written = self.store.written_after(provisional, 0);
-        let written: Vec<_> = written.map(|(place, old)| (place.clone(), old.clone())).collect();
-        for (place, old) in written {
+        let written: Vec<_> =
+            written.map(|(location, old)| (location.clone(), old.clone())).collect();
+        for (location, old) in written {
             let change = old.change;
-            self.store.add(place, Version { change: rename(change), ..old });
+            self.store.add(location, Version { change: rename(change), ..old });
             self.store.remove(change);
         }
         self.removals.rename(provisional, rename);
@@ -101,32 +102,32 @@ impl Replica {
     /// Sets the value of a key at the time `now`, in milliseconds since the Unix epoch.
     pub(crate) fn put(
         &mut self,
-        place: ValueLocation,
+        location: ValueLocation,
         now: u64,
         value: Encoded,
     ) -> Result<(), SharedError> {
-        let before = self.store.objects.get(&*place.object, &place.key).iter();
-        let before = before.map(|version| cost(&place, &version.value)).sum();
-        let added = cost(&place, &value).saturating_sub(before);
+        let before = self.store.objects.get(&*location.object, &location.key).iter();
+        let before = before.map(|version| accounted_bytes(&location, &version.value)).sum();
+        let added = accounted_bytes(&location, &value).saturating_sub(before);
         if added > 0 && self.store.bytes() + added > MAX_BYTES {
             return Err(SharedError::Full { limit: MAX_BYTES });
         }
-        self.put_unlimited(place, now, value);
+        self.put_unlimited(location, now, value);
         Ok(())
     }
 
     /// Sets the value of a key, ignoring the size limit.
-    pub(crate) fn put_unlimited(&mut self, place: ValueLocation, now: u64, value: Encoded) {
+    pub(crate) fn put_unlimited(&mut self, location: ValueLocation, now: u64, value: Encoded) {
         let change = self.begin_change();
-        let replaced = self.changes_of(&place);
+        let replaced = self.change_ids(&location);
         // Add the new value first, so that watchers never see the key as removed.
-        self.store.add(place, Version { change, time: now, value });
+        self.store.add(location, Version { change, time: now, value });
         self.replace(change, replaced);
     }
 
     /// Removes a key. Returns whether it was present.
-    pub(crate) fn remove(&mut self, place: &ValueLocation) -> bool {
-        let removed = self.changes_of(place);
+    pub(crate) fn remove(&mut self, location: &ValueLocation) -> bool {
+        let removed = self.change_ids(location);
         if removed.is_empty() {
             return false;
         }
@@ -140,10 +141,10 @@ impl Replica {
     /// A write before the initial sync replaces nothing, so without this, a node that writes a key
     /// at each start would add a version each time.
     pub(crate) fn remove_overwritten(&mut self) {
-        let own = self.store.written_after(self.writer, self.inherited);
-        let losers = own.flat_map(|(place, own)| {
-            let versions = self.store.objects.get(&*place.object, &place.key).iter();
-            versions.filter(move |it| it.change != own.change && own.wins_over(it))
+        let local = self.store.written_after(self.writer, self.inherited);
+        let losers = local.flat_map(|(location, local)| {
+            let versions = self.store.objects.get(&*location.object, &location.key).iter();
+            versions.filter(move |it| it.change != local.change && local.wins_over(it))
         });
         let losers = Vec::from_iter(losers.map(|version| version.change));
         if !losers.is_empty() {
@@ -158,8 +159,8 @@ impl Replica {
         change
     }
 
-    fn changes_of(&self, place: &ValueLocation) -> Vec<ChangeId> {
-        let versions = self.store.objects.get(&*place.object, &place.key);
+    fn change_ids(&self, location: &ValueLocation) -> Vec<ChangeId> {
+        let versions = self.store.objects.get(&*location.object, &location.key);
         versions.iter().map(|version| version.change).collect()
     }
 
@@ -173,17 +174,17 @@ impl Replica {
     /// This node's own changes after the sequence number `after`. `None` if they are too large or
     /// some removals may have been discarded, in which case the peer needs a
     /// [`delta`](Self::delta).
-    pub(crate) fn own_changes(&self, after: u64) -> Option<Delta> {
+    pub(crate) fn local_changes(&self, after: u64) -> Option<Delta> {
         let mut values = DeltaBuilder::default();
         let mut bytes = 0;
-        for (place, version) in self.store.written_after(self.writer, after) {
-            bytes += VALUE_BYTES + place.key.len() + version.value.len();
+        for (location, version) in self.store.written_after(self.writer, after) {
+            bytes += VALUE_BYTES + location.key.len() + version.value.len();
             if bytes > MAX_PUSH_BYTES {
                 return None;
             }
-            values.add(place, version);
+            values.add(location, version);
         }
-        let removals = self.removals.of_writer(self.writer, after, self.last())?;
+        let removals = self.removals.for_writer(self.writer, after, self.last())?;
         if bytes + VALUE_BYTES * removals.len() > MAX_PUSH_BYTES {
             return None;
         }

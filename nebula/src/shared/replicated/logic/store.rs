@@ -29,10 +29,10 @@ pub(crate) struct VersionStore {
 
 /// The size of a value, as counted against the limit. Counters are exempt, because their entries
 /// cannot be removed.
-pub(crate) fn cost(place: &ValueLocation, value: &[u8]) -> usize {
-    match place.object.kind {
+pub(crate) fn accounted_bytes(location: &ValueLocation, value: &[u8]) -> usize {
+    match location.object.kind {
         Kind::COUNTER => 0,
-        _ => VALUE_BYTES + place.object.name.len() + place.key.len() + value.len(),
+        _ => VALUE_BYTES + location.object.name.len() + location.key.len() + value.len(),
     }
 }
 
@@ -96,17 +96,17 @@ impl VersionStore {
     ) -> impl Iterator<Item = (&ValueLocation, &Version)> {
         let least = ChangeId { writer, number: number.saturating_add(1) };
         let range = self.by_change.range(least..=ChangeId { writer, number: u64::MAX });
-        range.filter_map(|(change, place)| {
-            let mut versions = self.objects.get(&*place.object, &place.key).iter();
-            versions.find(|version| version.change == *change).map(|version| (place, version))
+        range.filter_map(|(change, location)| {
+            let mut versions = self.objects.get(&*location.object, &location.key).iter();
+            versions.find(|version| version.change == *change).map(|version| (location, version))
         })
     }
 
     /// Adds a version.
-    pub(crate) fn add(&mut self, place: ValueLocation, version: Version) {
-        self.bytes += cost(&place, &version.value);
-        self.by_change.insert(version.change, place.clone());
-        self.edit(&place, |versions| {
+    pub(crate) fn add(&mut self, location: ValueLocation, version: Version) {
+        self.bytes += accounted_bytes(&location, &version.value);
+        self.by_change.insert(version.change, location.clone());
+        self.edit(&location, |versions| {
             // Most keys have one version only.
             versions.reserve_exact(1);
             versions.push(version);
@@ -115,22 +115,22 @@ impl VersionStore {
 
     /// Removes the value that a change wrote, if present.
     pub(crate) fn remove(&mut self, change: ChangeId) {
-        let Some(place) = self.by_change.remove(&change) else { return };
+        let Some(location) = self.by_change.remove(&change) else { return };
         let mut removed = None;
-        self.edit(&place, |versions| {
+        self.edit(&location, |versions| {
             let at = versions.iter().position(|version| version.change == change);
             removed = at.map(|at| versions.swap_remove(at));
         });
         let Some(version) = removed else { return };
-        self.bytes -= cost(&place, &version.value);
+        self.bytes -= accounted_bytes(&location, &version.value);
         if let Some(removed) = &mut self.removed {
-            removed.push((place, version));
+            removed.push((location, version));
         }
     }
 
     /// Changes the versions of a key. Notifies watchers if its value has changed.
-    fn edit(&mut self, place: &ValueLocation, edit: impl FnOnce(&mut Vec<Version>)) {
-        let ValueLocation { object, key } = place;
+    fn edit(&mut self, location: &ValueLocation, edit: impl FnOnce(&mut Vec<Version>)) {
+        let ValueLocation { object, key } = location;
         let value = |versions: &[Version]| winner(versions).map(|version| version.value.clone());
         let mut before = None;
         let mut after = None;
@@ -146,7 +146,7 @@ impl VersionStore {
             *sum = sum.wrapping_sub(number(before)).wrapping_add(number(after));
         }
         if let Some(unsaved) = &mut self.unsaved {
-            unsaved.insert(place.clone());
+            unsaved.insert(location.clone());
         }
     }
 
@@ -169,14 +169,14 @@ impl VersionStore {
         self.unsaved.as_ref().map_or(0, BTreeSet::len)
     }
 
-    /// Takes changed keys with their versions, until only `left` remain.
+    /// Takes changed keys with their versions, until only `remaining` are left.
     #[cfg(feature = "persist")]
-    pub(crate) fn take_unsaved(&mut self, left: usize) -> Vec<(ValueLocation, Vec<Version>)> {
+    pub(crate) fn take_unsaved(&mut self, remaining: usize) -> Vec<(ValueLocation, Vec<Version>)> {
         let Some(unsaved) = &mut self.unsaved else { return Vec::new() };
-        let count = unsaved.len().saturating_sub(left);
-        let read = |place: ValueLocation| {
-            let versions = self.objects.get(&*place.object, &place.key).to_vec();
-            (place, versions)
+        let count = unsaved.len().saturating_sub(remaining);
+        let read = |location: ValueLocation| {
+            let versions = self.objects.get(&*location.object, &location.key).to_vec();
+            (location, versions)
         };
         std::iter::from_fn(|| unsaved.pop_first()).take(count).map(read).collect()
     }

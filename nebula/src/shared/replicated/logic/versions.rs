@@ -63,7 +63,7 @@ impl Seen {
     }
 
     /// This version vector without the entry of `writer`.
-    pub(crate) fn of_others(&self, writer: u64) -> Self {
+    pub(crate) fn without_writer(&self, writer: u64) -> Self {
         Self(self.iter().filter(|(other, _)| *other != writer).collect())
     }
 
@@ -190,11 +190,11 @@ impl DeltaBuilder {
         self.values.reserve(values);
     }
 
-    pub(crate) fn add(&mut self, place: &ValueLocation, version: &Version) {
+    pub(crate) fn add(&mut self, location: &ValueLocation, version: &Version) {
         let next = self.positions.len() as u32;
-        let object = *self.positions.entry(Arc::clone(&place.object)).or_insert(next);
+        let object = *self.positions.entry(Arc::clone(&location.object)).or_insert(next);
         let Version { change, time, value } = version.clone();
-        self.values.push(DeltaValue(object, place.key.clone(), change, time, value));
+        self.values.push(DeltaValue(object, location.key.clone(), change, time, value));
     }
 
     pub(crate) fn into_delta(self, since: Seen, until: Seen, removed: Removed) -> Delta {

@@ -80,8 +80,8 @@ impl ReplicatedState {
             return false;
         }
         let seen = self.replica.seen();
-        let own = self.replica.writer();
-        let usable = ids.iter().filter(|last| last.writer != own && is_last(seen, **last));
+        let local = self.replica.writer();
+        let usable = ids.iter().filter(|last| last.writer != local && is_last(seen, **last));
         self.writer_ids.spare.extend(usable.map(|last| (last.writer, last.number)));
         true
     }
@@ -96,9 +96,9 @@ impl ReplicatedState {
         if std::mem::replace(&mut self.writer_ids.is_retired, true) {
             return Vec::new();
         }
-        let own = self.replica.retire(fresh);
+        let local = self.replica.retire(fresh);
         self.counters.change_writer(&self.replica);
-        self.take_spare_ids().into_iter().chain(own).collect()
+        self.take_spare_ids().into_iter().chain(local).collect()
     }
 
     /// The ids that this node owns. `None` while it is starting or stopping, because an id may be

@@ -76,16 +76,16 @@ impl World {
 
     fn write(&mut self, at: usize) {
         let key: u8 = self.rng.random_range(0..10);
-        let place = ValueLocation { object: flags(), key: [key][..].into() };
+        let location = ValueLocation { object: flags(), key: [key][..].into() };
         match self.rng.random_range(0..4) {
-            0 => drop(self.nodes[at].replica.remove(&place)),
+            0 => drop(self.nodes[at].replica.remove(&location)),
             1 => {
                 self.nodes[at].open_counter(&counter()).add(1);
-                self.nodes[at].write_gathered();
+                self.nodes[at].flush_buffered();
             }
             _ => {
                 let value = self.rng.random::<[u8; 4]>()[..].into();
-                self.nodes[at].replica.put(place, 0, value).unwrap();
+                self.nodes[at].replica.put(location, 0, value).unwrap();
             }
         }
     }
@@ -93,19 +93,19 @@ impl World {
     /// A node writes a value that is never removed.
     fn write_kept(&mut self, at: usize) {
         let key = (1000 + self.kept.len() as u64).to_le_bytes();
-        let place = ValueLocation { object: flags(), key: key[..].into() };
-        self.nodes[at].replica.put(place.clone(), 0, [0; 100][..].into()).unwrap();
-        self.kept.push(place);
+        let location = ValueLocation { object: flags(), key: key[..].into() };
+        self.nodes[at].replica.put(location.clone(), 0, [0; 100][..].into()).unwrap();
+        self.kept.push(location);
     }
 
-    /// A node sends its next message to another. The message or its answer may be lost, and changes may be made
-    /// meanwhile.
+    /// A node sends its next message to another. The message or its answer may be lost, and changes
+    /// may be made meanwhile.
     fn send(&mut self, from: usize, to: usize, loss: f64) {
         let peer = node_ref(to).id;
         let SendDecision::Send(message) = self.nodes[from].next(peer) else { return };
         if self.rng.random_bool(loss) {
             self.late.push((from, to, message));
-            self.nodes[from].answered(peer, None);
+            self.nodes[from].on_reply(peer, None);
             return;
         }
         let answer = self.nodes[to].receive(node_ref(from).id, message);
@@ -113,7 +113,7 @@ impl World {
             self.write(from);
         }
         let answer = (!self.rng.random_bool(loss)).then_some(answer);
-        self.nodes[from].answered(peer, answer);
+        self.nodes[from].on_reply(peer, answer);
     }
 
     /// A node fetches from a peer that is ahead, or else from `otherwise`.
@@ -133,16 +133,16 @@ impl World {
 
     /// A node stops gracefully, while its application still writes.
     fn stop(&mut self, at: usize) {
-        for only_sends in [false, true] {
+        for is_push_only in [false, true] {
             self.write_kept(at);
-            self.nodes[at].begin_hand_over(only_sends);
+            self.nodes[at].begin_hand_over(is_push_only);
             let mut steps = 0;
             while !self.others(at).all(|to| self.nodes[at].has_handed_over(node_ref(to).id)) {
                 steps += 1;
                 assert!(steps < 10_000, "node {at} never finishes shutting down");
                 let (from, to) = (self.pick(), self.pick());
                 // The stopping node no longer accepts calls.
-                if from == to || only_sends && to == at {
+                if from == to || is_push_only && to == at {
                     continue;
                 }
                 if self.rng.random_bool(0.75) {
@@ -153,7 +153,7 @@ impl World {
                 let ahead = self.others(from).find(|&other| Some(node_ref(other).id) == ahead);
                 let starts = !self.nodes[from].is_synced;
                 if let Some(source) = ahead.or(starts.then_some(to))
-                    && !(only_sends && source == at)
+                    && !(is_push_only && source == at)
                 {
                     self.fetch_from(from, source);
                 }
@@ -265,9 +265,10 @@ fn nothing_is_lost_in_a_rolling_restart() {
         }
         world.settle();
         for node in &world.nodes {
-            let has =
-                |place: &ValueLocation| node.replica.store.get(&place.object, &place.key).is_some();
-            let lost = world.kept.iter().filter(|place| !has(place)).count();
+            let has = |location: &ValueLocation| {
+                node.replica.store.get(&location.object, &location.key).is_some()
+            };
+            let lost = world.kept.iter().filter(|location| !has(location)).count();
             assert_eq!(lost, 0, "values lost out of {} with seed {seed}", world.kept.len());
         }
     }

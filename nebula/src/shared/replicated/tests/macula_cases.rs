@@ -145,22 +145,22 @@ fn check(kind: Kind, cases: &[Case]) {
 }
 
 fn take(step: &Step, nodes: &mut [ReplicatedState; 3], object: &Arc<ObjectId>) {
-    let place =
+    let location =
         |key: &str| ValueLocation { object: Arc::clone(object), key: key.as_bytes().into() };
     let mut put = |node: usize, time, key, value: &str| {
-        nodes[node].replica.put(place(key), time, value.as_bytes().into()).unwrap();
+        nodes[node].replica.put(location(key), time, value.as_bytes().into()).unwrap();
     };
     match *step {
         Set(node, time, value) => put(node, time, "", value),
         Insert(node, value) => put(node, 0, value, ""),
         Put(node, key, value) => put(node, 0, key, value),
         Remove(node, key) => {
-            nodes[node].replica.remove(&place(key));
+            nodes[node].replica.remove(&location(key));
         }
         Add(node, number) => {
             let counter = nodes[node].open_counter(object);
             counter.add(number);
-            nodes[node].write_gathered();
+            nodes[node].flush_buffered();
         }
         Send(from, to) => merge(nodes, from, to),
     }

@@ -42,7 +42,7 @@ fn object(kind: Kind) -> Arc<ObjectId> {
 fn versions(node: &Replica) -> Vec<(ValueLocation, Version)> {
     let writers = node.seen().iter().map(|(writer, _)| writer);
     let written = writers.flat_map(|writer| node.store.written_after(writer, 0));
-    written.map(|(place, version)| (place.clone(), version.clone())).collect()
+    written.map(|(location, version)| (location.clone(), version.clone())).collect()
 }
 
 impl World {
@@ -71,15 +71,15 @@ impl World {
             Kind::COUNTER => *writer,
             _ => self.rng.random_range(0..3),
         };
-        let place = ValueLocation { object: object(kind), key: key.to_le_bytes()[..].into() };
-        let before = node.store.objects.get(&*place.object, &place.key).iter();
+        let location = ValueLocation { object: object(kind), key: key.to_le_bytes()[..].into() };
+        let before = node.store.objects.get(&*location.object, &location.key).iter();
         let before: Vec<_> = before.map(|version| version.change).collect();
         if self.rng.random_bool(0.7) {
             let value = Encoded::from(&self.rng.random::<i64>().to_le_bytes()[..]);
-            node.put(place.clone(), self.rng.random_range(0..5), value.clone()).unwrap();
+            node.put(location.clone(), self.rng.random_range(0..5), value.clone()).unwrap();
             let change = ChangeId { writer: *writer, number: node.last() };
-            self.written.insert(change, (place, value));
-        } else if !node.remove(&place) {
+            self.written.insert(change, (location, value));
+        } else if !node.remove(&location) {
             assert_eq!(before, []);
             return;
         }
@@ -96,7 +96,7 @@ impl World {
         } else if seen.last(*writer) == node.last() {
             None
         } else {
-            node.own_changes(seen.last(*writer))
+            node.local_changes(seen.last(*writer))
         };
         self.delayed.extend(delta.map(|delta| (to, delta)));
     }
@@ -137,7 +137,7 @@ impl World {
         self.writers += 1;
         let (seen, versions) = if has_disk { self.stored[at].clone() } else { Stored::default() };
         let mut values = DeltaBuilder::default();
-        versions.iter().for_each(|(place, version)| values.add(place, version));
+        versions.iter().for_each(|(location, version)| values.add(location, version));
         let stored = values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new()));
         let mut replica = Replica::new(self.writers);
         replica.merge(stored).unwrap();
@@ -221,8 +221,11 @@ impl World {
             assert_eq!(node.store.sum(&counter), sum);
             let bytes = versions(node)
                 .iter()
-                .map(|(place, version)| {
-                    crate::shared::replicated::logic::store::cost(place, &version.value)
+                .map(|(location, version)| {
+                    crate::shared::replicated::logic::store::accounted_bytes(
+                        location,
+                        &version.value,
+                    )
                 })
                 .sum::<usize>();
             assert_eq!(node.store.bytes(), bytes);
@@ -291,8 +294,9 @@ fn replicas_agree_however_their_changes_are_exchanged() {
 fn each_step_of_a_fetch_copies_and_merges_a_bounded_number_of_values() {
     let (mut old, mut new) = (Replica::new(1), Replica::new(2));
     for key in 0..1000_u64 {
-        let place = ValueLocation { object: object(Kind::MAP), key: key.to_le_bytes()[..].into() };
-        old.put(place, 0, [][..].into()).unwrap();
+        let location =
+            ValueLocation { object: object(Kind::MAP), key: key.to_le_bytes()[..].into() };
+        old.put(location, 0, [][..].into()).unwrap();
     }
     let mut copy = old.begin_copy(new.seen()).unwrap();
     assert_eq!((1..).find(|_| old.copy_more(&mut copy, 100)), Some(10));

@@ -25,7 +25,7 @@ fn started(writer: u64) -> ReplicatedState {
 
 fn add(node: &mut ReplicatedState, number: i64) {
     node.open_counter(&hits()).add(number);
-    node.write_gathered();
+    node.flush_buffered();
 }
 
 fn fetch(node: &mut ReplicatedState, from: &ReplicatedState) {
@@ -41,14 +41,14 @@ fn start_and_write(writer: u64, custodian: &mut ReplicatedState) -> ReplicatedSt
     let counter = node.open_counter(&hits());
     add(&mut node, 1);
     let object = Arc::new(ObjectId { kind: Kind::REGISTER, name: "newest".into() });
-    let place = ValueLocation { object, key: [][..].into() };
-    node.replica.put(place.clone(), writer, writer.to_le_bytes()[..].into()).unwrap();
+    let location = ValueLocation { object, key: [][..].into() };
+    node.replica.put(location.clone(), writer, writer.to_le_bytes()[..].into()).unwrap();
     custodian.take_spare_id().into_iter().for_each(|last| node.add_borrowed_id(last));
     fetch(&mut node, custodian);
     node.inherit_writer_id();
     node.end_hold();
     node.replica.remove_overwritten();
-    assert_eq!(node.replica.store.objects.get(&*place.object, &place.key).len(), 1);
+    assert_eq!(node.replica.store.objects.get(&*location.object, &location.key).len(), 1);
     assert_eq!(counter.sum(), custodian.replica.store.sum(&hits()) + 1);
     node
 }
@@ -121,10 +121,10 @@ fn id_is_usable_only_with_exactly_its_changes() {
 #[test]
 fn concurrent_write_that_wins_is_not_removed() {
     let object = Arc::new(ObjectId { kind: Kind::REGISTER, name: "mode".into() });
-    let place = ValueLocation { object, key: [][..].into() };
+    let location = ValueLocation { object, key: [][..].into() };
     let mut nodes = [1, 2, 3].map(started);
     for (time, node) in (0..).zip(&mut nodes) {
-        node.replica.put(place.clone(), time, [time as u8][..].into()).unwrap();
+        node.replica.put(location.clone(), time, [time as u8][..].into()).unwrap();
     }
     let [mut first, mut second, last] = nodes;
     fetch(&mut second, &first);
@@ -132,7 +132,7 @@ fn concurrent_write_that_wins_is_not_removed() {
     second.replica.remove_overwritten();
     fetch(&mut first, &second);
     assert_eq!(first.replica.store.len(), 2);
-    assert_eq!(first.replica.store.get(&place.object, &place.key).unwrap()[..], [2]);
+    assert_eq!(first.replica.store.get(&location.object, &location.key).unwrap()[..], [2]);
 }
 
 #[test]

@@ -19,22 +19,22 @@ pub(crate) const MAX_EVICTED_KEYS: usize = 16_384;
 
 /// The last events by key.
 #[derive(Debug, Default)]
-pub(crate) struct LastEvents {
+pub(crate) struct RetainedEvents {
     numbers: BTreeMap<Bytes, u64>,
     events: BTreeMap<u64, EncodedEvent>,
     bytes: usize,
     /// The keys whose last event was evicted.
-    forgotten: BTreeSet<Bytes>,
+    evicted: BTreeSet<Bytes>,
 }
 
-impl LastEvents {
+impl RetainedEvents {
     /// Retains an event, replacing the previous event of its key. Numbers must increase.
     pub(crate) fn insert(&mut self, number: u64, event: EncodedEvent) {
         if let Some(previous) = self.numbers.insert(event.key(), number) {
             self.remove(previous);
         }
-        if !self.forgotten.is_empty() {
-            self.forgotten.remove(&event.key());
+        if !self.evicted.is_empty() {
+            self.evicted.remove(&event.key());
         }
         self.bytes += event.len();
         self.events.insert(number, event);
@@ -43,8 +43,8 @@ impl LastEvents {
             // Copy the key, so that it does not keep the event's buffer alive.
             let key = Bytes::copy_from_slice(&event.key());
             self.numbers.remove(&key);
-            if self.forgotten.len() < MAX_EVICTED_KEYS {
-                self.forgotten.insert(key);
+            if self.evicted.len() < MAX_EVICTED_KEYS {
+                self.evicted.insert(key);
             }
             self.remove(oldest);
         }
@@ -58,7 +58,7 @@ impl LastEvents {
 
     /// How many evicted keys pass the filter.
     pub(crate) fn count_evicted(&self, passes: impl Fn(&[u8]) -> bool) -> u64 {
-        self.forgotten.iter().filter(|key| passes(key)).count() as u64
+        self.evicted.iter().filter(|key| passes(key)).count() as u64
     }
 
     fn remove(&mut self, number: u64) {
@@ -79,13 +79,13 @@ mod tests {
         encoded(Format::Postcard, None, &key.to_be_bytes(), &vec![0; bytes])
     }
 
-    fn numbers(events: &LastEvents) -> Vec<u64> {
+    fn numbers(events: &RetainedEvents) -> Vec<u64> {
         events.passing(|_| true).into_iter().map(|(number, _)| number).collect()
     }
 
     #[test]
     fn last_events_keep_one_for_each_key() {
-        let mut last = LastEvents::default();
+        let mut last = RetainedEvents::default();
         for (number, key) in [(1, 7), (2, 8), (3, 7), (4, 9)] {
             last.insert(number, event(key, 10));
         }
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn oldest_retained_events_are_evicted_beyond_the_limits() {
-        let mut last = LastEvents::default();
+        let mut last = RetainedEvents::default();
         for number in 0..3 * MAX_KEYS as u64 {
             last.insert(number, event(number, 1));
         }

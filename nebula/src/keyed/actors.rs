@@ -18,7 +18,7 @@ use super::logic::mailbox::{RunTime, Waiter};
 use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
 use super::turn::{ActiveActor, Turn};
-use super::upkeep::Site;
+use super::upkeep::Hosting;
 use super::{Key, LeaveReason};
 use crate::client::key::check_key;
 use crate::context::Context;
@@ -34,28 +34,29 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// it has not run.
 const REJECTION_MARGIN: Duration = Duration::from_millis(100);
 
-pub(crate) type Make<T> = Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
-pub(crate) type Leave<T> = for<'o> fn(&'o mut T, LeaveReason) -> BoxFuture<'o, ()>;
-pub(super) type ObjectTable<T> = Table<NodeId, Box<ActiveActor<T>>, Waiting<T>>;
+pub(crate) type LoaderFn<T> =
+    Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
+pub(crate) type OnLeaveFn<T> = for<'o> fn(&'o mut T, LeaveReason) -> BoxFuture<'o, ()>;
+pub(super) type ActorTable<T> = Table<NodeId, Box<ActiveActor<T>>, MailboxWaiter<T>>;
 /// A turn with the run time of the waiter's method, or why the actor was not activated.
 type Grant<T> = Result<(Turn<T>, RunTime), Refusal>;
 
 impl Member for NodeId {
-    type Place = StickyKey;
+    type KeyHash = StickyKey;
 
     #[inline]
-    fn weight(self, place: StickyKey) -> u64 {
-        place.weight(&self)
+    fn weight(self, key_hash: StickyKey) -> u64 {
+        key_hash.weight(&self)
     }
 
     #[inline]
-    fn digest(self, life: u64) -> u64 {
-        StickyKey::of(&life).weight(&self)
+    fn digest(self, incarnation: u64) -> u64 {
+        StickyKey::of(&incarnation).weight(&self)
     }
 }
 
 /// A call or a timer in a mailbox.
-pub(super) struct Waiting<T: Send + 'static> {
+pub(super) struct MailboxWaiter<T: Send + 'static> {
     pub(super) sender: oneshot::Sender<Grant<T>>,
     kind: WaiterKind,
 }
@@ -82,7 +83,7 @@ impl WaitingCall {
     }
 }
 
-impl<T: Send + 'static> Waiting<T> {
+impl<T: Send + 'static> MailboxWaiter<T> {
     pub(super) fn call(&self) -> Option<&WaitingCall> {
         match &self.kind {
             WaiterKind::Call(call) => Some(call),
@@ -91,32 +92,33 @@ impl<T: Send + 'static> Waiting<T> {
     }
 }
 
-impl<T: Send + 'static> Waiter for Waiting<T> {
-    fn has_given_up(&self) -> bool {
+impl<T: Send + 'static> Waiter for MailboxWaiter<T> {
+    fn is_cancelled(&self) -> bool {
         self.sender.is_closed()
             || matches!(&self.kind, WaiterKind::Timer(key) if key.deactivated().is_cancelled())
     }
 
-    fn demand(&self) -> Option<(u16, Duration)> {
+    fn method_and_timeout(&self) -> Option<(u16, Duration)> {
         self.call().map(|call| (call.method, call.timeout))
     }
 }
 
 /// The actors of one service on one node.
 pub(crate) struct Actors<T: Send + 'static> {
-    pub(super) table: Mutex<ObjectTable<T>>,
-    pub(super) make: Make<T>,
-    pub(super) leave: Leave<T>,
+    pub(super) table: Mutex<ActorTable<T>>,
+    pub(super) loader: LoaderFn<T>,
+    pub(super) leave: OnLeaveFn<T>,
     pub(super) info: &'static ServiceInfo,
-    /// The limits of the service's attributes. A call passes them after it has waited for its actor.
+    /// The limits of the service's attributes. A call passes them after it has waited for its
+    /// actor.
     pub(super) gates: ServiceGates,
     /// Limits the concurrent loaders. Stalled loaders must not take the slots of active actors, so
     /// it is the service's gate only if the application has limited both with `max_concurrent`.
     pub(super) loaders: Arc<Gate>,
     /// Set while the service runs on a node.
-    pub(super) site: Mutex<Option<Arc<Site>>>,
+    pub(super) hosting: Mutex<Option<Arc<Hosting>>>,
     /// Wakes the service's task when deactivations are pending.
-    pub(super) has_endings: Notify,
+    pub(super) has_deactivations: Notify,
     /// Notified on the changes that [`Table::take_wakeup`] reports.
     pub(super) table_changed: Notify,
     /// A copy of that setting, which calls read without a lock.
@@ -126,26 +128,30 @@ pub(crate) struct Actors<T: Send + 'static> {
 }
 
 /// Exclusive access to an actor, and a slot of the service.
-pub(super) enum Entering<T: Send + 'static> {
+pub(super) enum CallAdmission<T: Send + 'static> {
     Now(Turn<T>, Permit),
     Later(BoxFuture<'static, Result<(Turn<T>, Permit), Refusal>>),
     Rejected(Refusal),
 }
 
 impl<T: Send + 'static> Actors<T> {
-    pub(crate) fn new(info: &'static ServiceInfo, make: Make<T>, leave: Leave<T>) -> Self {
+    pub(crate) fn new(
+        info: &'static ServiceInfo,
+        loader: LoaderFn<T>,
+        leave: OnLeaveFn<T>,
+    ) -> Self {
         let gates = ServiceGates::new(info);
         // Methods use this gate only if the service sets a limit.
         let loaders = Arc::clone(&gates.shared);
         Self {
             table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
-            make,
+            loader,
             leave,
             info,
             gates,
             loaders,
-            site: Mutex::new(None),
-            has_endings: Notify::new(),
+            hosting: Mutex::new(None),
+            has_deactivations: Notify::new(),
             table_changed: Notify::new(),
             cancels_with_caller: AtomicBool::new(false),
             is_single: false,
@@ -153,28 +159,28 @@ impl<T: Send + 'static> Actors<T> {
     }
 
     /// A single actor without a node, which receives the calls for all keys.
-    pub(crate) fn single(info: &'static ServiceInfo, object: T, leave: Leave<T>) -> Self {
-        const ENDED: &str = "the actor of this local client was dropped because one of its calls \
+    pub(crate) fn single(info: &'static ServiceInfo, actor: T, leave: OnLeaveFn<T>) -> Self {
+        const ACTOR_DROPPED: &str = "the actor of this local client was dropped because one of its calls \
          panicked or timed out";
-        let object = Mutex::new(Some(object));
-        let make: Make<T> = Box::new(move |_| {
-            let object = object.lock().take().ok_or_else(|| Refusal::Failed(ENDED.into()));
-            std::future::ready(object).boxed()
+        let actor = Mutex::new(Some(actor));
+        let loader: LoaderFn<T> = Box::new(move |_| {
+            let actor = actor.lock().take().ok_or_else(|| Refusal::Failed(ACTOR_DROPPED.into()));
+            std::future::ready(actor).boxed()
         });
-        let objects = Self { is_single: true, ..Self::new(info, make, leave) };
-        objects.with_table(|table| {
+        let actors = Self { is_single: true, ..Self::new(info, loader, leave) };
+        actors.with_table(|table| {
             table.set_availability(Availability::Serving);
-            table.peers_are_known();
+            table.mark_peers_discovered();
         });
-        objects
+        actors
     }
 
     /// Updates the table, and wakes the tasks that wait for this change.
-    pub(super) fn with_table<R>(&self, change: impl FnOnce(&mut ObjectTable<T>) -> R) -> R {
+    pub(super) fn with_table<R>(&self, change: impl FnOnce(&mut ActorTable<T>) -> R) -> R {
         let mut table = self.table.lock();
         let result = change(&mut table);
-        if table.has_endings() {
-            self.has_endings.notify_one();
+        if table.has_deactivations() {
+            self.has_deactivations.notify_one();
         }
         if table.take_wakeup() {
             self.table_changed.notify_waiters();
@@ -193,36 +199,36 @@ impl<T: Send + 'static> Actors<T> {
         }
     }
 
-    pub(super) fn site(&self) -> Option<Arc<Site>> {
-        self.site.lock().clone()
+    pub(super) fn hosting(&self) -> Option<Arc<Hosting>> {
+        self.hosting.lock().clone()
     }
 
     pub(super) fn cancels_with_caller(&self) -> bool {
         self.cancels_with_caller.load(Relaxed)
     }
 
-    /// Takes a call's place in the order of its actor. A call to an idle actor costs one lock and
+    /// Enqueues a call for its actor, in arrival order. A call to an idle actor costs one lock and
     /// one hash.
     pub(super) fn enter(
         self: &Arc<Self>,
         cx: &Context,
         method: u16,
-    ) -> Result<Entering<T>, Refusal> {
+    ) -> Result<CallAdmission<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single { "" } else { key };
         let mut queued = None;
-        let mut arrive = |table: &mut ObjectTable<T>| {
+        let mut arrive = |table: &mut ActorTable<T>| {
             let mut waiter = || {
                 let (sender, grant) = oneshot::channel();
                 let call = WaitingCall::new(cx, method);
                 queued = Some((grant, call.clone()));
-                Waiting { sender, kind: WaiterKind::Call(call) }
+                MailboxWaiter { sender, kind: WaiterKind::Call(call) }
             };
             let settings = table.settings();
-            let arrival = table.arrive(key, || place(key, settings), &mut waiter);
+            let arrival = table.arrive(key, || placement_hash(key, settings), &mut waiter);
             // Without a usable actor, the call waits for the activation like any later one.
-            if let Arrival::Turn(id, object) = &arrival
-                && object.as_ref().is_none_or(|object| !object.is_usable())
+            if let Arrival::Turn(id, actor) = &arrival
+                && actor.as_ref().is_none_or(|actor| !actor.is_usable())
                 && let Some(entry) = table.entry(*id)
             {
                 entry.mailbox.get_or_insert_default().push_front(waiter());
@@ -236,19 +242,19 @@ impl<T: Send + 'static> Actors<T> {
         };
         let gate = self.gates.of_method(method);
         let (grant, call) = match (arrival, queued) {
-            (Arrival::Turn(id, object), None) => {
-                let turn = Turn::new(Arc::clone(self), id, object);
+            (Arrival::Turn(id, actor), None) => {
+                let turn = Turn::new(Arc::clone(self), id, actor);
                 if let Some(slot) = gate.pass() {
-                    return Ok(Entering::Now(turn, slot.keep()));
+                    return Ok(CallAdmission::Now(turn, slot.keep()));
                 }
                 (
                     std::future::ready(Ok(Ok((turn, RunTime::default())))).left_future(),
                     WaitingCall::new(cx, method),
                 )
             }
-            (Arrival::Turn(id, object), Some((grant, call))) => {
+            (Arrival::Turn(id, actor), Some((grant, call))) => {
                 // Releasing a turn without a usable actor starts the activation.
-                drop(Turn::new(Arc::clone(self), id, object));
+                drop(Turn::new(Arc::clone(self), id, actor));
                 (grant.right_future(), call)
             }
             (Arrival::Queued, Some((grant, call))) => (grant.right_future(), call),
@@ -261,28 +267,29 @@ impl<T: Send + 'static> Actors<T> {
             _ => return Err(not_hosted_here()),
         };
         let gate = Arc::clone(gate);
-        let until = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
+        let reject_at = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
         let admit = async move {
             let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;
             let slot = take_slot(&gate, &call.headers, call.deadline).await?;
             let now = Instant::now();
-            let left = call.deadline.saturating_duration_since(now);
-            if !run_time.is_worth_starting(left, call.timeout) {
+            let remaining = call.deadline.saturating_duration_since(now);
+            if !run_time.is_worth_starting(remaining, call.timeout) {
                 return Err(Refusal::Overloaded { retry_after: run_time.mean });
             }
             turn.timed = Some((call.method, now));
             if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
         };
-        let admit = async move { timeout_at(until, admit).await.unwrap_or(Err(Refusal::Expired)) };
-        Ok(Entering::Later(admit.boxed()))
+        let admit =
+            async move { timeout_at(reject_at, admit).await.unwrap_or(Err(Refusal::Expired)) };
+        Ok(CallAdmission::Later(admit.boxed()))
     }
 
     /// Waits for exclusive access to the key's current actor, if it has one.
     pub(super) async fn enter_for_timer(self: &Arc<Self>, key: &Key) -> Option<Turn<T>> {
         let (sender, grant) = oneshot::channel();
-        let waiter = Waiting { sender, kind: WaiterKind::Timer(key.clone()) };
+        let waiter = MailboxWaiter { sender, kind: WaiterKind::Timer(key.clone()) };
         match self.with_table(|table| table.arrive_for_timer(key.as_str(), waiter)) {
-            Arrival::Turn(id, object) => Some(Turn::new(Arc::clone(self), id, object)),
+            Arrival::Turn(id, actor) => Some(Turn::new(Arc::clone(self), id, actor)),
             _ => Some(grant.await.ok()?.ok()?.0),
         }
     }
@@ -305,7 +312,7 @@ pub(super) async fn take_slot(
 
 /// The hash by which a key is assigned to a node.
 #[inline]
-pub(super) fn place(key: &str, settings: Settings) -> StickyKey {
+pub(super) fn placement_hash(key: &str, settings: Settings) -> StickyKey {
     let hash = StickyKey::of(key);
     if settings.is_exclusive { hash.of_part() } else { hash }
 }
