@@ -39,13 +39,13 @@ pub(crate) use extras::ReplyHeadersGuard;
 pub struct Context {
     caller: Option<Arc<Caller>>,
     /// The call's initial deadline and extension limits.
-    term: DeadlineBudget,
+    time_budget: DeadlineBudget,
     control: OnceLock<CallControl>,
     /// Whether this clone was made on a thread that does not run the handler. It then has a
     /// separate control, which does not affect the call.
     off_thread: bool,
     /// Whether a plugin may drop the handler and reply instead, while the call continues.
-    expendable: bool,
+    is_preemptible: bool,
     headers: Headers,
     extras: Option<Box<ContextExtras>>,
 }
@@ -58,9 +58,10 @@ impl Context {
     /// times the timeout. No caller is notified of an extension, and the handler is not dropped at
     /// the deadline.
     pub fn detached(timeout: Duration) -> Self {
-        let term = CallTimeLimits::new(timeout, EXTENSIONS_DEFAULT).term(Instant::now(), None);
+        let time_budget =
+            CallTimeLimits::new(timeout, EXTENSIONS_DEFAULT).term(Instant::now(), None);
         // There is no scope that could create the control lazily.
-        Self::new(None, term, Some(CallControl::new(term)), Headers::new())
+        Self::new(None, time_budget, Some(CallControl::new(time_budget)), Headers::new())
     }
 
     /// Creates the context of a call with its request headers. If `control` is `None`, the
@@ -68,12 +69,20 @@ impl Context {
     #[inline]
     pub(crate) fn new(
         caller: Option<Arc<Caller>>,
-        term: DeadlineBudget,
+        time_budget: DeadlineBudget,
         control: Option<CallControl>,
         headers: Headers,
     ) -> Self {
         let control = control.map_or_else(OnceLock::new, OnceLock::from);
-        Self { caller, term, control, off_thread: false, expendable: false, headers, extras: None }
+        Self {
+            caller,
+            time_budget,
+            control,
+            off_thread: false,
+            is_preemptible: false,
+            headers,
+            extras: None,
+        }
     }
 
     /// Returns the request header with this lowercase key (see
@@ -96,7 +105,7 @@ impl Context {
     /// the span in which this node serves the call, if spans are enabled, and otherwise the one
     /// that the caller sent as `traceparent`.
     pub fn trace(&self) -> Option<TraceContext> {
-        self.span().copied().or_else(|| trace::named(&self.headers))
+        self.span().copied().or_else(|| trace::parent_span(&self.headers))
     }
 
     /// Sets the span in which this node serves the call.
@@ -125,7 +134,7 @@ impl Context {
     pub(crate) fn inherited_headers(&self) -> Headers {
         match self.span() {
             None => self.headers.clone(),
-            Some(span) => trace::below(&self.headers, span),
+            Some(span) => trace::inherited(&self.headers, span),
         }
     }
 
@@ -141,7 +150,7 @@ impl Context {
 
     /// The current deadline, including [extensions](Self::extend).
     pub fn deadline(&self) -> Instant {
-        self.control.get().map_or(self.term.deadline(), CallControl::deadline)
+        self.control.get().map_or(self.time_budget.deadline(), CallControl::deadline)
     }
 
     /// Whether the handler has started to receive or send a stream, after which the call has no
@@ -199,7 +208,7 @@ impl Context {
     pub(crate) fn control(&self) -> CallControl {
         match self.shared_control() {
             Some(control) => control.clone(),
-            None => CallControl::new(DeadlineBudget::fixed(self.term.deadline())),
+            None => CallControl::new(DeadlineBudget::fixed(self.time_budget.deadline())),
         }
     }
 
@@ -218,17 +227,17 @@ impl Context {
     /// Unlike `clone`, it does not allocate a control: both contexts get the scope's control
     /// lazily.
     pub(crate) fn local_clone(&self) -> Self {
-        let &Self { term, off_thread, expendable, .. } = self;
+        let &Self { time_budget, off_thread, is_preemptible, .. } = self;
         let caller = self.caller.clone();
         let control = self.control.clone();
         let headers = self.headers.clone();
         let extras = self.extras.clone();
-        Self { caller, term, control, off_thread, expendable, headers, extras }
+        Self { caller, time_budget, control, off_thread, is_preemptible, headers, extras }
     }
 
     /// The state that calls made inside the handler inherit.
     pub(crate) fn scope(&self) -> HandlerScope {
-        HandlerScope::new(self.term, self.control.get().cloned(), self.inherited_headers())
+        HandlerScope::new(self.time_budget, self.control.get().cloned(), self.inherited_headers())
     }
 }
 
@@ -237,7 +246,7 @@ impl TraceContext {
     /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in
     /// calls without a trace.
     pub fn current() -> Option<Self> {
-        OuterCall::now().and_then(|outer| trace::named(&outer.handed))
+        OuterCall::now().and_then(|outer| trace::parent_span(&outer.inherited_headers))
     }
 }
 
@@ -251,10 +260,18 @@ impl Clone for Context {
         // The clone may move to another thread, where the control cannot be created.
         let off_thread = self.off_thread || self.shared_control().is_none();
         let control = OnceLock::from(self.control());
-        let &Self { term, expendable, .. } = self;
+        let &Self { time_budget, is_preemptible, .. } = self;
         let headers = self.headers.clone();
         let extras = self.extras.clone();
-        Self { caller: self.caller.clone(), term, control, off_thread, expendable, headers, extras }
+        Self {
+            caller: self.caller.clone(),
+            time_budget,
+            control,
+            off_thread,
+            is_preemptible,
+            headers,
+            extras,
+        }
     }
 }
 
@@ -269,23 +286,23 @@ impl fmt::Debug for Context {
 
 /// The content of the thread-local cell while a handler is polled.
 struct AmbientCall {
-    term: DeadlineBudget,
+    time_budget: DeadlineBudget,
     control: Option<CallControl>,
     /// Whether the handler was dropped before it had a control. A control that destructors or hooks
     /// create later starts out cancelled.
-    given_up: bool,
+    is_dropped: bool,
     /// Whether the handler runs on when its caller leaves, so that it can still make calls.
     outlives_caller: bool,
     /// The trace headers that calls inherit.
-    handed: Headers,
+    inherited_headers: Headers,
     service: Option<&'static ServiceInfo>,
 }
 
 impl AmbientCall {
     fn control(&mut self) -> &CallControl {
         self.control.get_or_insert_with(|| {
-            let control = CallControl::new(self.term);
-            if self.given_up {
+            let control = CallControl::new(self.time_budget);
+            if self.is_dropped {
                 control.cancel();
             }
             control
@@ -293,7 +310,7 @@ impl AmbientCall {
     }
 
     fn deadline(&self) -> Instant {
-        self.control.as_ref().map_or(self.term.deadline(), CallControl::deadline)
+        self.control.as_ref().map_or(self.time_budget.deadline(), CallControl::deadline)
     }
 }
 
@@ -304,8 +321,8 @@ thread_local! {
 /// Accesses the state of the handler that is polled on this thread; `None` outside of handlers.
 // Inlined because benchmarks count the instructions of starting a call.
 #[inline(always)]
-fn with_ambient<R>(look: impl FnOnce(&mut AmbientCall) -> R) -> Option<R> {
-    AMBIENT.try_with(|cell| cell.borrow_mut().as_mut().map(look)).ok().flatten()
+fn with_ambient<R>(access: impl FnOnce(&mut AmbientCall) -> R) -> Option<R> {
+    AMBIENT.try_with(|cell| cell.borrow_mut().as_mut().map(access)).ok().flatten()
 }
 
 /// Lets the handler that is polled on this thread make calls after its own call is cancelled.
@@ -321,9 +338,9 @@ pub(crate) fn current_service() -> Option<&'static str> {
 
 /// Reads the service and the inherited headers of the handler that is polled on this thread.
 pub(crate) fn with_current_call<R>(
-    look: impl FnOnce(Option<&ServiceInfo>, &Headers) -> R,
+    access: impl FnOnce(Option<&ServiceInfo>, &Headers) -> R,
 ) -> Option<R> {
-    with_ambient(|ambient| look(ambient.service, &ambient.handed))
+    with_ambient(|ambient| access(ambient.service, &ambient.inherited_headers))
 }
 
 /// A snapshot of the state that a new call inherits from the handler running on this thread.
@@ -334,7 +351,7 @@ pub(crate) struct OuterCall {
     /// Whether the outer call was cancelled already.
     pub(crate) cancelled: bool,
     /// The trace headers of the outer call, if it has a trace.
-    pub(crate) handed: Headers,
+    pub(crate) inherited_headers: Headers,
 }
 
 impl OuterCall {
@@ -349,9 +366,9 @@ impl OuterCall {
         with_ambient(|ambient| Self {
             deadline: ambient.deadline(),
             cancelled: !ambient.outlives_caller
-                && (ambient.given_up
+                && (ambient.is_dropped
                     || ambient.control.as_ref().is_some_and(CallControl::is_cancelled)),
-            handed: ambient.handed.clone(),
+            inherited_headers: ambient.inherited_headers.clone(),
         })
     }
 }
@@ -362,13 +379,17 @@ pub(crate) struct HandlerScope(Option<AmbientCall>);
 impl HandlerScope {
     /// The scope of the handler of a call. Calls made inside it inherit these trace headers.
     #[inline]
-    pub(crate) fn new(term: DeadlineBudget, control: Option<CallControl>, handed: Headers) -> Self {
+    pub(crate) fn new(
+        time_budget: DeadlineBudget,
+        control: Option<CallControl>,
+        inherited_headers: Headers,
+    ) -> Self {
         Self(Some(AmbientCall {
-            term,
+            time_budget,
             control,
-            given_up: false,
+            is_dropped: false,
             outlives_caller: false,
-            handed,
+            inherited_headers,
             service: None,
         }))
     }
@@ -398,16 +419,16 @@ impl HandlerScope {
     // Unless this function and the next are inlined, in-process calls take 5 % more instructions.
     #[inline(always)]
     pub(crate) fn enter<R>(&mut self, poll: impl FnOnce() -> R) -> thread::Result<R> {
-        self.exchange();
-        let ended = catch_unwind(AssertUnwindSafe(poll));
-        self.exchange();
-        ended
+        self.swap();
+        let result = catch_unwind(AssertUnwindSafe(poll));
+        self.swap();
+        result
     }
 
     /// Swaps this scope with the thread's. Two calls cancel out, and a call during thread exit is a
     /// no-op.
     #[inline(always)]
-    fn exchange(&mut self) {
+    fn swap(&mut self) {
         let _ = AMBIENT.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
     }
 
@@ -416,7 +437,7 @@ impl HandlerScope {
     pub(crate) fn cancel(&mut self) {
         match &mut self.0 {
             Some(AmbientCall { control: Some(control), .. }) => control.cancel(),
-            Some(ambient) => ambient.given_up = true,
+            Some(ambient) => ambient.is_dropped = true,
             None => {}
         }
     }
@@ -449,7 +470,7 @@ mod tests {
     fn nested_handler_scope_restores_the_outer_deadline_after_a_panic() {
         let (far, near) = (Instant::now() + 9 * SECOND, Instant::now() + SECOND);
         assert_eq!(deadline(), None);
-        let ended =
+        let result =
             HandlerScope::new(DeadlineBudget::fixed(far), None, Headers::new()).enter(|| {
                 assert_eq!(deadline(), Some(far));
                 let panicked = HandlerScope::new(DeadlineBudget::fixed(near), None, Headers::new())
@@ -460,7 +481,7 @@ mod tests {
                 assert!(panicked.is_err());
                 assert_eq!(deadline(), Some(far));
             });
-        assert!(ended.is_ok());
+        assert!(result.is_ok());
         assert_eq!(deadline(), None);
     }
 
@@ -483,8 +504,8 @@ mod tests {
 
     #[test]
     fn context_cloned_after_cancellation_is_cancelled_and_cannot_be_extended() {
-        let term = DeadlineBudget::new(Instant::now() + SECOND, 9 * SECOND, 3);
-        let cx = Context::new(None, term, None, Headers::new());
+        let time_budget = DeadlineBudget::new(Instant::now() + SECOND, 9 * SECOND, 3);
+        let cx = Context::new(None, time_budget, None, Headers::new());
         let mut scope = cx.scope();
         scope.cancel();
         assert!(scope.enter(|| OuterCall::now().unwrap().cancelled).unwrap());

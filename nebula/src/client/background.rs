@@ -71,11 +71,11 @@ impl BackgroundCalls {
         self.stopped.cancel();
     }
 
-    /// Waits for all calls to finish. Cancels calls that are still running at `over`, and any added
-    /// later.
-    pub(crate) async fn finish(&self, over: Instant) {
+    /// Waits for all calls to finish. Cancels calls that are still running at `deadline`, and any
+    /// added later.
+    pub(crate) async fn finish(&self, deadline: Instant) {
         self.tasks.close();
-        if timeout_at(over, self.tasks.wait()).await.is_err() {
+        if timeout_at(deadline, self.tasks.wait()).await.is_err() {
             tracing::warn!(
                 target: "nebula::client::background",
                 calls = self.tasks.len(),
@@ -145,27 +145,27 @@ impl CastCounters {
 pub(crate) struct CastCountGuard {
     counts: Option<Arc<CastCounters>>,
     method: CalledMethod,
-    open: bool,
+    is_in_flight: bool,
 }
 
 impl CastCountGuard {
     pub(crate) fn new(counts: Option<Arc<CastCounters>>, method: CalledMethod) -> Self {
-        Self { counts, method, open: false }
+        Self { counts, method, is_in_flight: false }
     }
 
     /// Counts the call as started.
-    pub(crate) fn begins(&mut self) {
-        self.open = true;
+    pub(crate) fn start(&mut self) {
+        self.is_in_flight = true;
         if let Some(counts) = &self.counts {
             counts.begun.fetch_add(1, Relaxed);
         }
     }
 
     /// Counts the result of the call.
-    pub(crate) fn ends(mut self, ended: Result<(), CallError>) {
-        match ended {
+    pub(crate) fn finish(mut self, result: Result<(), CallError>) {
+        match result {
             Ok(()) => {
-                self.open = false;
+                self.is_in_flight = false;
                 if let Some(counts) = &self.counts {
                     counts.answered.fetch_add(1, Relaxed);
                 }
@@ -191,7 +191,7 @@ impl CastCountGuard {
 
 impl Drop for CastCountGuard {
     fn drop(&mut self) {
-        if self.open
+        if self.is_in_flight
             && let Some(counts) = &self.counts
         {
             counts.failed.fetch_add(1, Relaxed);

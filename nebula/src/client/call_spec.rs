@@ -51,8 +51,8 @@ pub(crate) struct CallSpec<'a> {
 impl<'a> CallSpec<'a> {
     /// Records a failure before the first attempt in the node's failed-call log, for operators.
     pub(crate) fn note_failure(&self, error: &CallError) {
-        if let Some(own_node) = self.shared.place.node() {
-            own_node.failed_calls.note(self.method.names(), error);
+        if let Some(local_node) = self.shared.home.node() {
+            local_node.failed_calls.note(self.method.names(), error);
         }
         // A call that is cancelled or expired before it begins says nothing about its method.
         let is_stale = matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
@@ -73,7 +73,7 @@ impl<'a> CallSpec<'a> {
             shared,
             method,
             options: Options::default(),
-            target: CallTarget::Unsaid,
+            target: CallTarget::Unset,
             hedge: false,
             wants_stream: false,
             is_cast: false,
@@ -98,7 +98,7 @@ impl<'a> CallSpec<'a> {
 
     /// Returns the node that makes the call, if there is one.
     pub(crate) fn node(&self) -> Option<Arc<CallingNode>> {
-        self.shared.place.node().cloned()
+        self.shared.home.node().cloned()
     }
 
     /// Returns the policy by which the call chooses a node.
@@ -108,14 +108,14 @@ impl<'a> CallSpec<'a> {
 
     /// Returns whether stragglers are cancelled or run to completion once the result is decided.
     pub(crate) fn stragglers(&self, is_quorum: bool) -> Stragglers {
-        let own = self.options.stragglers_option().or(self.shared.options.stragglers_option());
+        let explicit = self.options.stragglers_option().or(self.shared.options.stragglers_option());
         let (service, method) = self.method.contract().unzip();
         let attributes = method.and_then(MethodInfo::stragglers);
         let is_idempotent = method.is_some_and(MethodInfo::is_idempotent);
         // An idempotent method may be a write, which every replica of a quorum needs.
         let default =
             if is_idempotent && !is_quorum { Stragglers::Cancel } else { Stragglers::Finish };
-        own.or(attributes).or(service.and_then(ServiceInfo::stragglers)).unwrap_or(default)
+        explicit.or(attributes).or(service.and_then(ServiceInfo::stragglers)).unwrap_or(default)
     }
 
     /// Formats the call for `Debug`. Its arguments belong to the application, and are not printed.
@@ -131,7 +131,7 @@ impl<'a> CallSpec<'a> {
     pub(crate) fn take_pick(&mut self) -> Option<NodePicker<'a>> {
         match &mut self.target {
             CallTarget::Pick(pick) => pick.take(),
-            CallTarget::Unsaid | CallTarget::Node(_) | CallTarget::Among(_) => None,
+            CallTarget::Unset | CallTarget::Node(_) | CallTarget::Among(_) => None,
         }
     }
 }
@@ -139,7 +139,7 @@ impl<'a> CallSpec<'a> {
 /// The target that the call itself sets.
 pub(crate) enum CallTarget<'a> {
     /// No target is set: the selector of the options applies, or else any provider may be called.
-    Unsaid,
+    Unset,
     /// Exactly this node.
     Node(NodeId),
     Among(Arc<ReplicaSet>),
@@ -150,7 +150,7 @@ pub(crate) enum CallTarget<'a> {
 impl fmt::Debug for CallTarget<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unsaid => f.write_str("Unsaid"),
+            Self::Unset => f.write_str("Unset"),
             Self::Node(id) => f.debug_tuple("Node").field(id).finish(),
             Self::Among(replicas) => f.debug_tuple("Among").field(&replicas.names).finish(),
             Self::Pick(_) => f.write_str("Pick"),

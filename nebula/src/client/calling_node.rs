@@ -53,7 +53,7 @@ pub(crate) struct CallingNode {
     /// This node's identity as a caller, as seen by handlers.
     pub(crate) caller: Arc<Caller>,
     /// Notifies of each change of the services of this node.
-    pub(crate) services_here: watch::Receiver<()>,
+    pub(crate) local_services: watch::Receiver<()>,
     /// The services of this node.
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of this node's services and clients.
@@ -66,7 +66,7 @@ pub(crate) struct CallingNode {
     /// Like `routes`, for methods that this node serves too.
     pub(crate) local_routes: ProviderCache,
     /// Like `routes`, for bridges.
-    pub(crate) far_routes: ProviderCache,
+    pub(crate) bridged_routes: ProviderCache,
     pub(crate) histories: MethodHistories,
     pub(crate) interceptors: InterceptorChain,
     /// The last calls that failed.
@@ -75,7 +75,7 @@ pub(crate) struct CallingNode {
     pub(crate) background: BackgroundCalls,
     pub(crate) stragglers: Arc<StragglerBudget>,
     /// The methods for which a majority without a defined total was logged.
-    pub(crate) warned_of_total: Mutex<BTreeSet<u64>>,
+    pub(crate) undefined_total_warnings: Mutex<BTreeSet<u64>>,
     pub(crate) cast_windows: Arc<CastWindows>,
     /// Orders the calls to each actor.
     pub(crate) order: Arc<Sequencer>,
@@ -97,9 +97,9 @@ pub(crate) struct NodeCallDefaults {
 }
 
 impl NodeRef {
-    /// Returns a reference to `own_node`, or [`in_process`](Self::in_process) if it is `None`.
-    pub(crate) fn own(own_node: Option<&CallingNode>) -> Self {
-        own_node.map_or_else(Self::in_process, CallingNode::node_ref)
+    /// Returns a reference to `local_node`, or [`in_process`](Self::in_process) if it is `None`.
+    pub(crate) fn own(local_node: Option<&CallingNode>) -> Self {
+        local_node.map_or_else(Self::in_process, CallingNode::node_ref)
     }
 }
 
@@ -165,16 +165,16 @@ pub(crate) fn spawn(task: BoxFuture<'static, ()>) {
     drop(tokio::spawn(task));
 }
 
-/// Runs `work`, entering the node's runtime whenever `work` is polled outside a runtime.
-pub(crate) fn in_runtime<F: Future>(node: Option<Arc<CallingNode>>, work: F) -> InRuntime<F> {
-    InRuntime { work, node, has_started: false }
+/// Runs `future`, entering the node's runtime whenever `future` is polled outside a runtime.
+pub(crate) fn in_runtime<F: Future>(node: Option<Arc<CallingNode>>, future: F) -> InRuntime<F> {
+    InRuntime { future, node, has_started: false }
 }
 
 pin_project_lite::pin_project! {
-    // An async function would have twice the size of `work`, and copy it.
+    // An async function would have twice the size of `future`, and copy it.
     pub(crate) struct InRuntime<F> {
         #[pin]
-        work: F,
+        future: F,
         node: Option<Arc<CallingNode>>,
         has_started: bool,
     }
@@ -192,7 +192,7 @@ impl<F: Future> Future for InRuntime<F> {
             *this.has_started = true;
         }
         let _entered = enter(this.node.as_deref());
-        this.work.poll(task)
+        this.future.poll(task)
     }
 }
 
@@ -216,12 +216,12 @@ impl FailedCallLog {
         if self.0.lock().back().is_some_and(is_recent) {
             return;
         }
-        let mut text = error.to_string();
-        text.truncate(text.floor_char_boundary(MAX_ERROR_BYTES));
+        let mut message = error.to_string();
+        message.truncate(message.floor_char_boundary(MAX_ERROR_BYTES));
         let service = service.to_owned();
         let method = method.to_owned();
         let cause = outcome_of_error(error).to_owned();
-        let failed = FailedCall { age: Duration::ZERO, service, method, error: text, cause };
+        let failed = FailedCall { age: Duration::ZERO, service, method, error: message, cause };
         let mut failures = self.0.lock();
         if failures.len() == MAX_FAILED_CALLS {
             failures.pop_front();
@@ -232,11 +232,11 @@ impl FailedCallLog {
     /// Returns the failed calls, newest first.
     pub(crate) fn read(&self) -> Vec<FailedCall> {
         let failures = self.0.lock();
-        let aged = |(at, failed): &(Instant, FailedCall)| FailedCall {
+        let with_age = |(at, failed): &(Instant, FailedCall)| FailedCall {
             age: at.elapsed(),
             ..failed.clone()
         };
-        failures.iter().rev().map(aged).collect()
+        failures.iter().rev().map(with_age).collect()
     }
 }
 

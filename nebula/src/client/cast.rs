@@ -24,7 +24,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::future::{CallRoute, UnicastState};
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::{outcome, span_of, within};
+use crate::client::observe::{observe_call, outcome, within};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
@@ -97,20 +97,20 @@ fn cast(
     async move {
         consume_budget().await;
         let mut window = None;
-        if let Some((own_node, size)) = spec.node().zip(max_in_flight) {
+        if let Some((local_node, size)) = spec.node().zip(max_in_flight) {
             let actor = if let Policy::Keyed(key) = spec.policy() { key.number() } else { 0 };
             let target = StickyKey::of(&(spec.method.names().0, actor)).number();
-            window = Some(own_node.cast_windows.acquire(target, size).await);
+            window = Some(local_node.cast_windows.acquire(target, size).await);
         }
-        let mut span = span_of(&mut spec, &mut *payload, "cast");
-        let begun = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
-        if let (Err(_), Some(span)) = (&begun, &mut span) {
-            span.ends(outcome(&begun));
+        let mut span = observe_call(&mut spec, &mut *payload, "cast");
+        let started = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
+        if let (Err(_), Some(span)) = (&started, &mut span) {
+            span.finish(outcome(&started));
         }
         let call = match span {
-            None => begun?,
+            None => started?,
             // The span moves to the task together with the call.
-            Some(span) => UnicastState::Observed(Box::new((begun?, span))),
+            Some(span) => UnicastState::Observed(Box::new((started?, span))),
         };
         send(call, payload, spec.method.clone(), (spec.node(), window)).await
     }
@@ -124,14 +124,14 @@ async fn begin(
     payload: &mut dyn CallPayload,
 ) -> Result<UnicastState<'static>, CallError> {
     spec.is_cast = true;
-    let (mut start, may_begin) = CallStart::now(spec);
-    may_begin.inspect_err(|error| spec.note_failure(error))?;
+    let (mut start, precheck) = CallStart::now(spec);
+    precheck.inspect_err(|error| spec.note_failure(error))?;
     if spec.policy().is_keyed() && spec.shared.within.is_none() {
         // A message to an actor inherits no deadline, or a chain of messages would end with it.
         let limits = &spec.defaults().limits;
         let options = &spec.options;
-        let own = limits.with(options.timeout, options.max_extensions);
-        start.term = own.as_ref().unwrap_or(limits).term(start.started, None);
+        let overridden = limits.with(options.timeout, options.max_extensions);
+        start.time_budget = overridden.as_ref().unwrap_or(limits).term(start.started, None);
     }
     let mut plan = CallPlan::new(spec, start, spec.types(payload));
     plan.cancellation = None;
@@ -144,8 +144,8 @@ async fn begin(
             plan.local = local;
             let mut driver = CallDriver::new(spec.node(), plan);
             let mut pick = spec.take_pick();
-            if driver.must_wait_in_line() {
-                return Ok(UnicastState::Searching(driver.wait_in_line()));
+            if driver.has_earlier_calls() {
+                return Ok(UnicastState::Searching(driver.wait_for_earlier_calls()));
             }
             if driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
                 driver
@@ -162,40 +162,40 @@ async fn send(
     mut call: UnicastState<'static>,
     mut payload: Box<dyn CallPayload>,
     method: CalledMethod,
-    (own_node, window): (Option<Arc<CallingNode>>, Option<WindowPermit>),
+    (local_node, window): (Option<Arc<CallingNode>>, Option<WindowPermit>),
 ) -> Result<(), CallError> {
-    let (begun, has_begun) = oneshot::channel();
-    let counts = own_node.as_ref().map(|own_node| own_node.background.counts());
-    let mut one_way = CastCountGuard::new(counts, method);
+    let (started, started_rx) = oneshot::channel();
+    let counts = local_node.as_ref().map(|local_node| local_node.background.counts());
+    let mut count_guard = CastCountGuard::new(counts, method);
     let task = async move {
-        let mut begun = Some(begun);
-        let ended = poll_fn(|task| {
+        let mut started = Some(started);
+        let result = poll_fn(|task| {
             let polled = call.poll(&mut *payload, task);
             if polled.is_pending()
-                && let Some(begun) = begun.take()
+                && let Some(started) = started.take()
             {
-                one_way.begins();
+                count_guard.start();
                 // The caller may have been dropped; the call continues.
-                let _ = begun.send(Ok(()));
+                let _ = started.send(Ok(()));
             }
             polled
         });
-        let ended = ended.await;
+        let result = result.await;
         drop(window);
-        let Some(begun) = begun else { return one_way.ends(ended) };
-        let _ = begun.send(match ended {
+        let Some(started) = started else { return count_guard.finish(result) };
+        let _ = started.send(match result {
             Err(error) if error.executed() == Executed::No => Err(error),
-            ended => {
-                one_way.begins();
-                one_way.ends(ended);
+            result => {
+                count_guard.start();
+                count_guard.finish(result);
                 Ok(())
             }
         });
     };
-    match own_node {
-        Some(own_node) => own_node.background.run(task),
+    match local_node {
+        Some(local_node) => local_node.background.run(task),
         None => spawn(task.boxed()),
     }
     // The node has shut down in the meantime, which cancelled the task.
-    has_begun.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))
+    started_rx.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))
 }

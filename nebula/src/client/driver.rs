@@ -4,9 +4,9 @@
 //! The call's [`Route`] makes those decisions. Dropping the driver cancels
 //! the attempts in flight.
 
+mod bridges;
 mod confirm;
 mod failure;
-mod far;
 mod order;
 mod repick;
 
@@ -41,7 +41,7 @@ use crate::service::served::ServedService;
 /// A call from its first poll to its completion.
 pub(crate) struct CallDriver {
     /// `None` for a client without a node, which holds its service directly.
-    own_node: Option<Arc<CallingNode>>,
+    local_node: Option<Arc<CallingNode>>,
     plan: CallPlan,
     candidates: Candidates,
     /// Has not begun while only the local service has been tried.
@@ -63,7 +63,7 @@ pub(crate) struct CallDriver {
     /// Whether to try the next candidate now.
     starts_next: bool,
     /// Hardly any time has passed since the call began, so the clock is not read again.
-    is_fresh: bool,
+    is_just_started: bool,
 }
 
 /// The next step of a call with no attempt in flight.
@@ -71,7 +71,7 @@ pub(crate) enum NextStep {
     /// The call has finished. On success, the reply is in the payload.
     End(Result<(), CallError>),
     /// Look up the candidates again after this backoff.
-    StartOver(Duration),
+    NewRound(Duration),
     /// A node was lost, or this process was frozen: find out which candidates are alive.
     Confirm,
 }
@@ -81,10 +81,10 @@ pub(crate) type CandidateSearch<'a> = BoxFuture<'a, Result<Box<CallDriver>, Call
 
 impl CallDriver {
     /// Creates the driver of a call that has no candidates yet.
-    pub(crate) fn new(own_node: Option<Arc<CallingNode>>, plan: CallPlan) -> Box<Self> {
+    pub(crate) fn new(local_node: Option<Arc<CallingNode>>, plan: CallPlan) -> Box<Self> {
         let route = Route::new(plan.idempotent);
         Box::new(Self {
-            own_node,
+            local_node,
             plan,
             candidates: Candidates::default(),
             route,
@@ -97,7 +97,7 @@ impl CallDriver {
             hedged: None,
             hedge: None,
             starts_next: false,
-            is_fresh: false,
+            is_just_started: false,
         })
     }
 
@@ -105,14 +105,14 @@ impl CallDriver {
     pub(crate) fn local(
         plan: CallPlan,
         served: Arc<ServedService>,
-        own_node: Option<Arc<CallingNode>>,
+        local_node: Option<Arc<CallingNode>>,
         start: LocalStart,
         payload: &mut dyn CallPayload,
     ) -> Box<Self> {
-        let mut driver = Self::new(own_node, plan);
-        let Self { own_node, plan, .. } = &*driver;
+        let mut driver = Self::new(local_node, plan);
+        let Self { local_node, plan, .. } = &*driver;
         let attempt =
-            LocalAttempt::new(own_node.clone(), served, plan, plan.started, start, payload);
+            LocalAttempt::new(local_node.clone(), served, plan, plan.started, start, payload);
         driver.running = Some(RunningAttempt::Local(attempt));
         driver
     }
@@ -123,40 +123,40 @@ impl CallDriver {
         &mut self,
         pick: &mut Option<NodePicker<'_>>,
     ) -> Result<bool, CallError> {
-        let Some(own_node) = &self.own_node else { return Ok(false) };
-        let Some(found) = Candidates::known(own_node, &self.plan) else { return Ok(false) };
+        let Some(local_node) = &self.local_node else { return Ok(false) };
+        let Some(found) = Candidates::known(local_node, &self.plan) else { return Ok(false) };
         // The application's closure may take arbitrarily long.
-        self.is_fresh = pick.is_none();
+        self.is_just_started = pick.is_none();
         let found = self.pick(found, pick.take());
         self.adopt(found).map(|()| true)
     }
 
-    /// Sleeps for `after`, if it is set, and then finds the candidates.
+    /// Sleeps for `backoff`, if it is set, and then finds the candidates.
     pub(crate) fn search<'a>(
         mut self: Box<Self>,
-        after: Option<Duration>,
+        backoff: Option<Duration>,
         pick: Option<NodePicker<'a>>,
     ) -> CandidateSearch<'a> {
         self.take_ticket();
-        let node = self.own_node.clone();
+        let node = self.local_node.clone();
         let search = async move {
-            let Some(own_node) = self.own_node.clone() else {
+            let Some(local_node) = self.local_node.clone() else {
                 return Err(CallError::Disconnected(std::mem::take(&mut self.log)));
             };
-            if let Some(after) = after {
+            if let Some(backoff) = backoff {
                 let token = self.plan.cancellation.clone();
                 tokio::select! {
                     biased;
                     () = cancelled(token.as_ref()) => {
                         return Err(CallError::Cancelled(self.log.take(&self.plan.method)));
                     }
-                    () = sleep(after) => {}
+                    () = sleep(backoff) => {}
                 }
                 // Also refreshes the state of the local service that rejected the call earlier.
-                self.plan.local = own_node.serving(&self.plan.method);
+                self.plan.local = local_node.serving(&self.plan.method);
             }
             let pick = pick.or_else(|| self.restart_pick());
-            let found = Candidates::find(&own_node, &mut self.plan).await;
+            let found = Candidates::find(&local_node, &mut self.plan).await;
             let found = self.pick(found, pick);
             let adopted = self.adopt(found);
             self.note_failure(&adopted);
@@ -168,18 +168,19 @@ impl CallDriver {
     /// Adopts the candidates that were found, and schedules an attempt, unless the route must
     /// [confirm](Self::confirm) a candidate first.
     fn adopt(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
-        let candidates = found
-            .map_err(|none| none.into_call_error(&self.plan, self.log.take(&self.plan.method)))?;
+        let candidates = found.map_err(|no_candidates| {
+            no_candidates.into_call_error(&self.plan, self.log.take(&self.plan.method))
+        })?;
         self.starts_next = self.route.has_begun()
             || self.plan.policy.is_keyed()
             || !self
                 .plan
                 .router()
                 .is_some_and(|it| Route::must_confirm_first(it, self.plan.started));
-        self.is_fresh &= self.starts_next;
+        self.is_just_started &= self.starts_next;
         self.begin_round(candidates);
         if self.plan.hedge && self.candidates.nodes.len() > 1 {
-            let _entered = enter(self.own_node.as_deref());
+            let _entered = enter(self.local_node.as_deref());
             let history = self.plan.history.as_ref();
             self.hedge = history.map(|method| Box::pin(sleep(method.latency.get())));
         }
@@ -187,11 +188,11 @@ impl CallDriver {
     }
 
     fn begin_round(&mut self, candidates: Candidates) {
-        let Self { own_node: Some(own_node), plan, route, .. } = self else { return };
+        let Self { local_node: Some(local_node), plan, route, .. } = self else { return };
         plan.bridged_id = candidates.bridged_id;
-        plan.pin_signature(own_node, &candidates.nodes);
+        plan.pin_signature(local_node, &candidates.nodes);
         route.failover.idempotent = plan.idempotent;
-        if let Some(providers) = candidates.providers(Some(own_node), plan) {
+        if let Some(providers) = candidates.providers(Some(local_node), plan) {
             route.begin_round(&providers, plan.started);
         }
         self.candidates = candidates;
@@ -208,11 +209,11 @@ impl CallDriver {
             if starts && let Err(error) = self.start_attempt(payload, task) {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
-            let ended = self.poll_attempts(payload, task);
+            let result = self.poll_attempts(payload, task);
             if starts && self.plan.policy.is_keyed() {
                 self.keep_order();
             }
-            let next = match ended.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
+            let next = match result.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
                 Some(Ok(())) => {
                     if self.route.failover.charged() > 0 && !payload.is_error() {
                         self.plan.router().inspect(|router| self.route.refund(router));
@@ -223,8 +224,8 @@ impl CallDriver {
                     Some(NextStep::End(Ok(())))
                 }
                 Some(Err(error)) => {
-                    let can_repeat = self.args.kept.is_some() || has_args(payload);
-                    self.failed(*error, is_input_taken(payload), can_repeat)
+                    let can_resend = self.args.kept.is_some() || has_args(payload);
+                    self.failed(*error, is_input_taken(payload), can_resend)
                 }
                 None if self.running.is_none() && self.hedged.is_none() => Some(NextStep::Confirm),
                 None if self.loses_dial_race(task) || self.hedge_is_due(task) => None,
@@ -259,7 +260,7 @@ impl CallDriver {
                 {
                     return Some(Err(FailedAttempt::declined(
                         attempt.cancelled_entry(),
-                        plan.term,
+                        plan.time_budget,
                     )));
                 }
                 if let Some(metadata) = &plan.metadata {
@@ -268,13 +269,13 @@ impl CallDriver {
                 Some(Ok(()))
             }
         };
-        if let Some(ended) = running.as_mut().and_then(&mut poll) {
+        if let Some(result) = running.as_mut().and_then(&mut poll) {
             *running = None;
-            return Some(ended);
+            return Some(result);
         }
-        let ended = poll(hedged.as_mut()?)?;
+        let result = poll(hedged.as_mut()?)?;
         *hedged = None;
-        Some(ended)
+        Some(result)
     }
 
     /// Starts an attempt on the next candidate.
@@ -288,28 +289,32 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         task: &Context<'_>,
     ) -> Result<(), CallError> {
-        let began =
-            if std::mem::take(&mut self.is_fresh) { self.plan.started } else { Instant::now() };
-        if began >= self.plan.term.deadline() {
+        let began = if std::mem::take(&mut self.is_just_started) {
+            self.plan.started
+        } else {
+            Instant::now()
+        };
+        if began >= self.plan.time_budget.deadline() {
             return Err(CallError::Deadline(self.log.take(&self.plan.method)));
         }
-        let Self { own_node, plan, candidates, route, args, running, hedged, log, .. } = self;
-        let next = candidates.providers(own_node.as_deref(), plan).and_then(|it| route.next(&it));
+        let Self { local_node, plan, candidates, route, args, running, hedged, log, .. } = self;
+        let next = candidates.providers(local_node.as_deref(), plan).and_then(|it| route.next(&it));
         let node = next.and_then(|at| candidates.nodes.get(at));
-        let (Some(own_node), Some(node)) = (own_node, node) else {
+        let (Some(local_node), Some(node)) = (local_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
         // A second, relayed path to the same node is also a failover target.
         let has_other = candidates.nodes.len() > 1
             || self.repick.as_ref().is_some_and(|pick| pick.has_others)
-            || own_node.mesh.has_relayed_path(&node.id);
+            || local_node.mesh.has_relayed_path(&node.id);
         // Abandoning the last node when it stalls would only fail the call.
-        let stays = route.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
-        let can_fail_over = has_other && !stays;
+        let is_last_resort =
+            route.failover.is_on_last_node() && !local_node.mesh.peer(&node.id).suspect;
+        let can_fail_over = has_other && !is_last_resort;
         let keeps_args = plan.hedge || plan.failover_if.is_some();
         let may_race = running.is_none() && hedged.is_none() && !plan.policy.is_keyed();
         self.dial_race = may_race
-            .then(|| peers::race_dial(&own_node.mesh, route, plan.term.deadline()))
+            .then(|| peers::race_dial(&local_node.mesh, route, plan.time_budget.deadline()))
             .flatten();
         let is_raced = self.dial_race.is_some();
         let options = AttemptOptions {
@@ -317,10 +322,10 @@ impl CallDriver {
             keeps_args,
             can_fail_over,
             is_raced,
-            moved: None,
+            extension: None,
             task: Some(task),
         };
-        match RunningAttempt::start(Some(own_node), plan, node, (args, payload), options) {
+        match RunningAttempt::start(Some(local_node), plan, node, (args, payload), options) {
             Ok(attempt) => {
                 match running {
                     None => *running = Some(attempt),
@@ -331,7 +336,7 @@ impl CallDriver {
             // A hedged attempt that cannot be sent does not abort the first attempt.
             Err(_) if running.is_some() || hedged.is_some() => Ok(()),
             Err(reason) => {
-                let mut unsent = plan.unsent(Some(own_node), reason);
+                let mut unsent = plan.unsent(Some(local_node), reason);
                 unsent.prepend(log.take(&plan.method));
                 Err(CallError::Protocol(unsent))
             }
@@ -340,14 +345,16 @@ impl CallDriver {
 
     /// Whether to start a hedged attempt alongside the slow attempt.
     fn hedge_is_due(&mut self, task: &mut Context<'_>) -> bool {
-        let (Some(timer), Some(own_node)) = (&mut self.hedge, &self.own_node) else { return false };
+        let (Some(timer), Some(local_node)) = (&mut self.hedge, &self.local_node) else {
+            return false;
+        };
         if !self.route.has_next() || timer.poll_unpin(task).is_pending() {
             return false;
         }
         self.hedge = None;
         self.starts_next = self.plan.router().is_some_and(|router| self.route.hedge(router));
         if self.starts_next {
-            counters::count(counters::HEDGES, &own_node.name);
+            counters::count(counters::HEDGES, &local_node.name);
         }
         self.starts_next
     }

@@ -14,7 +14,7 @@ pub(crate) struct EncodedArgs {
     /// the payload's arguments.
     pub(crate) kept: Option<(CallCodec, VectoredBody)>,
     /// The error message, if the arguments cannot be encoded.
-    fault: Option<String>,
+    error: Option<String>,
 }
 
 impl EncodedArgs {
@@ -36,16 +36,16 @@ impl EncodedArgs {
         {
             return Ok((*kept, body.clone()));
         }
-        let fault = match self.fault.take() {
-            Some(fault) => fault,
+        let error = match self.error.take() {
+            Some(error) => error,
             None => match self.write(payload, codec) {
                 Ok(args) if keep => return Ok(self.kept.insert(args).clone()),
                 Ok(args) => return Ok(args),
-                Err(fault) => fault,
+                Err(error) => error,
             },
         };
-        let fault = self.fault.insert(fault);
-        Err(format!("cannot encode the arguments: {fault}; fix their `Serialize` impl"))
+        let error = self.error.insert(error);
+        Err(format!("cannot encode the arguments: {error}; fix their `Serialize` impl"))
     }
 
     pub(crate) fn kept_bytes(&self) -> usize {
@@ -54,7 +54,10 @@ impl EncodedArgs {
     }
 
     /// Returns the kept arguments in one piece, if a handler has consumed those of the payload.
-    pub(crate) fn replacing(&self, payload: &mut dyn CallPayload) -> Option<(CallCodec, Bytes)> {
+    pub(crate) fn kept_if_consumed(
+        &self,
+        payload: &mut dyn CallPayload,
+    ) -> Option<(CallCodec, Bytes)> {
         let (codec, body) = self.kept.as_ref().filter(|_| !has_args(payload))?;
         Some((*codec, body.clone().join()))
     }

@@ -18,7 +18,7 @@ use nebula_util::probing;
 
 use super::encoded_args::EncodedArgs;
 use crate::contract::MethodInfo;
-use crate::payload::args::leave_out;
+use crate::payload::args::omit_trailing_args;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::dropped_fields::rejection;
 use crate::payload::reply_samples::{self, SAMPLES};
@@ -91,7 +91,7 @@ impl NegotiatedEncoding {
     ) -> Result<(Self, VectoredBody), String> {
         let (_, named) = args.clone().encode(payload, CallCodec::Cbor, false)?;
         let named = named.join();
-        let Some(shorter) = leave_out(missing, &named) else {
+        let Some(shorter) = omit_trailing_args(missing, &named) else {
             return Ok((Self::Names(None), named.into()));
         };
         match args.encode(payload, self.codec(), keep)? {
@@ -133,7 +133,7 @@ impl NegotiatedEncoding {
     /// Returns the call's headers plus the headers that describe its body. Fails if they would
     /// exceed the header limits.
     #[inline]
-    pub(crate) fn describe(self, headers: &Headers) -> Result<Headers, String> {
+    pub(crate) fn add_headers(self, headers: &Headers) -> Result<Headers, String> {
         let (key, value) = match self {
             Self::Names(_) => (HEADER, CBOR.to_owned()),
             Self::Samples(_) => (HEADER, SAMPLES.to_owned()),
@@ -147,15 +147,15 @@ impl NegotiatedEncoding {
 
     /// Returns the encoding to try next after the node rejected this encoding before anything ran.
     /// `None` if no other encoding would help.
-    pub(crate) fn after(
+    pub(crate) fn fallback_after(
         self,
         failure: &RpcError,
         method: [u8; 8],
         types: TypesKey,
     ) -> Option<Self> {
         match (self, failure) {
-            (Self::SameTypes(own), RpcError::Incompatible { theirs }) if *theirs == method => {
-                Some(Self::OldRelease(own))
+            (Self::SameTypes(ours), RpcError::Incompatible { theirs }) if *theirs == method => {
+                Some(Self::OldRelease(ours))
             }
             (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {
                 Some(Self::Samples(Some(*theirs)))
@@ -196,7 +196,7 @@ pub(super) fn check_replies(
 ) -> Result<(), String> {
     let Some((method, values)) = method.zip(payload.values()) else { return Ok(()) };
     let values = values.empty();
-    let reads = move |sample: &[u8]| {
+    let check_sample = move |sample: &[u8]| {
         // Application code may panic on a value that its own nodes never send.
         let read = || probing::catch(|| values.empty().read_reply(CallCodec::Cbor, sample));
         match dropped_fields::watch(read) {
@@ -207,7 +207,7 @@ pub(super) fn check_replies(
     };
     let samples = samples.clone();
     let subject = format!("replies of {}.{}", method.service_name(), method.method_name());
-    let probe = move || reply_samples::read(&samples).into_iter().try_for_each(reads);
+    let probe = move || reply_samples::read(&samples).into_iter().try_for_each(check_sample);
     probing::isolate(&subject, probe).unwrap_or(Ok(()))
 }
 
@@ -216,36 +216,37 @@ mod tests {
     use super::*;
 
     const METHOD: [u8; 8] = [1; 8];
-    const OWN: [u8; 8] = [2; 8];
+    const OURS: [u8; 8] = [2; 8];
 
     #[test]
     fn encoding_changes_when_a_node_rejects_the_current_one() {
         let incompatible = |theirs| RpcError::Incompatible { theirs };
-        let first = NegotiatedEncoding::first(TypesKey::Known(OWN));
-        assert_eq!((first.key(METHOD), first.codec()), (OWN, CallCodec::Postcard));
-        let known = TypesKey::Known(OWN);
-        let samples = first.after(&incompatible([3; 8]), METHOD, known).unwrap();
+        let first = NegotiatedEncoding::first(TypesKey::Known(OURS));
+        assert_eq!((first.key(METHOD), first.codec()), (OURS, CallCodec::Postcard));
+        let known = TypesKey::Known(OURS);
+        let samples = first.fallback_after(&incompatible([3; 8]), METHOD, known).unwrap();
         assert_eq!(samples, NegotiatedEncoding::Samples(Some([3; 8])));
-        let unread = RpcError::Malformed("they are in the form `samples`".into());
-        let names = samples.after(&unread, METHOD, known).unwrap();
+        let unsupported = RpcError::Malformed("they are in the form `samples`".into());
+        let names = samples.fallback_after(&unsupported, METHOD, known).unwrap();
         assert_eq!(names, NegotiatedEncoding::Names(Some([3; 8])));
         assert_eq!((names.key(METHOD), names.codec()), (METHOD, CallCodec::Cbor));
-        let old = first.after(&incompatible(METHOD), METHOD, known).unwrap();
+        let old = first.fallback_after(&incompatible(METHOD), METHOD, known).unwrap();
         assert_eq!((old.key(METHOD), old.codec()), (METHOD, CallCodec::Postcard));
         assert_eq!(
-            old.after(&RpcError::Malformed(TYPES_MISMATCH.into()), METHOD, known).unwrap(),
+            old.fallback_after(&RpcError::Malformed(TYPES_MISMATCH.into()), METHOD, known).unwrap(),
             NegotiatedEncoding::Samples(None)
         );
     }
 
     #[test]
     fn encoding_is_positional_for_an_old_release_when_types_are_unknown() {
-        let unread = RpcError::Malformed(format!(
+        let unsupported = RpcError::Malformed(format!(
             "{UNKNOWN_ENCODING_PREFIX}, which this node does not know"
         ));
-        let after = |types| NegotiatedEncoding::first(types).after(&unread, METHOD, types);
-        assert_eq!(after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
-        assert_eq!(after(TypesKey::NeedNames), None, "the node would misdecode the value");
+        let fallback_after =
+            |types| NegotiatedEncoding::first(types).fallback_after(&unsupported, METHOD, types);
+        assert_eq!(fallback_after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
+        assert_eq!(fallback_after(TypesKey::NeedNames), None, "the node would misdecode the value");
     }
 
     #[test]
@@ -253,15 +254,18 @@ mod tests {
         let malformed = RpcError::Malformed("in `net`: no".into());
         for encoding in [
             NegotiatedEncoding::Names(None),
-            NegotiatedEncoding::OldRelease(OWN),
-            NegotiatedEncoding::SameTypes(OWN),
+            NegotiatedEncoding::OldRelease(OURS),
+            NegotiatedEncoding::SameTypes(OURS),
         ] {
-            assert_eq!(encoding.after(&malformed, METHOD, TypesKey::Unknown), None);
-            assert_eq!(encoding.after(&RpcError::Draining, METHOD, TypesKey::Unknown), None);
+            assert_eq!(encoding.fallback_after(&malformed, METHOD, TypesKey::Unknown), None);
+            assert_eq!(
+                encoding.fallback_after(&RpcError::Draining, METHOD, TypesKey::Unknown),
+                None
+            );
         }
         let still = RpcError::Incompatible { theirs: [3; 8] };
         assert_eq!(
-            NegotiatedEncoding::Names(None).after(&still, METHOD, TypesKey::Known(OWN)),
+            NegotiatedEncoding::Names(None).fallback_after(&still, METHOD, TypesKey::Known(OURS)),
             None
         );
     }

@@ -1,5 +1,5 @@
 //! Classifies a failed attempt: its log entry, whether the call is retried, and the error that the
-//! caller sees. [`consequences`] has one row per cause.
+//! caller sees. [`classify`] has one row per cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::status::Status;
 pub(crate) struct FailedAttempt {
     pub(crate) attempt: Attempt,
     /// The call's remaining time budget for another attempt.
-    pub(crate) term: DeadlineBudget,
+    pub(crate) time_budget: DeadlineBudget,
     /// Input to the retry rule. `None` if the call fails even when other candidates remain.
     pub(crate) retry: Option<RetryFacts>,
     error: MakeCallError,
@@ -37,7 +37,7 @@ pub(crate) struct FailureContext {
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
     pub(crate) elapsed: Duration,
-    pub(crate) term: DeadlineBudget,
+    pub(crate) time_budget: DeadlineBudget,
     /// The signature key of the requested method.
     pub(crate) key: [u8; 8],
     /// Whether the call waits until a node accepts it.
@@ -48,31 +48,36 @@ pub(crate) struct FailureContext {
 
 impl FailedAttempt {
     #[cold]
-    pub(crate) fn new(failure: Failure, asked: &FailureContext) -> Box<Self> {
+    pub(crate) fn new(failure: Failure, context: &FailureContext) -> Box<Self> {
         let (phase, executed) = failure.progress();
-        let executed = asked.executed.unwrap_or(executed);
+        let executed = context.executed.unwrap_or(executed);
         let phase = match failure {
             Failure::Unwritable(_) => Phase::Resolve,
-            _ => phase_of(phase),
+            _ => convert_phase(phase),
         };
-        let retry = retry_facts(&failure, executed, asked);
-        let (outcome, error) = consequences(failure, asked);
-        let executed = executed_of(executed);
-        let attempt =
-            Attempt::ended(&asked.node, asked.path, asked.elapsed, (phase, outcome, executed));
-        Box::new(Self { attempt, term: asked.term, retry, error })
+        let retry = retry_facts(&failure, executed, context);
+        let (outcome, error) = classify(failure, context);
+        let executed = convert_executed(executed);
+        let attempt = Attempt::finished(
+            &context.node,
+            context.path,
+            context.elapsed,
+            (phase, outcome, executed),
+        );
+        Box::new(Self { attempt, time_budget: context.time_budget, retry, error })
     }
 
     /// An attempt whose reply matched `failover_if`. Like a rejection, it costs no retry.
-    pub(crate) fn declined(attempt: Attempt, term: DeadlineBudget) -> Box<Self> {
+    pub(crate) fn declined(attempt: Attempt, time_budget: DeadlineBudget) -> Box<Self> {
         let attempt = Attempt {
             phase: Phase::Reply,
             outcome: Outcome::Declined,
             executed: Executed::Yes,
             ..attempt
         };
-        let retry = Some(RetryFacts { refused: true, ..RetryFacts::new(rpc::Executed::No, false) });
-        Box::new(Self { attempt, term, retry, error: with(CallError::Disconnected) })
+        let retry =
+            Some(RetryFacts { is_rejected: true, ..RetryFacts::new(rpc::Executed::No, false) });
+        Box::new(Self { attempt, time_budget, retry, error: from_log(CallError::Disconnected) })
     }
 
     /// Blames the arguments if a node could not decode a call by name, since the caller is untyped.
@@ -95,60 +100,67 @@ impl FailedAttempt {
 fn retry_facts(
     failure: &Failure,
     executed: rpc::Executed,
-    asked: &FailureContext,
+    context: &FailureContext,
 ) -> Option<RetryFacts> {
-    let other_node = RetryFacts::new(executed, asked.waits);
-    let refused = RetryFacts { refused: true, ..other_node };
+    let other_node = RetryFacts::new(executed, context.waits);
+    let rejection = RetryFacts { is_rejected: true, ..other_node };
     let facts = match failure {
         Failure::Refused { refusal, executed: ran } => match (refusal, *ran) {
             (_, false) if refusal.activation_failure().is_some() => return None,
             (Refusal::Denied(_), false) => return None,
             (Refusal::Unavailable(_), false) => {
-                return Some(RetryFacts { again: asked.waits, ..refused });
+                return Some(RetryFacts { may_retry_node: context.waits, ..rejection });
             }
-            (_, ran) => {
-                RetryFacts::from_error(&refusal.clone().into_rpc_error(ran), executed, asked.waits)
-            }
+            (_, ran) => RetryFacts::from_error(
+                &refusal.clone().into_rpc_error(ran),
+                executed,
+                context.waits,
+            ),
         },
         Failure::Cancelled(..) | Failure::TooLarge { .. } => return None,
         // Treated as executed: there is no retry, and a hedged attempt may still reply.
-        Failure::Late(..) => return Some(RetryFacts::new(rpc::Executed::Yes, asked.waits)),
+        Failure::Late(..) => return Some(RetryFacts::new(rpc::Executed::Yes, context.waits)),
         Failure::Rpc(RpcError::Deadline { .. }) => return Some(other_node),
-        Failure::Rpc(error) => RetryFacts::from_error(error, executed, asked.waits),
+        Failure::Rpc(error) => RetryFacts::from_error(error, executed, context.waits),
         Failure::TooManyStreams { retry_after } => {
-            RetryFacts { busy: Some(*retry_after), ..other_node }
+            RetryFacts { overload_delay: Some(*retry_after), ..other_node }
         }
-        Failure::OtherArguments { .. } | Failure::OtherReplies { .. } => refused,
+        Failure::OtherArguments { .. } | Failure::OtherReplies { .. } => rejection,
         Failure::Unwritable(_) => other_node,
         // The method finished, but its reply is lost, as in a node crash.
-        Failure::Undecodable(_) => RetryFacts::new(rpc::Executed::Unknown, asked.waits),
+        Failure::Undecodable(_) => RetryFacts::new(rpc::Executed::Unknown, context.waits),
     };
     // The answer of the local service is final, unless it cannot take calls now.
-    (asked.path != Path::Local || facts.again || facts.busy.is_some()).then_some(facts)
+    (context.path != Path::Local || facts.may_retry_node || facts.overload_delay.is_some())
+        .then_some(facts)
 }
 
-fn consequences(failure: Failure, asked: &FailureContext) -> (Outcome, MakeCallError) {
+fn classify(failure: Failure, context: &FailureContext) -> (Outcome, MakeCallError) {
     use CallError::{Cancelled, Deadline, Denied, Disconnected, Protocol};
     use Failure::Rpc;
 
     let incompatible = |theirs| {
-        let ours = SignatureKey::from_bytes(asked.key);
+        let ours = SignatureKey::from_bytes(context.key);
         let theirs = SignatureKey::from_bytes(theirs);
-        with(move |log| CallError::Incompatible { ours, theirs, log })
+        from_log(move |log| CallError::Incompatible { ours, theirs, log })
     };
-    let too_large = |limit| with(move |log| CallError::TooLarge { limit, log });
-    let overloaded = |retry_after| with(move |log| CallError::Overloaded { retry_after, log });
-    let no_provider = |reason: &str| no_provider(Arc::clone(&asked.node.name), reason.to_owned());
+    let too_large = |limit| from_log(move |log| CallError::TooLarge { limit, log });
+    let overloaded = |retry_after| from_log(move |log| CallError::Overloaded { retry_after, log });
+    let no_provider = |reason: &str| no_provider(Arc::clone(&context.node.name), reason.to_owned());
     match failure {
-        Rpc(RpcError::Unreachable(why)) => (Outcome::Unreachable(why.into()), with(Disconnected)),
+        Rpc(RpcError::Unreachable(why)) => {
+            (Outcome::Unreachable(why.into()), from_log(Disconnected))
+        }
         Rpc(parted @ RpcError::Parted { .. }) => {
-            (Outcome::Unreachable(parted.to_string().into()), with(Disconnected))
+            (Outcome::Unreachable(parted.to_string().into()), from_log(Disconnected))
         }
         Rpc(lost @ (RpcError::Disconnected | RpcError::Silent)) => {
-            (Outcome::Reset(lost.to_string().into()), with(Disconnected))
+            (Outcome::Reset(lost.to_string().into()), from_log(Disconnected))
         }
-        Rpc(RpcError::OutcomeUnknown(why)) => (Outcome::LostBeyond(why.into()), with(Disconnected)),
-        Rpc(RpcError::Aborted) => (Outcome::Stopped, with(Disconnected)),
+        Rpc(RpcError::OutcomeUnknown(why)) => {
+            (Outcome::LostBeyond(why.into()), from_log(Disconnected))
+        }
+        Rpc(RpcError::Aborted) => (Outcome::Stopped, from_log(Disconnected)),
 
         Rpc(RpcError::UnknownMethod) => (Outcome::NotServed, no_provider("no longer serves it")),
         Rpc(RpcError::Draining) => (Outcome::Draining, no_provider("is not accepting calls")),
@@ -159,29 +171,31 @@ fn consequences(failure: Failure, asked: &FailureContext) -> (Outcome, MakeCallE
             (Outcome::Draining, no_provider(&reason))
         }
         Failure::Refused { refusal: Refusal::Denied(status), executed: false } => {
-            (Outcome::Denied(Some(status)), with(Denied))
+            (Outcome::Denied(Some(status)), from_log(Denied))
         }
         Failure::Refused { refusal, executed: ran } => {
-            consequences(Rpc(refusal.into_rpc_error(ran)), asked)
+            classify(Rpc(refusal.into_rpc_error(ran)), context)
         }
         Rpc(RpcError::Denied(why)) if why == macula::rpc::LEAF_DENIAL => {
             let reason = "the caller is a leaf, and the service does not have `open_to_leaves()`";
-            (Outcome::Denied(Some(Status::forbidden(reason))), with(Denied))
+            (Outcome::Denied(Some(Status::forbidden(reason))), from_log(Denied))
         }
         Rpc(RpcError::Denied(why)) => {
-            (Outcome::Denied(Status::from_bytes(&why).ok()), with(Denied))
+            (Outcome::Denied(Status::from_bytes(&why).ok()), from_log(Denied))
         }
         Rpc(RpcError::Overloaded { retry_after }) => (Outcome::Overloaded, overloaded(retry_after)),
         Failure::TooManyStreams { retry_after } => {
             (Outcome::TooManyStreams, overloaded(retry_after))
         }
 
-        Rpc(RpcError::Deadline { .. }) | Failure::Late(..) => (Outcome::TimedOut, with(Deadline)),
-        Rpc(RpcError::Overran) => (Outcome::Overran, with(Deadline)),
-        Rpc(RpcError::Idle) => (Outcome::Idle, with(Deadline)),
-        Failure::Cancelled(..) => (Outcome::Cancelled, with(Cancelled)),
+        Rpc(RpcError::Deadline { .. }) | Failure::Late(..) => {
+            (Outcome::TimedOut, from_log(Deadline))
+        }
+        Rpc(RpcError::Overran) => (Outcome::Overran, from_log(Deadline)),
+        Rpc(RpcError::Idle) => (Outcome::Idle, from_log(Deadline)),
+        Failure::Cancelled(..) => (Outcome::Cancelled, from_log(Cancelled)),
         Rpc(RpcError::Panicked(message)) => {
-            let error = with(|log| CallError::Panicked { message: message.into(), log });
+            let error = from_log(|log| CallError::Panicked { message: message.into(), log });
             (Outcome::Panicked, error)
         }
 
@@ -195,18 +209,18 @@ fn consequences(failure: Failure, asked: &FailureContext) -> (Outcome, MakeCallE
         Failure::TooLarge { limit } => (Outcome::RequestTooLarge, too_large(limit)),
         Rpc(RpcError::RequestTooLarge { limit }) => (Outcome::RequestTooLarge, too_large(limit)),
         Rpc(RpcError::ReplyTooLarge { limit }) => (Outcome::ReplyTooLarge, too_large(limit)),
-        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), with(Protocol)),
-        Rpc(RpcError::Malformed(why)) => (Outcome::Unreadable(why.into()), with(Protocol)),
-        Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), with(Protocol)),
+        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), from_log(Protocol)),
+        Rpc(RpcError::Malformed(why)) => (Outcome::Unreadable(why.into()), from_log(Protocol)),
+        Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), from_log(Protocol)),
         Rpc(RpcError::ReplyUnwritable(why)) => {
-            (Outcome::ReplyUnwritable(why.into()), with(Protocol))
+            (Outcome::ReplyUnwritable(why.into()), from_log(Protocol))
         }
-        Failure::Undecodable(why) => (Outcome::Malformed(why.into()), with(Protocol)),
-        Rpc(other) => (Outcome::Reset(other.to_string().into()), with(Disconnected)),
+        Failure::Undecodable(why) => (Outcome::Malformed(why.into()), from_log(Protocol)),
+        Rpc(other) => (Outcome::Reset(other.to_string().into()), from_log(Disconnected)),
     }
 }
 
-fn with(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeCallError {
+fn from_log(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeCallError {
     Box::new(|log, _| error(log))
 }
 
@@ -223,7 +237,7 @@ fn no_provider(node: Arc<str>, reason: String) -> MakeCallError {
     })
 }
 
-fn executed_of(executed: rpc::Executed) -> Executed {
+fn convert_executed(executed: rpc::Executed) -> Executed {
     match executed {
         rpc::Executed::No => Executed::No,
         rpc::Executed::Yes => Executed::Yes,
@@ -231,7 +245,7 @@ fn executed_of(executed: rpc::Executed) -> Executed {
     }
 }
 
-fn phase_of(phase: rpc::Phase) -> Phase {
+fn convert_phase(phase: rpc::Phase) -> Phase {
     match phase {
         rpc::Phase::Dial => Phase::Dial,
         rpc::Phase::Queue => Phase::Queue,
@@ -254,16 +268,16 @@ mod tests {
 
     /// An attempt on `node` that failed with `failure`.
     fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {
-        let asked = FailureContext {
+        let context = FailureContext {
             node,
             path: Path::Direct,
             elapsed: Duration::ZERO,
-            term: DeadlineBudget::fixed(Instant::now()),
+            time_budget: DeadlineBudget::fixed(Instant::now()),
             key: [1; 8],
             waits: false,
             executed: None,
         };
-        FailedAttempt::new(Failure::Rpc(failure), &asked)
+        FailedAttempt::new(Failure::Rpc(failure), &context)
     }
 
     fn attempt_error(failure: RpcError) -> Box<FailedAttempt> {
@@ -285,7 +299,7 @@ mod tests {
         assert_eq!(error.executed(), Executed::No);
         let text = format!("{error:#}");
         assert!(text.contains("remote node considered this node dead"), "{text}");
-        assert!(attempt_error(failure).retry.unwrap().again);
+        assert!(attempt_error(failure).retry.unwrap().may_retry_node);
     }
 
     #[test]
@@ -297,7 +311,7 @@ mod tests {
         ] {
             let failure = RpcError::Denied(bytes.into());
             assert!(
-                !attempt_error(failure.clone()).retry.unwrap().again,
+                !attempt_error(failure.clone()).retry.unwrap().may_retry_node,
                 "a denial must be reported to the caller"
             );
             let error = error(failure, AttemptLog::default());

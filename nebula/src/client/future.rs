@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::poll_proceed;
 
-use crate::client::attempt::inline::{InlineCall, is_local_in_doubt, report_reply, run_inline};
+use crate::client::attempt::inline::{InlineCall, is_local_suspect, report_reply, run_inline};
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::CallingNode;
@@ -76,19 +76,19 @@ impl<M: Method> Future for Unicast<'_, M> {
     #[inline]
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { state, values } = &mut *self;
-        let ended = ready!(state.poll(values, task));
-        Poll::Ready(values.answer(ended))
+        let result = ready!(state.poll(values, task));
+        Poll::Ready(values.take_result(result))
     }
 }
 
 impl<M: Method> CallValues<M> {
     /// Returns the caller's result for a finished call.
     #[inline]
-    pub(crate) fn answer(
+    pub(crate) fn take_result(
         &mut self,
-        ended: Result<(), CallError>,
+        result: Result<(), CallError>,
     ) -> Result<Value<M>, CallError<Error<M>>> {
-        match (ended, self.take_reply()) {
+        match (result, self.take_reply()) {
             (Ok(()), Some(reply)) => M::Shape::split(reply).map_err(CallError::App),
             (Ok(()), None) => Err(CallError::Disconnected(AttemptLog::default())),
             (Err(error), _) => Err(error.widen()),
@@ -151,12 +151,12 @@ impl<'a> UnicastState<'a> {
         // tasks. The guard is forgotten because dropping it would refund the coop budget.
         std::mem::forget(ready!(poll_proceed(task)));
         match begin(spec, payload, task) {
-            ControlFlow::Break(ended) => {
-                if let Err(error) = &ended {
+            ControlFlow::Break(result) => {
+                if let Err(error) = &result {
                     spec.note_failure(error);
                 }
                 *self = Self::Ended;
-                Poll::Ready(ended)
+                Poll::Ready(result)
             }
             ControlFlow::Continue(next) => {
                 *self = next;
@@ -173,14 +173,14 @@ impl<'a> UnicastState<'a> {
         payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
-        let ended = loop {
+        let result = loop {
             match self {
                 Self::Driven(driver) => match ready!(driver.poll(payload, task)) {
-                    NextStep::End(ended) => {
-                        driver.note_failure(&ended);
-                        break ended;
+                    NextStep::End(result) => {
+                        driver.note_failure(&result);
+                        break result;
                     }
-                    NextStep::StartOver(after) => {
+                    NextStep::NewRound(after) => {
                         self.prepare(|driver| driver.search(Some(after), None))
                     }
                     NextStep::Confirm => self.prepare(CallDriver::confirm),
@@ -190,9 +190,15 @@ impl<'a> UnicastState<'a> {
                         report_reply(&call.spec, &call.start, headers, payload);
                         break Ok(());
                     }
-                    Err(from) => {
+                    Err(local_start) => {
                         let served = Arc::clone(&call.served);
-                        *self = drive_local(&call.spec, call.start.clone(), served, from, payload);
+                        *self = drive_local(
+                            &call.spec,
+                            call.start.clone(),
+                            served,
+                            local_start,
+                            payload,
+                        );
                     }
                 },
                 Self::Searching(search) => match ready!(search.as_mut().poll(task)) {
@@ -201,15 +207,15 @@ impl<'a> UnicastState<'a> {
                 },
                 Self::Observed(observed) => {
                     let (call, span) = &mut **observed;
-                    let ended = ready!(span.poll(|| call.poll_unobserved(payload, task)));
-                    span.ends_call(&ended, payload);
-                    break ended;
+                    let result = ready!(span.poll(|| call.poll_unobserved(payload, task)));
+                    span.finish_call(&result, payload);
+                    break result;
                 }
                 Self::New(_) | Self::Ended => panic!("call polled after completion"),
             }
         };
         *self = Self::Ended;
-        Poll::Ready(ended)
+        Poll::Ready(result)
     }
 
     /// Lets the driver find or ping candidates before it continues.
@@ -232,36 +238,38 @@ fn begin<'a>(
     payload: &mut dyn CallPayload,
     task: &mut Context<'_>,
 ) -> ControlFlow<Result<(), CallError>, UnicastState<'a>> {
-    let (start, may_begin) = CallStart::now(spec);
-    if let Err(error) = may_begin {
+    let (start, precheck) = CallStart::now(spec);
+    if let Err(error) = precheck {
         cold_path();
         return ControlFlow::Break(Err(error));
     }
     match CallRoute::choose(spec) {
-        CallRoute::Local { own_node, served, position } => {
-            let from = match spec.method.contract() {
+        CallRoute::Local { local_node, served, position } => {
+            let local_start = match spec.method.contract() {
                 Some((_, method)) if !method.runs_in_place() => {
                     cold_path();
                     LocalStart::New(None)
                 }
-                _ => match run_inline((&served, position), own_node, &start, payload, task) {
+                _ => match run_inline((&served, position), local_node, &start, payload, task) {
                     Ok(headers) => {
                         report_reply(spec, &start, headers, payload);
                         return ControlFlow::Break(Ok(()));
                     }
-                    Err(from) => from,
+                    Err(local_start) => local_start,
                 },
             };
             let method = (served.into_arc(), position);
-            ControlFlow::Continue(continue_local(spec, start, method, from, payload))
+            ControlFlow::Continue(continue_local(spec, start, method, local_start, payload))
         }
-        CallRoute::Cluster { own_node, local } => {
+        CallRoute::Cluster { local_node, local } => {
             let mut plan = CallPlan::new(spec, start, spec.types(payload));
             plan.local = local;
-            let mut driver = CallDriver::new(Some(Arc::clone(own_node)), plan);
+            let mut driver = CallDriver::new(Some(Arc::clone(local_node)), plan);
             let mut pick = spec.take_pick();
-            if driver.must_wait_in_line() {
-                return ControlFlow::Continue(UnicastState::Searching(driver.wait_in_line()));
+            if driver.has_earlier_calls() {
+                return ControlFlow::Continue(UnicastState::Searching(
+                    driver.wait_for_earlier_calls(),
+                ));
             }
             match driver.adopt_known(&mut pick) {
                 Ok(true) => ControlFlow::Continue(UnicastState::Driven(driver)),
@@ -280,20 +288,20 @@ fn continue_local<'a>(
     spec: &mut CallSpec<'a>,
     start: CallStart,
     (served, position): (Arc<ServedService>, u16),
-    mut from: LocalStart,
+    mut local_start: LocalStart,
     payload: &mut dyn CallPayload,
 ) -> UnicastState<'a> {
-    if let LocalStart::Running(call, permit) = &mut from
+    if let LocalStart::Running(call, permit) = &mut local_start
         && let Some(control) = call.control()
     {
         permit.observe(spec.method.wire_id(), &control);
     }
-    match from {
-        LocalStart::Running(call, permit) if InlineCall::suits(spec, &served, position) => {
+    match local_start {
+        LocalStart::Running(call, permit) if InlineCall::is_eligible(spec, &served, position) => {
             let spec = std::mem::replace(spec, CallSpec::new(spec.shared, spec.method.clone()));
             UnicastState::Inline(InlineCall::new(spec, start, served, (call, permit)))
         }
-        from => drive_local(spec, start, served, from, payload),
+        local_start => drive_local(spec, start, served, local_start, payload),
     }
 }
 
@@ -301,38 +309,38 @@ fn drive_local<'a>(
     spec: &CallSpec<'_>,
     start: CallStart,
     served: Arc<ServedService>,
-    from: LocalStart,
+    local_start: LocalStart,
     payload: &mut dyn CallPayload,
 ) -> UnicastState<'a> {
     let plan = CallPlan::new(spec, start, spec.types(payload));
-    UnicastState::Driven(CallDriver::local(plan, served, spec.node(), from, payload))
+    UnicastState::Driven(CallDriver::local(plan, served, spec.node(), local_start, payload))
 }
 
 /// The first step of a call.
 pub(crate) enum CallRoute<'a> {
     /// The local service runs the call, if it can. There may be no node.
-    Local { own_node: Option<&'a Arc<CallingNode>>, served: ServedServiceRef<'a>, position: u16 },
+    Local { local_node: Option<&'a Arc<CallingNode>>, served: ServedServiceRef<'a>, position: u16 },
     /// The candidates are found first; this node may be among them.
-    Cluster { own_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
+    Cluster { local_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
 }
 
 impl<'a> CallRoute<'a> {
     #[inline(always)]
     pub(crate) fn choose(spec: &CallSpec<'a>) -> Self {
         let shared = spec.shared;
-        match &shared.place {
-            ClientHome::Alone(served) => {
+        match &shared.home {
+            ClientHome::InProcess(served) => {
                 let position = spec.method.position_in(served).unwrap_or(u16::MAX);
-                Self::Local { own_node: None, served: ServedServiceRef::First(served), position }
+                Self::Local { local_node: None, served: ServedServiceRef::First(served), position }
             }
-            ClientHome::Node { own_node, local } => match spec.method.find_in(local) {
+            ClientHome::Node { local_node, local } => match spec.method.find_in(local) {
                 Some((served, position))
-                    if !served.is_closed() && runs_locally(spec, own_node, &served) =>
+                    if !served.is_closed() && runs_locally(spec, local_node, &served) =>
                 {
-                    Self::Local { own_node: Some(own_node), served, position }
+                    Self::Local { local_node: Some(local_node), served, position }
                 }
                 found => {
-                    Self::Cluster { own_node, local: found.map(|(served, _)| served.into_arc()) }
+                    Self::Cluster { local_node, local: found.map(|(served, _)| served.into_arc()) }
                 }
             },
         }
@@ -341,33 +349,33 @@ impl<'a> CallRoute<'a> {
 
 /// Whether the call can go straight to the local service, without comparing candidates.
 #[inline(always)]
-fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
+fn runs_locally(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedService) -> bool {
     let is_plain =
-        matches!(spec.target, CallTarget::Unsaid) && !spec.hedge && spec.options.is_plain();
+        matches!(spec.target, CallTarget::Unset) && !spec.hedge && spec.options.is_plain();
     is_plain
         && spec.defaults().prefers_local
-        && !is_local_in_doubt(spec)
-        && !own_node.routing.is_used()
-        || matches_local(spec, own_node, served)
+        && !is_local_suspect(spec)
+        && !local_node.routing.is_used()
+        || matches_local(spec, local_node, served)
 }
 
 /// Like [`runs_locally`], for a call with options, a target or a selector.
 #[inline(never)]
-fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
+fn matches_local(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedService) -> bool {
     let is_match = match &spec.target {
-        CallTarget::Node(id) => *id == own_node.id(),
+        CallTarget::Node(id) => *id == local_node.id(),
         CallTarget::Pick(_) | CallTarget::Among(_) => false,
-        CallTarget::Unsaid => {
+        CallTarget::Unset => {
             spec.policy().prefers_local()
-                && !is_local_in_doubt(spec)
-                && !(CallRouting::may_apply(spec, own_node)
-                    && CallRouting::rules(spec, own_node).is_some())
+                && !is_local_suspect(spec)
+                && !(CallRouting::may_apply(spec, local_node)
+                    && CallRouting::rules(spec, local_node).is_some())
                 && spec.selector().is_none_or(|selector| {
                     // A selector that the topology does not know is rejected wherever it is used.
                     let is_known =
-                        |own: Arc<DeclaredTopology>| own.topology.check(selector).is_ok();
-                    selector.matches(&own_node.name, &own_node.tags)
-                        && own_node.declared().is_none_or(is_known)
+                        |declared: Arc<DeclaredTopology>| declared.topology.check(selector).is_ok();
+                    selector.matches(&local_node.name, &local_node.tags)
+                        && local_node.declared().is_none_or(is_known)
                 })
         }
     };

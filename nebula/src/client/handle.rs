@@ -28,16 +28,16 @@ pub struct Handle<S> {
 
 impl<S: Service> Handle<S> {
     /// Creates a handle that calls through `node`.
-    pub(crate) fn from_node(own_node: &Arc<CallingNode>) -> Self {
-        Self::through(own_node, S::INFO)
+    pub(crate) fn from_node(local_node: &Arc<CallingNode>) -> Self {
+        Self::with_contract(local_node, S::INFO)
     }
 
     /// Creates a handle that calls the service of this name through `node`.
     pub(crate) fn for_service(
-        own_node: &Arc<CallingNode>,
+        local_node: &Arc<CallingNode>,
         name: &str,
     ) -> Result<Self, BadServiceName> {
-        Ok(Self::through(own_node, S::INFO.named(TypeId::of::<S>(), name)?))
+        Ok(Self::with_contract(local_node, S::INFO.named(TypeId::of::<S>(), name)?))
     }
 
     /// Creates a handle that calls `service` in this process.
@@ -46,17 +46,17 @@ impl<S: Service> Handle<S> {
     }
 
     pub(crate) fn without_node(service: Arc<dyn Dispatch>) -> Self {
-        let place = ClientHome::Alone(ServedService::new(service));
-        Self::from_state(ClientState::new(S::INFO, place, None))
+        let home = ClientHome::InProcess(ServedService::new(service));
+        Self::from_state(ClientState::new(S::INFO, home, None))
     }
 
-    fn through(own_node: &Arc<CallingNode>, info: &'static ServiceInfo) -> Self {
+    fn with_contract(local_node: &Arc<CallingNode>, info: &'static ServiceInfo) -> Self {
         let renamed = (info.service_name() != S::INFO.service_name()).then_some(info);
-        own_node.topology.check_client(info);
-        own_node.contracts.add_client_contract(info);
-        let local = own_node.slots.slot(info.service_name());
-        let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
-        Self::from_state(ClientState::new(S::INFO, place, renamed))
+        local_node.topology.check_client(info);
+        local_node.contracts.add_client_contract(info);
+        let local = local_node.slots.slot(info.service_name());
+        let home = ClientHome::Node { local_node: Arc::clone(local_node), local };
+        Self::from_state(ClientState::new(S::INFO, home, renamed))
     }
 
     /// Returns a handle that calls only services whose version matches `requirement`.
@@ -106,7 +106,7 @@ impl<S> Clone for Handle<S> {
 impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle")
-            .field("place", &self.shared.place)
+            .field("place", &self.shared.home)
             .field("options", &self.shared.options)
             .finish_non_exhaustive()
     }

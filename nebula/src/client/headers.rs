@@ -19,7 +19,7 @@ const MAX_CALL_CHAIN: usize = 8;
 pub(crate) struct CallHeaders {
     pub(super) headers: Headers,
     /// The first invalid header.
-    fault: Option<(String, HeaderError)>,
+    error: Option<(String, HeaderError)>,
     /// The call's span. It is sent in the headers unless they already name another span.
     pub(super) span: Option<TraceContext>,
     /// Sent as a header if there is room for one.
@@ -28,14 +28,14 @@ pub(crate) struct CallHeaders {
 
 impl CallHeaders {
     pub(crate) fn insert(&mut self, key: &str, value: &str) {
-        if let Err(fault) = self.headers.insert(key, value) {
-            self.fault.get_or_insert_with(|| (key.chars().take(64).collect(), fault));
+        if let Err(error) = self.headers.insert(key, value) {
+            self.error.get_or_insert_with(|| (key.chars().take(64).collect(), error));
         }
     }
 
-    fn fault(&self) -> Option<String> {
-        let (key, fault) = self.fault.as_ref()?;
-        Some(format!("invalid header `{}`: {fault}", key.escape_debug()))
+    fn error(&self) -> Option<String> {
+        let (key, error) = self.error.as_ref()?;
+        Some(format!("invalid header `{}`: {error}", key.escape_debug()))
     }
 }
 
@@ -46,14 +46,14 @@ pub(crate) fn merge(
     call: Option<&CallHeaders>,
     outer: &Headers,
 ) -> (Headers, Option<String>) {
-    let mut fault = client.and_then(CallHeaders::fault).or_else(|| call?.fault());
+    let mut error = client.and_then(CallHeaders::error).or_else(|| call?.error());
     let mut merged = client.map(|client| client.headers.clone()).unwrap_or_default();
     match call {
         Some(call) if merged.is_empty() => merged = call.headers.clone(),
         call => {
             for (key, value) in call.into_iter().flat_map(|call| call.headers.iter()) {
                 if let Err(full) = merged.insert(key, value) {
-                    fault.get_or_insert_with(|| full.to_string());
+                    error.get_or_insert_with(|| full.to_string());
                 }
             }
         }
@@ -61,11 +61,11 @@ pub(crate) fn merge(
     if let Some(priority) = call.and_then(|call| call.priority).or_else(|| client?.priority) {
         merged.insert_optional(PRIORITY_HEADER, priority.as_str());
     }
-    let own = call.and_then(|call| call.span);
-    if outer.is_empty() && own.is_none() {
-        (merged, fault)
+    let span = call.and_then(|call| call.span);
+    if outer.is_empty() && span.is_none() {
+        (merged, error)
     } else {
-        (trace::propagate(merged, outer, own), fault)
+        (trace::propagate(merged, outer, span), error)
     }
 }
 
@@ -76,17 +76,17 @@ pub(crate) fn merge(
 ///
 /// Fails if the call targets one of those actors, because it would deadlock.
 pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
-    let name =
+    let actor_hash =
         |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
-    let held = with_current_call(|own, outer| {
-        let key = own.filter(|own| own.is_keyed()).zip(outer.get(KEY_HEADER));
-        let own = key.map(|(own, key)| name(own.service_name(), key));
-        let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|turns| turns.split(','));
-        let earlier = earlier.filter(|turn| turn.len() == 16).map(str::to_owned);
-        own.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
+    let chain = with_current_call(|current, outer| {
+        let key = current.filter(|current| current.is_keyed()).zip(outer.get(KEY_HEADER));
+        let current = key.map(|(current, key)| actor_hash(current.service_name(), key));
+        let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|actors| actors.split(','));
+        let earlier = earlier.filter(|actor| actor.len() == 16).map(str::to_owned);
+        current.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
     });
-    let Some(held) = held.filter(|held| !held.is_empty()) else { return Ok(()) };
-    if headers.get(KEY_HEADER).is_some_and(|key| held.contains(&name(service, key))) {
+    let Some(chain) = chain.filter(|chain| !chain.is_empty()) else { return Ok(()) };
+    if headers.get(KEY_HEADER).is_some_and(|key| chain.contains(&actor_hash(service, key))) {
         return Err(Refusal::Denied(Status::new(
             "call_cycle",
             508,
@@ -94,6 +94,6 @@ pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Resu
              `self`, or send the call with `.cast()`",
         )));
     }
-    headers.insert_optional(TURNS_HEADER, &held.join(","));
+    headers.insert_optional(TURNS_HEADER, &chain.join(","));
     Ok(())
 }

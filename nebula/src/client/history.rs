@@ -99,8 +99,8 @@ impl MethodHistory {
         if !self.has_encodings.load(Relaxed) {
             return None;
         }
-        let (then, encoding) = *self.encodings.lock().get(&(*node, key_of(types)))?;
-        (then == incarnation(mesh, node)).then_some(encoding)
+        let (cached_incarnation, encoding) = *self.encodings.lock().get(&(*node, key_of(types)))?;
+        (cached_incarnation == incarnation(mesh, node)).then_some(encoding)
     }
 
     /// Stores the encoding that a node accepts.
@@ -113,7 +113,9 @@ impl MethodHistory {
     ) {
         let mut encodings = self.encodings.lock();
         // Entries of nodes that have gone or were restarted are removed.
-        encodings.retain(|(node, _), (then, _)| incarnation(mesh, node) == *then);
+        encodings.retain(|(node, _), (cached_incarnation, _)| {
+            incarnation(mesh, node) == *cached_incarnation
+        });
         encodings.insert((node, key_of(types)), (incarnation(mesh, &node), encoding));
         self.has_encodings.store(true, Relaxed);
     }
@@ -205,13 +207,13 @@ mod tests {
         let later = view.clone();
         assert_eq!(cache.get(&later, &first), Some(one));
         assert_eq!(cache.get(&later, &second), Some(two.clone()));
-        let anew = View::of([serving(2, &[2])]);
-        assert_eq!(cache.get(&anew, &second), None);
-        assert_eq!(cache.get(&anew, &first), None, "the method has no provider");
-        cache.put(&anew, second, &two);
-        assert_eq!(cache.get(&anew, &second), Some(two));
+        let rebuilt = View::of([serving(2, &[2])]);
+        assert_eq!(cache.get(&rebuilt, &second), None);
+        assert_eq!(cache.get(&rebuilt, &first), None, "the method has no provider");
+        cache.put(&rebuilt, second, &two);
+        assert_eq!(cache.get(&rebuilt, &second), Some(two));
         assert_eq!(cache.0.load().len(), 1, "the entry without a provider must be evicted");
-        cache.put(&anew, first, &[node(3)].into());
-        assert_eq!(cache.get(&anew, &first), None, "the view has no provider of the method");
+        cache.put(&rebuilt, first, &[node(3)].into());
+        assert_eq!(cache.get(&rebuilt, &first), None, "the view has no provider of the method");
     }
 }

@@ -10,7 +10,7 @@ use crate::client::candidates::Candidates;
 use crate::client::candidates::add_join_attempts;
 use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::fanout::targets::{Goal, Targets};
+use crate::client::fanout::targets::{FanoutKind, Targets};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
@@ -81,29 +81,30 @@ impl CallSpec<'_> {
     /// Reports which nodes are eligible, and why the others are excluded.
     pub(crate) fn why(&self) -> CandidateReport {
         let (service, method) = self.method.names();
-        let alone = || CandidateReport::new(service, method).available(&NodeRef::in_process().name);
+        let in_process =
+            || CandidateReport::new(service, method).available(&NodeRef::in_process().name);
         self.inspect(|query, topology| {
-            let why = query.why(&query.own_node.mesh.view());
-            match unknown(query.plan, topology) {
-                Some(fault) => why.fault(&fault),
+            let why = query.why(&query.local_node.mesh.view());
+            match selector_error(query.plan, topology) {
+                Some(error) => why.with_fatal_error(&error),
                 None if why.askable() > 0 => why,
-                None => add_join_attempts(query.own_node, query.plan, why),
+                None => add_join_attempts(query.local_node, query.plan, why),
             }
         })
-        .unwrap_or_else(alone)
+        .unwrap_or_else(in_process)
     }
 
     /// Returns the eligible nodes, sorted by name.
     pub(crate) fn available_nodes(&self) -> Vec<NodeRef> {
-        self.inspect(|query, topology| match unknown(query.plan, topology) {
+        self.inspect(|query, topology| match selector_error(query.plan, topology) {
             Some(_) => Vec::new(),
             None if self.method.names().0.ends_with("@*") => {
-                let ProviderQuery { own_node, plan } = query;
-                let view = query.own_node.mesh.view();
-                let bridges = Candidates::far(own_node, plan, &view).unwrap_or_default();
-                bridges.per_cluster(own_node, plan, &view).nodes
+                let ProviderQuery { local_node, plan } = query;
+                let view = query.local_node.mesh.view();
+                let bridges = Candidates::bridges(local_node, plan, &view).unwrap_or_default();
+                bridges.per_cluster(local_node, plan, &view).nodes
             }
-            None => query.find(&query.own_node.mesh.view()).nodes,
+            None => query.find(&query.local_node.mesh.view()).nodes,
         })
         .unwrap_or_else(|| vec![NodeRef::in_process()])
     }
@@ -111,8 +112,8 @@ impl CallSpec<'_> {
     pub(crate) fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
         let call = self.node().zip(self.inspect(|query, _| query.plan.clone()));
         let find = async move {
-            let Some((own_node, mut plan)) = call else { return Vec::new() };
-            let targets = Targets::find(&own_node, &mut plan, &Goal::All, None, true).await;
+            let Some((local_node, mut plan)) = call else { return Vec::new() };
+            let targets = Targets::find(&local_node, &mut plan, &FanoutKind::All, None, true).await;
             targets.coverage.missing.to_vec()
         };
         in_runtime(self.node(), find).boxed()
@@ -132,7 +133,7 @@ impl CallSpec<'_> {
                 TargetFilter::AnyNode => declared(&Selector::any()).map(str::to_owned).collect(),
                 TargetFilter::Selector(selector) => declared(selector).map(str::to_owned).collect(),
                 TargetFilter::Node(id) => {
-                    let view = query.own_node.mesh.view();
+                    let view = query.local_node.mesh.view();
                     let record = view.node(id).and_then(|known| known.record.as_ref());
                     let name = record.map(|record| record.name.clone());
                     name.filter(|name| topology.contains(name)).into_iter().collect()
@@ -145,26 +146,26 @@ impl CallSpec<'_> {
         configured.flatten().unwrap_or_default()
     }
 
-    /// Calls `answer` with the call's provider query and the topology. Returns `None` for a client
+    /// Calls `inspect` with the call's provider query and the topology. Returns `None` for a client
     /// without a node.
     pub(super) fn inspect<R>(
         &self,
-        answer: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
+        inspect: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {
-        let ClientHome::Node { own_node, local } = &self.shared.place else { return None };
+        let ClientHome::Node { local_node, local } = &self.shared.home else { return None };
         let mut plan = CallPlan::new(self, CallStart::now(self).0, TypesKey::NeedNames);
         plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
         // Match signatures as for a typed call, even if the call is made by name.
         plan.key = self.method.key();
-        let declared = own_node.declared();
-        let topology = declared.as_deref().map(|own| &*own.topology);
-        Some(answer(ProviderQuery { own_node, plan: &plan }, topology))
+        let declared = local_node.declared();
+        let topology = declared.as_deref().map(|it| &*it.topology);
+        Some(inspect(ProviderQuery { local_node, plan: &plan }, topology))
     }
 }
 
 /// Returns the error if the call's selector has a name or tag that the topology does not declare.
 /// Such a call always fails.
-fn unknown(plan: &CallPlan, topology: Option<&Topology>) -> Option<String> {
+fn selector_error(plan: &CallPlan, topology: Option<&Topology>) -> Option<String> {
     let TargetFilter::Selector(selector) = &plan.targets else { return None };
-    topology?.check(selector).err().map(|unknown| unknown.to_string())
+    topology?.check(selector).err().map(|selector_error| selector_error.to_string())
 }

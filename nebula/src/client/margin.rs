@@ -29,11 +29,17 @@ impl DeadlineMargin {
     }
 
     /// Caps a deadline and its extensions. The handler may have extended its own deadline by now.
-    pub(crate) fn apply(&self, term: DeadlineBudget) -> DeadlineBudget {
+    pub(crate) fn apply(&self, time_budget: DeadlineBudget) -> DeadlineBudget {
         let outer = inherited(self.within.as_ref());
-        let Some(limit) = outer.and_then(|it| it.checked_sub(self.margin)) else { return term };
-        let deadline = term.deadline().min(limit);
-        DeadlineBudget::new(deadline, term.room().min(limit - deadline), term.extensions())
+        let Some(limit) = outer.and_then(|it| it.checked_sub(self.margin)) else {
+            return time_budget;
+        };
+        let deadline = time_budget.deadline().min(limit);
+        DeadlineBudget::new(
+            deadline,
+            time_budget.room().min(limit - deadline),
+            time_budget.extensions(),
+        )
     }
 }
 

@@ -8,7 +8,7 @@ use nebula_util::fnv::method_id;
 use serde::{Deserialize, Serialize};
 
 use crate::contract::{MethodInfo, ServiceInfo};
-use crate::payload::args::{complete_args, leave_out};
+use crate::payload::args::{complete_args, omit_trailing_args};
 use crate::payload::codec::CallCodec;
 use crate::payload::method::{Method, Service};
 use crate::service::served::ServedService;
@@ -153,7 +153,8 @@ impl CalledMethod {
                 let mut methods = served.info().methods().iter();
                 let found = methods.find(|known| known.method_name() == &*method.name);
                 let stored = method.signature.as_ref();
-                let found = found.filter(|known| stored.is_none_or(|stored| stored.fits(known)));
+                let found = found
+                    .filter(|known| stored.is_none_or(|stored| stored.is_compatible_with(known)));
                 found.map(|known| known.position())
             }
         }
@@ -183,7 +184,7 @@ impl StoredSignature {
     }
 
     /// Whether the signatures differ at most in trailing optional arguments.
-    pub(crate) fn fits(&self, method: &MethodInfo) -> bool {
+    pub(crate) fn is_compatible_with(&self, method: &MethodInfo) -> bool {
         self.0.contains(&u64::from_be_bytes(method.key()))
             || method.shorter_keys().any(|key| key == self.key())
     }
@@ -192,7 +193,7 @@ impl StoredSignature {
     pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
         match self.shorter_keys().position(|key| key == method.key()) {
             // If a trailing argument is not `None`, it is kept, and the decoding error names it.
-            Some(at) => Ok(leave_out(at + 1, &args).unwrap_or(args)),
+            Some(at) => Ok(omit_trailing_args(at + 1, &args).unwrap_or(args)),
             None => complete_args(method, self.key(), CallCodec::Cbor, args)
                 .map_err(|error| error.to_string()),
         }

@@ -13,7 +13,7 @@ use crate::client::error::CallError;
 use crate::client::intercept::{InterceptedCall, Outgoing, any_interceptor};
 use crate::client::options::Options;
 use crate::client::state::ClientState;
-use crate::context::trace::{self, TraceContext, new_span, wanted};
+use crate::context::trace::{self, TraceContext, new_span, spans_enabled};
 use crate::payload::values::CallPayload;
 
 const TARGET: &str = "nebula::client";
@@ -46,17 +46,17 @@ impl CallObservers {
         let CallSpec { shared, method, options, .. } = call;
         let names = method.names();
         let client_options = &shared.options;
-        let intercepted = shared.place.node().and_then(|own_node| {
+        let intercepted = shared.home.node().and_then(|local_node| {
             let outgoing = Outgoing { names, kind, options, client_options, args: payload.args() };
-            own_node.interceptors.intercept(outgoing)
+            local_node.interceptors.intercept(outgoing)
         });
         let span = if span_enabled!(target: TARGET, Level::DEBUG) {
             begin_span(kind, names, options, shared)
         } else {
             Span::none()
         };
-        let is_wanted = !span.is_none() || intercepted.is_some();
-        is_wanted.then_some(Self { span, intercepted, attempts: 0, outcome: None })
+        let has_observers = !span.is_none() || intercepted.is_some();
+        has_observers.then_some(Self { span, intercepted, attempts: 0, outcome: None })
     }
 
     /// Polls the call inside its span.
@@ -74,19 +74,19 @@ impl CallObservers {
     }
 
     /// Records the result of a unicast call.
-    pub(crate) fn ends_call(
+    pub(crate) fn finish_call(
         &mut self,
-        ended: &Result<(), CallError>,
+        result: &Result<(), CallError>,
         payload: &mut dyn CallPayload,
     ) {
-        self.ends(match ended {
+        self.finish(match result {
             Ok(()) if payload.is_error() => "error",
-            ended => outcome(ended),
+            result => outcome(result),
         });
     }
 
     /// Records the outcome of the call.
-    pub(crate) fn ends(&mut self, outcome: &'static str) {
+    pub(crate) fn finish(&mut self, outcome: &'static str) {
         self.outcome = Some(outcome);
     }
 }
@@ -106,11 +106,11 @@ impl Drop for CallObservers {
 /// Whether a `tracing` subscriber or an interceptor may be installed.
 #[inline]
 pub(crate) fn is_observed() -> bool {
-    wanted() || any_interceptor()
+    spans_enabled() || any_interceptor()
 }
 
 /// Creates the span of a multicast call or a cast, if the call is observed.
-pub(crate) fn span_of(
+pub(crate) fn observe_call(
     call: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
     kind: &'static str,
@@ -118,20 +118,20 @@ pub(crate) fn span_of(
     if is_observed() { CallObservers::new(call, payload, kind) } else { None }
 }
 
-/// Polls `made` to completion, inside the span if there is one.
+/// Polls `future` to completion, inside the span if there is one.
 pub(crate) async fn within<T>(
     span: Option<&mut CallObservers>,
-    made: impl Future<Output = T>,
+    future: impl Future<Output = T>,
 ) -> T {
-    let Some(span) = span else { return made.await };
-    let mut made = pin!(made);
-    poll_fn(|task| span.poll(|| made.as_mut().poll(task))).await
+    let Some(span) = span else { return future.await };
+    let mut future = pin!(future);
+    poll_fn(|task| span.poll(|| future.as_mut().poll(task))).await
 }
 
 /// Records an attempt on the named node for the call that is currently being polled.
 #[inline]
 pub(crate) fn record_attempt(node: &str) {
-    if wanted() {
+    if spans_enabled() {
         record(node);
     }
 }
@@ -147,13 +147,13 @@ fn record(node: &str) {
 }
 
 /// Returns the span outcome of a multicast call.
-pub(crate) fn success<T, E>(answer: &Result<T, E>) -> &'static str {
-    if answer.is_ok() { "ok" } else { "failed" }
+pub(crate) fn success<T, E>(result: &Result<T, E>) -> &'static str {
+    if result.is_ok() { "ok" } else { "failed" }
 }
 
 /// Returns the span outcome of a unicast call.
-pub(crate) fn outcome<T, E>(answer: &Result<T, CallError<E>>) -> &'static str {
-    answer.as_ref().map_or_else(outcome_of_error, |_| "ok")
+pub(crate) fn outcome<T, E>(result: &Result<T, CallError<E>>) -> &'static str {
+    result.as_ref().map_or_else(outcome_of_error, |_| "ok")
 }
 
 /// Returns the span outcome of a failed call.
@@ -184,23 +184,23 @@ fn begin_span(
 ) -> Span {
     let parent = match (options.header_or(&shared.options, trace::PARENT), &shared.within) {
         (Some(client), _) if options.continues_trace() => client.parse().ok(),
-        (Some(own), _) => return span(kind, names, own.parse().ok(), None),
+        (Some(call_span), _) => return span(kind, names, call_span.parse().ok(), None),
         (None, Some(within)) => within.trace(),
         (None, None) => TraceContext::current(),
     };
-    let own = new_span(parent);
+    let call_span = new_span(parent);
     if options.continues_trace() {
-        options.set_header(trace::PARENT, &own.to_string())
+        options.set_header(trace::PARENT, &call_span.to_string())
     } else {
-        options.set_span(own)
+        options.set_span(call_span)
     }
-    span(kind, names, Some(own), parent)
+    span(kind, names, Some(call_span), parent)
 }
 
 fn span(
     kind: &str,
     (service, method): (&str, &str),
-    own: Option<TraceContext>,
+    call_span: Option<TraceContext>,
     parent: Option<TraceContext>,
 ) -> Span {
     let span = debug_span!(
@@ -217,9 +217,9 @@ fn span(
         attempts = Empty,
         outcome = Empty,
     );
-    if let Some(own) = own {
-        span.record("trace_id", display(own.trace_hex()));
-        span.record("span_id", display(own.span_hex()));
+    if let Some(call_span) = call_span {
+        span.record("trace_id", display(call_span.trace_hex()));
+        span.record("span_id", display(call_span.span_hex()));
     }
     if let Some(parent) = parent {
         span.record("parent_id", display(parent.span_hex()));

@@ -47,7 +47,7 @@ struct RareOptions {
     waits_for_capacity: bool,
     headers: CallHeaders,
     /// An interceptor's rejection.
-    refused: Option<Refusal>,
+    refusal: Option<Refusal>,
     metadata: Option<ReplyMetadataSlot>,
     idle: Option<Duration>,
     /// The header `traceparent` is the parent of the call's own span.
@@ -213,8 +213,8 @@ impl Options {
     /// Sets the load-balancing policy, which decides the node that a unicast call tries first.
     /// Multicast calls go to all targets, and a keyed call goes to its key's node.
     pub fn policy(mut self, policy: Policy) -> Self {
-        let own = &mut self.extra().policy;
-        *own = own.filter(|own| own.is_keyed()).or(Some(policy));
+        let current = &mut self.extra().policy;
+        *current = current.filter(|current| current.is_keyed()).or(Some(policy));
         self
     }
 
@@ -352,11 +352,11 @@ impl Options {
     }
 
     pub(crate) fn refuse(&mut self, refusal: Refusal) {
-        self.extra().refused = Some(refusal);
+        self.extra().refusal = Some(refusal);
     }
 
     pub(crate) fn refusal(&self) -> Option<&Refusal> {
-        self.extra.as_ref()?.refused.as_ref()
+        self.extra.as_ref()?.refusal.as_ref()
     }
 
     /// Sets the call's span. It is sent in the headers unless they already name another span.

@@ -33,7 +33,7 @@ pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
     let in_flight = u32::try_from(peer.in_flight).unwrap_or(u32::MAX);
     Candidate {
         load: in_flight.saturating_add(peer.foreign_load.into()),
-        trip: peer.round_trip,
+        round_trip: peer.round_trip,
         is_unreachable: peer.suspect,
         ..Candidate::new(index, node)
     }
@@ -59,11 +59,13 @@ pub(crate) fn race_dial(
     route: &Route,
     deadline: Instant,
 ) -> Option<BoxFuture<'static, Option<usize>>> {
-    let rivals = Some(route.dial_rivals()).filter(|rivals| !rivals.is_empty())?.to_vec();
+    let alternatives =
+        Some(route.dial_alternatives()).filter(|alternatives| !alternatives.is_empty())?.to_vec();
     let mesh = mesh.clone();
     Some(Box::pin(async move {
         sleep(dial_head_start(&mesh)).await;
-        first_to_answer(&mesh, &rivals, deadline.saturating_duration_since(Instant::now())).await
+        first_to_answer(&mesh, &alternatives, deadline.saturating_duration_since(Instant::now()))
+            .await
     }))
 }
 
@@ -89,22 +91,24 @@ pub(crate) async fn confirm(
 }
 
 /// Pings or dials the candidates from the front, in growing batches of which each has a head start.
-async fn first_to_answer(mesh: &Mesh, mut rest: &[Candidate], patience: Duration) -> Option<usize> {
-    let ask = |Candidate { node, index, .. }| async move {
-        mesh.answering(&[node], patience).await.first().map(|_| index)
+async fn first_to_answer(mesh: &Mesh, mut rest: &[Candidate], timeout: Duration) -> Option<usize> {
+    let ping = |Candidate { node, index, .. }| async move {
+        mesh.answering(&[node], timeout).await.first().map(|_| index)
     };
-    let mut asked = FuturesUnordered::new();
+    let mut pings = FuturesUnordered::new();
     let mut batch = 1;
-    while !rest.is_empty() || !asked.is_empty() {
-        let head_start = rest.first().map_or(patience, |first| {
-            first.trip.map_or_else(|| dial_head_start(mesh), |trip| trip + PING_HEAD_START)
+    while !rest.is_empty() || !pings.is_empty() {
+        let head_start = rest.first().map_or(timeout, |first| {
+            first
+                .round_trip
+                .map_or_else(|| dial_head_start(mesh), |round_trip| round_trip + PING_HEAD_START)
         });
         for candidate in rest.split_off(..batch.min(rest.len()))? {
-            asked.push(ask(*candidate));
+            pings.push(ping(*candidate));
         }
         batch = (batch * 4).min(MAX_BATCH);
         let until = Instant::now() + head_start;
-        while let Ok(Some(answer)) = timeout_at(until, asked.next()).await {
+        while let Ok(Some(answer)) = timeout_at(until, pings.next()).await {
             if answer.is_some() {
                 return answer;
             }
@@ -116,6 +120,6 @@ async fn first_to_answer(mesh: &Mesh, mut rest: &[Candidate], patience: Duration
 /// The path to an unconnected node is assumed to be as long as the longest known one.
 fn dial_head_start(mesh: &Mesh) -> Duration {
     let view = mesh.view();
-    let trips = view.nodes().iter().filter_map(|node| mesh.peer(&node.id).round_trip);
-    DIAL_HEAD_START.max(trips.take(MAX_BATCH).max().unwrap_or_default() * DIAL_ROUND_TRIPS)
+    let round_trips = view.nodes().iter().filter_map(|node| mesh.peer(&node.id).round_trip);
+    DIAL_HEAD_START.max(round_trips.take(MAX_BATCH).max().unwrap_or_default() * DIAL_ROUND_TRIPS)
 }

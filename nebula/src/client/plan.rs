@@ -53,7 +53,7 @@ pub(crate) struct CallPlan {
     pub(crate) version: Option<VersionRequirement>,
     pub(crate) started: Instant,
     /// The deadline of the call, and how far its handler may extend it.
-    pub(crate) term: DeadlineBudget,
+    pub(crate) time_budget: DeadlineBudget,
     /// The cancellation that a spawned task inherits from the parent request.
     pub(crate) cancellation: Option<CancellationToken>,
     /// How long the call waits while no provider is known.
@@ -116,19 +116,19 @@ impl CallPlan {
             CallTarget::Node(id) => TargetFilter::Node(*id),
             CallTarget::Among(replicas) => TargetFilter::Among(Arc::clone(replicas)),
             CallTarget::Pick(_) => TargetFilter::PickPending,
-            CallTarget::Unsaid => {
+            CallTarget::Unset => {
                 spec.selector().cloned().map_or(TargetFilter::AnyNode, TargetFilter::Selector)
             }
         };
         let has_replicas = matches!(targets, TargetFilter::Among(_));
         let has_selector = matches!(targets, TargetFilter::Selector(_));
-        let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
+        let topology = shared.home.node().filter(|_| has_selector).and_then(|node| node.declared());
         let info = method.contract().map(|(_, info)| info);
         let policy = spec.policy();
         // A keyed call stays in the local cluster unless it names a remote cluster (`Cart@hq`).
         // Otherwise a remote cluster would activate a second actor for the key, for example while
         // the first actor is moving.
-        let has_near_object = policy.is_keyed() && !method.names().0.contains('@');
+        let is_local_actor = policy.is_keyed() && !method.names().0.contains('@');
         Self {
             method: method.clone(),
             // A call by name needs no signature key: the provider decodes the arguments into its
@@ -145,7 +145,7 @@ impl CallPlan {
             routing: CallRouting::new(spec),
             version: shared.options.requirement().cloned(),
             started: start.started,
-            term: start.term,
+            time_budget: start.time_budget,
             cancellation: shared.within.as_ref().map(Context::token),
             wait: options.provider_wait().unwrap_or(spec.defaults().wait),
             waits_for_capacity: options.waits_for_capacity() || shared.options.waits_for_capacity(),
@@ -156,7 +156,7 @@ impl CallPlan {
             types,
             headers: start.headers,
             metadata: options.metadata().cloned(),
-            is_near_only: has_near_object
+            is_near_only: is_local_actor
                 || has_replicas
                 || options.is_near_only()
                 || shared.options.is_near_only(),
@@ -167,7 +167,10 @@ impl CallPlan {
                 let idle = idle.or(info.and_then(MethodInfo::idle_timeout));
                 StreamOptions {
                     idle,
-                    reply_timeout: start.term.deadline().saturating_duration_since(start.started),
+                    reply_timeout: start
+                        .time_budget
+                        .deadline()
+                        .saturating_duration_since(start.started),
                 }
             }),
         }
@@ -189,8 +192,8 @@ impl CallPlan {
     #[inline]
     pub(crate) fn recorder(&self) -> Option<CallRecorder<'_>> {
         let statistics = self.history.as_ref()?.statistics.as_deref()?;
-        let Self { origin, started, term, .. } = *self;
-        Some(CallRecorder { statistics, origin, started, deadline: term.deadline() })
+        let Self { origin, started, time_budget, .. } = *self;
+        Some(CallRecorder { statistics, origin, started, deadline: time_budget.deadline() })
     }
 
     /// Whether the call is not pinned to a node, so that its result can be compared across nodes.
@@ -219,14 +222,14 @@ impl CallPlan {
     }
 
     /// Creates the log of a call whose arguments cannot be sent.
-    pub(crate) fn unsent(&self, own_node: Option<&CallingNode>, reason: String) -> AttemptLog {
+    pub(crate) fn unsent(&self, local_node: Option<&CallingNode>, reason: String) -> AttemptLog {
         let outcome = Outcome::Unwritable(reason.into());
-        Attempt::unsent(Some(&NodeRef::own(own_node)), self.started.elapsed(), outcome).into()
+        Attempt::unsent(Some(&NodeRef::own(local_node)), self.started.elapsed(), outcome).into()
     }
 
     /// Whether a node that serves the method under this signature key is eligible.
     pub(crate) fn accepts_signature(&self, key: [u8; 8]) -> bool {
-        self.key.is_none_or(|own| own == key || self.shorter_keys().any(|shorter| shorter == key))
+        self.key.is_none_or(|ours| ours == key || self.shorter_keys().any(|shorter| shorter == key))
     }
 
     /// The signature keys of the method without its trailing optional arguments, if a generated
@@ -240,7 +243,7 @@ impl CallPlan {
     /// Counts the trailing arguments that are missing from the signature with this key.
     pub(crate) fn missing_args(&self, key: [u8; 8]) -> usize {
         match self.key {
-            Some(own) if own != key => {
+            Some(ours) if ours != key => {
                 self.shorter_keys().position(|shorter| shorter == key).map_or(0, |at| at + 1)
             }
             _ => 0,
@@ -249,29 +252,29 @@ impl CallPlan {
 
     /// Returns the signature key to send to `node`.
     #[inline]
-    pub(crate) fn key_on(&self, own_node: &CallingNode, node: &NodeId) -> [u8; 8] {
+    pub(crate) fn key_on(&self, local_node: &CallingNode, node: &NodeId) -> [u8; 8] {
         match self.key {
             Some(key) if self.shorter_keys().next().is_none() => key,
-            own => self.find_key(own_node, node, own),
+            ours => self.find_key(local_node, node, ours),
         }
     }
 
     /// Returns the caller's signature key if `node` serves the method under that key, otherwise the
     /// node's first compatible signature key.
-    fn find_key(&self, own_node: &CallingNode, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
-        let view = own_node.mesh.view();
+    fn find_key(&self, local_node: &CallingNode, node: &NodeId, ours: Option<[u8; 8]>) -> [u8; 8] {
+        let view = local_node.mesh.view();
         let keys = || served_keys(&view, self.wire_id(), node);
-        let served = own.filter(|own| keys().any(|key| key == *own));
+        let served = ours.filter(|ours| keys().any(|key| key == *ours));
         let served = served.or_else(|| keys().find(|key| self.accepts_signature(*key)));
-        served.or(own).or_else(|| self.method.key()).unwrap_or_default()
+        served.or(ours).or_else(|| self.method.key()).unwrap_or_default()
     }
 
     /// Decides whether a call by name may be treated as idempotent, which requires that all of
     /// `nodes` serve the locally known signature. If so, pins the call to that signature.
-    pub(crate) fn pin_signature(&mut self, own_node: &CallingNode, nodes: &[NodeRef]) {
+    pub(crate) fn pin_signature(&mut self, local_node: &CallingNode, nodes: &[NodeRef]) {
         if self.key.is_none() {
             let known = self.method.key().filter(|_| self.idempotent);
-            let serves = |node: &NodeRef| Some(self.key_on(own_node, &node.id)) == known;
+            let serves = |node: &NodeRef| Some(self.key_on(local_node, &node.id)) == known;
             self.key = known.filter(|_| nodes.iter().all(serves));
             self.idempotent = self.key.is_some();
         }
@@ -285,7 +288,7 @@ impl CallPlan {
 
     /// The time until the deadline.
     pub(crate) fn remaining(&self) -> Duration {
-        self.term.deadline().saturating_duration_since(Instant::now())
+        self.time_budget.deadline().saturating_duration_since(Instant::now())
     }
 }
 
@@ -296,15 +299,15 @@ pub(crate) fn served_keys(
     node: &NodeId,
 ) -> impl Iterator<Item = [u8; 8]> {
     let providers = view.providers(method);
-    let first = providers.partition_point(|one| one.node < *node);
-    providers[first..].iter().take_while(|one| one.node == *node).map(|one| one.key)
+    let first = providers.partition_point(|it| it.node < *node);
+    providers[first..].iter().take_while(|it| it.node == *node).map(|it| it.key)
 }
 
 /// The start time, deadline and headers of a call.
 #[derive(Clone)]
 pub(crate) struct CallStart {
     pub(crate) started: Instant,
-    pub(crate) term: DeadlineBudget,
+    pub(crate) time_budget: DeadlineBudget,
     pub(crate) headers: Headers,
 }
 
@@ -326,29 +329,29 @@ impl CallStart {
         let outer = inherited.as_ref().map(|inherited| inherited.deadline);
         let outer = [outer, within.map(Context::deadline)];
         let outer = outer.into_iter().flatten().min();
-        let term = match limits.with(options.timeout, options.max_extensions) {
+        let time_budget = match limits.with(options.timeout, options.max_extensions) {
             None => limits.term(started, outer),
-            Some(own) => own.term(started, outer),
+            Some(overridden) => overridden.term(started, outer),
         };
         let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
             || within.is_some_and(|within| within.token().is_cancelled());
         let trace = match within {
             Some(within) => within.inherited_headers(),
-            None => inherited.map_or_else(Headers::new, |inherited| inherited.handed),
+            None => inherited.map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
         let is_plain = shared.options.is_plain() && options.is_plain() && trace.is_empty();
-        if is_plain && !is_cancelled && term.deadline() > started {
-            return (Self { started, term, headers: trace }, Ok(()));
+        if is_plain && !is_cancelled && time_budget.deadline() > started {
+            return (Self { started, time_budget, headers: trace }, Ok(()));
         }
-        let (headers, refused) = merge_headers(spec, &trace);
-        let may_begin = if is_cancelled {
+        let (headers, header_check) = merge_headers(spec, &trace);
+        let precheck = if is_cancelled {
             Err(CallError::Cancelled(AttemptLog::default().take(&spec.method)))
-        } else if term.deadline() <= started {
+        } else if time_budget.deadline() <= started {
             Err(CallError::Deadline(AttemptLog::default().take(&spec.method)))
         } else {
-            refused
+            header_check
         };
-        (Self { started, term, headers }, may_begin)
+        (Self { started, time_budget, headers }, precheck)
     }
 }
 
@@ -357,7 +360,7 @@ impl CallStart {
 #[cold]
 #[inline(never)]
 fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), CallError>) {
-    let (mut headers, fault) =
+    let (mut headers, error) =
         headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
     let is_nested = !trace.is_empty() && !spec.is_cast;
     let cycle = is_nested
@@ -366,14 +369,15 @@ fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), C
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
     };
-    let may_begin = match (spec.options.refusal().or(cycle.as_ref()), fault) {
+    let precheck = match (spec.options.refusal().or(cycle.as_ref()), error) {
         (Some(refusal), _) => {
             let (service, method) = spec.method.names();
-            let no_provider = |reason: &str| CandidateReport::new(service, method).fault(reason);
+            let no_provider =
+                |reason: &str| CandidateReport::new(service, method).with_fatal_error(reason);
             Err(CallError::refused(refusal.clone(), unsent, no_provider))
         }
-        (None, Some(fault)) => Err(CallError::Protocol(unsent(Outcome::Unwritable(fault.into())))),
+        (None, Some(error)) => Err(CallError::Protocol(unsent(Outcome::Unwritable(error.into())))),
         (None, None) => Ok(()),
     };
-    (headers, may_begin)
+    (headers, precheck)
 }

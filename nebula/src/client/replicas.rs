@@ -65,8 +65,8 @@ impl FailoverPredicate {
     /// Removes the reply from the payload if the closure matches it, and returns whether it did.
     pub(crate) fn discards_reply(&self, payload: &mut dyn CallPayload) -> bool {
         let Some(values) = payload.values() else { return false };
-        let judge = || values.reply().is_some_and(|reply| (self.is_declined.0)(reply));
-        let is_declined = catch_unwind(AssertUnwindSafe(judge)).unwrap_or_else(|panic| {
+        let evaluate = || values.reply().is_some_and(|reply| (self.is_declined.0)(reply));
+        let is_declined = catch_unwind(AssertUnwindSafe(evaluate)).unwrap_or_else(|panic| {
             let message = panic_message(panic);
             tracing::warn!(
                 target: "nebula::client::driver",

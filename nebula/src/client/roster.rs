@@ -32,7 +32,7 @@ pub(crate) struct CallRoster {
     providers: Arc<[NodeRef]>,
     selector: Option<Selector>,
     /// The revision of the cluster, and the hash of this node's topology.
-    stamp: (u64, Option<TopologyHash>),
+    version: (u64, Option<TopologyHash>),
 }
 
 /// The rosters of one method, newest first.
@@ -42,25 +42,26 @@ pub(crate) struct RosterCache(Mutex<VecDeque<Arc<CallRoster>>>);
 impl CallRoster {
     /// Returns the roster for these providers, and starts to fetch their topologies if necessary.
     pub(crate) fn get(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
         selector: Option<&Selector>,
         providers: &Arc<[NodeRef]>,
     ) -> Arc<Self> {
-        let stamp = (own_node.live.revision(), plan.topology.as_ref().map(|own| own.hash));
+        let version = (local_node.live.revision(), plan.topology.as_ref().map(|ours| ours.hash));
         let cache = plan.history.as_ref().map(|method| &method.rosters.0);
-        let fits = |it: &&Arc<Self>| {
-            it.stamp == stamp
+        let is_current = |it: &&Arc<Self>| {
+            it.version == version
                 && it.selector.as_ref() == selector
                 && (Arc::ptr_eq(&it.providers, providers) || it.providers == *providers)
         };
-        if let Some(roster) = cache.and_then(|cache| cache.lock().iter().find(fits).cloned()) {
+        if let Some(roster) = cache.and_then(|cache| cache.lock().iter().find(is_current).cloned())
+        {
             return roster;
         }
-        let roster = Arc::new(Self::new(own_node, plan, selector, providers, stamp));
+        let roster = Arc::new(Self::new(local_node, plan, selector, providers, version));
         if let Some(cache) = cache {
             let mut cache = cache.lock();
-            cache.retain(|it| it.stamp == stamp);
+            cache.retain(|it| it.version == version);
             cache.truncate(MAX_CACHED - 1);
             cache.push_front(Arc::clone(&roster));
         }
@@ -68,26 +69,26 @@ impl CallRoster {
     }
 
     fn new(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
-        given: Option<&Selector>,
+        call_selector: Option<&Selector>,
         providers: &Arc<[NodeRef]>,
-        stamp: (u64, Option<TopologyHash>),
+        version: (u64, Option<TopologyHash>),
     ) -> Self {
-        let CallingNode { mesh, live, handle, .. } = own_node;
-        let selector = given.cloned().unwrap_or_else(Selector::any);
+        let CallingNode { mesh, live, handle, .. } = local_node;
+        let selector = call_selector.cloned().unwrap_or_else(Selector::any);
         let view = mesh.view();
-        let mut topology = plan.topology.as_ref().map(|own| Arc::clone(&own.topology));
+        let mut topology = plan.topology.as_ref().map(|ours| Arc::clone(&ours.topology));
         let may_vote = |node: &&NodeRef| {
-            let declares = |own: &Arc<Topology>| {
-                own.tags_of(&node.name).is_some_and(|tags| selector.matches(&node.name, tags))
+            let declares = |ours: &Arc<Topology>| {
+                ours.tags_of(&node.name).is_some_and(|tags| selector.matches(&node.name, tags))
             };
             node.id != mesh.id() && topology.as_ref().is_none_or(declares)
         };
         let with_hash = |node: &NodeRef| Some((node.clone(), hash_of(&view, &node.id)?));
         let mut theirs = Vec::from_iter(providers.iter().filter(may_vote).filter_map(with_hash));
         let mut holders = BTreeMap::<_, Vec<NodeId>>::new();
-        for (node, hash) in theirs.iter().filter(|(_, hash)| Some(*hash) != stamp.1) {
+        for (node, hash) in theirs.iter().filter(|(_, hash)| Some(*hash) != version.1) {
             holders.entry(*hash).or_default().push(node.id);
         }
 
@@ -106,20 +107,20 @@ impl CallRoster {
             }
         }
         // Without a topology of its own, this node cannot say which side differs.
-        if stamp.1.is_some() || differing.is_empty() {
+        if version.1.is_some() || differing.is_empty() {
             theirs.retain(|(_, hash)| differing.contains(hash));
         }
         // The providers' topology may be about other nodes altogether.
-        topology.take_if(|it| stamp.1.is_none() && it.configured(&selector).is_empty());
+        topology.take_if(|it| version.1.is_none() && it.configured(&selector).is_empty());
         let method = plan.method.wire_id();
         Self {
             nodes: live.roster(mesh, method, providers, &selector, topology.as_deref()),
             topology,
-            mismatch: TopologyMismatch::compare(stamp.1, theirs.into_iter()),
+            mismatch: TopologyMismatch::compare(version.1, theirs.into_iter()),
             fetching_since,
             providers: Arc::clone(providers),
-            selector: given.cloned(),
-            stamp,
+            selector: call_selector.cloned(),
+            version,
         }
     }
 

@@ -51,13 +51,13 @@ pub struct RouteCandidate {
 impl CallSpec<'_> {
     pub(crate) fn route_view(&self) -> RouteView {
         let candidates = self.inspect(|query, _| {
-            let own_node = query.own_node;
+            let local_node = query.local_node;
             let plan = query.plan;
-            let found = Candidates::now(own_node, plan).ok()?;
-            let nodes = own_node.live.nodes();
+            let found = Candidates::now(local_node, plan).ok()?;
+            let nodes = local_node.live.nodes();
             let router = plan.router()?;
             let describe = |NodeRef { id, name }: &NodeRef| {
-                let peer = own_node.mesh.peer(id);
+                let peer = local_node.mesh.peer(id);
                 let status = router.status(id, Instant::now());
                 RouteCandidate {
                     name: name.to_string(),
@@ -70,7 +70,7 @@ impl CallSpec<'_> {
                     is_shedding: status.is_shedding,
                 }
             };
-            let order = Route::preview(&found.providers(Some(own_node), plan)?).into_iter();
+            let order = Route::preview(&found.providers(Some(local_node), plan)?).into_iter();
             let order = order.take(MAX_CANDIDATES).filter_map(|it| found.nodes.get(it.index));
             Some(order.map(describe).collect())
         });

@@ -63,25 +63,25 @@ pub(crate) struct CallRouting {
 impl CallRouting {
     /// Whether the call, its client or its node may have a rule for the call.
     #[inline]
-    pub(crate) fn may_apply(spec: &CallSpec<'_>, own_node: &CallingNode) -> bool {
+    pub(crate) fn may_apply(spec: &CallSpec<'_>, local_node: &CallingNode) -> bool {
         spec.options.routing().is_some()
             || spec.shared.options.routing().is_some()
-            || own_node.routing.is_used()
+            || local_node.routing.is_used()
     }
 
     /// Merges the rules of the call, its client and its node. `None` if there is none.
     #[cold]
-    pub(crate) fn rules(spec: &CallSpec<'_>, own_node: &CallingNode) -> Option<Routing> {
-        let of_node = own_node.routing.get(spec.method.names().0);
-        let levels = [spec.options.routing(), spec.shared.options.routing(), of_node.as_ref()];
+    pub(crate) fn rules(spec: &CallSpec<'_>, local_node: &CallingNode) -> Option<Routing> {
+        let node_rules = local_node.routing.get(spec.method.names().0);
+        let levels = [spec.options.routing(), spec.shared.options.routing(), node_rules.as_ref()];
         Some(levels.into_iter().flatten().fold(Routing::new(), Routing::or))
             .filter(|rules| !rules.is_empty())
     }
 
     #[inline]
     pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Arc<Self>> {
-        let own_node = spec.shared.place.node().filter(|own| Self::may_apply(spec, own))?;
-        let rules = Self::rules(spec, own_node)?;
+        let local_node = spec.shared.home.node().filter(|node| Self::may_apply(spec, node))?;
+        let rules = Self::rules(spec, local_node)?;
         let sticky = match spec.policy() {
             Policy::Sticky(key) | Policy::StickyBounded(key) => Some(key),
             _ => None,
@@ -90,7 +90,7 @@ impl CallRouting {
         // Mixed again, so that a key's share does not correlate with its sticky node.
         let number = key.or(sticky).map(StickyKey::number).map(mix);
         let number =
-            number.unwrap_or_else(|| own_node.histories.routers.random.draw(None).rng.next_u64());
+            number.unwrap_or_else(|| local_node.histories.routers.random.draw(None).rng.next_u64());
         Some(Arc::new(Self { service: spec.method.names().0.into(), rules, number }))
     }
 
@@ -100,11 +100,11 @@ impl CallRouting {
     }
 
     /// Sets the candidate's side of the share, its preference and its score.
-    pub(crate) fn apply(&self, own_node: &CallingNode, candidate: &mut Candidate) {
+    pub(crate) fn apply(&self, local_node: &CallingNode, candidate: &mut Candidate) {
         let Routing { prefer, share, score } = &self.rules;
         candidate.score =
-            score.as_ref().and_then(|it| it.of(&own_node.live.nodes().get(candidate.node)?));
-        own_node.mesh.with_view(|view| {
+            score.as_ref().and_then(|it| it.of(&local_node.live.nodes().get(candidate.node)?));
+        local_node.mesh.with_view(|view| {
             let Some(node) = view.node(&candidate.node).and_then(|it| it.record.as_deref()) else {
                 candidate.is_unreachable = true;
                 return;

@@ -75,9 +75,9 @@ where
 }
 
 fn end_early(spec: &mut CallSpec<'_>, margin: &DeadlineMargin) {
-    let CallStart { started, term, .. } = CallStart::now(spec).0;
-    let deadline = margin.apply(term).deadline();
-    if deadline < term.deadline() {
+    let CallStart { started, time_budget, .. } = CallStart::now(spec).0;
+    let deadline = margin.apply(time_budget).deadline();
+    if deadline < time_budget.deadline() {
         spec.options.timeout = Some(deadline.saturating_duration_since(started));
         spec.options.max_extensions = Some(0);
     }
@@ -140,13 +140,13 @@ where
     if items > calls.len() {
         warn_of_duplicates(M::INFO.service_name(), M::INFO.method_name(), items - calls.len());
     }
-    let own_node = calls.first().and_then(|(_, spec, _)| spec.node());
-    Multicast::new(own_node, crate::client::fanout::decode_typed::<M>, move |goal| {
+    let local_node = calls.first().and_then(|(_, spec, _)| spec.node());
+    Multicast::new(local_node, crate::client::fanout::decode_typed::<M>, move |kind| {
         let prepare = async move {
             let mut parts = Vec::with_capacity(calls.len());
             for (target, spec, payload) in calls {
                 let part =
-                    PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), goal.clone());
+                    PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind.clone());
                 parts.push((target, part.await));
             }
             PreparedCall::merge(parts, CalledMethod::typed::<M>(None))

@@ -18,7 +18,7 @@ use crate::service::slot::ServiceSlot;
 /// The state that all calls of a handle share.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientState {
-    pub(crate) place: ClientHome,
+    pub(crate) home: ClientHome,
     pub(crate) options: Options,
     /// The renamed contract, if the called service's name differs from the contract's own name.
     pub(crate) renamed: Option<&'static ServiceInfo>,
@@ -32,17 +32,17 @@ pub(crate) struct ClientState {
 #[derive(Clone, Debug)]
 pub(crate) enum ClientHome {
     /// A service in this process, without a node.
-    Alone(Arc<ServedService>),
+    InProcess(Arc<ServedService>),
     /// A node, and the service's slot on that node, which is filled if the node serves it locally.
-    Node { own_node: Arc<CallingNode>, local: Arc<ServiceSlot> },
+    Node { local_node: Arc<CallingNode>, local: Arc<ServiceSlot> },
 }
 
 impl ClientHome {
     /// The node, if there is one.
     pub(crate) fn node(&self) -> Option<&Arc<CallingNode>> {
         match self {
-            Self::Alone(_) => None,
-            Self::Node { own_node, .. } => Some(own_node),
+            Self::InProcess(_) => None,
+            Self::Node { local_node, .. } => Some(local_node),
         }
     }
 }
@@ -52,17 +52,17 @@ impl ClientState {
     /// different name than the contract `info`.
     pub(crate) fn new(
         info: &'static ServiceInfo,
-        place: ClientHome,
+        home: ClientHome,
         renamed: Option<&'static ServiceInfo>,
     ) -> Self {
         let options = Options::default();
-        let methods = methods(renamed.unwrap_or(info), &place, &options);
-        Self { place, options, renamed, within: None, methods }
+        let methods = methods(renamed.unwrap_or(info), &home, &options);
+        Self { home, options, renamed, within: None, methods }
     }
 
     /// Returns a copy with different options.
     pub(crate) fn with_options(&self, info: &'static ServiceInfo, options: Options) -> Self {
-        let methods = methods(self.renamed.unwrap_or(info), &self.place, &options);
+        let methods = methods(self.renamed.unwrap_or(info), &self.home, &options);
         Self { options, methods, ..self.clone() }
     }
 
@@ -71,14 +71,14 @@ impl ClientState {
         Self { within: Some(cx), ..self.clone() }
     }
 
-    /// Creates the state for calling one method by name through `own_node`.
-    pub(crate) fn by_name(own_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
-        let local = own_node.slots.known(method.names().0).unwrap_or_default();
-        let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
+    /// Creates the state for calling one method by name through `local_node`.
+    pub(crate) fn by_name(local_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
+        let local = local_node.slots.known(method.names().0).unwrap_or_default();
+        let home = ClientHome::Node { local_node: Arc::clone(local_node), local };
         let options = Options::default();
-        let mut defaults = MethodDefaults::new(&place, &options, method.contract());
-        defaults.history.get_or_insert_with(|| own_node.histories.unregistered(method.names()));
-        Self { place, options, renamed: None, within: None, methods: [defaults].into() }
+        let mut defaults = MethodDefaults::new(&home, &options, method.contract());
+        defaults.history.get_or_insert_with(|| local_node.histories.unregistered(method.names()));
+        Self { home, options, renamed: None, within: None, methods: [defaults].into() }
     }
 
     /// The defaults of the method, for options that a call does not set.
@@ -94,11 +94,11 @@ impl ClientState {
 /// Returns the defaults of each method of the service.
 fn methods(
     info: &'static ServiceInfo,
-    place: &ClientHome,
+    home: &ClientHome,
     options: &Options,
 ) -> Arc<[MethodDefaults]> {
     let methods =
-        info.by_index(|method| Some(MethodDefaults::new(place, options, Some((info, method)))));
+        info.by_index(|method| Some(MethodDefaults::new(home, options, Some((info, method)))));
     methods
         .into_iter()
         .map(|known| known.unwrap_or_else(|| MethodDefaults::unset().clone()))
@@ -126,7 +126,7 @@ pub(crate) struct MethodDefaults {
 impl MethodDefaults {
     /// Returns the defaults where no option is set.
     pub(crate) fn unset() -> &'static Self {
-        static USUAL: MethodDefaults = MethodDefaults {
+        static UNSET: MethodDefaults = MethodDefaults {
             limits: CallTimeLimits::DEFAULT,
             policy: Policy::LocalFirst,
             selector: None,
@@ -135,16 +135,16 @@ impl MethodDefaults {
             history: None,
             types: OnceLock::new(),
         };
-        &USUAL
+        &UNSET
     }
 
     /// Merges the options for a method with this contract, if one is known.
     pub(crate) fn new(
-        place: &ClientHome,
+        home: &ClientHome,
         options: &Options,
         contract: Option<MethodContract>,
     ) -> Self {
-        let node = place.node();
+        let node = home.node();
         let (service, method) = contract.unzip();
         let defaults = node.map(|node| node.defaults).unwrap_or_default();
         let timeout = options

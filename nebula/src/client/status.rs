@@ -26,7 +26,7 @@ impl<E: IntoStatus> IntoStatus for CallError<E> {
             Self::App(error) => error.status(),
             // The status of the plugin that rejected the call is more precise.
             other if other.denial().is_some() => call_status(other),
-            other => call_status(other).with_internal_message(other.sentence()),
+            other => call_status(other).with_internal_message(other.failure_message()),
         }
     }
 
@@ -169,8 +169,8 @@ fn with_executed(status: Status, executed: Executed) -> Status {
 
 /// Returns whole seconds, as HTTP requires: rounded up, and at least 1.
 fn seconds(time: Duration) -> u64 {
-    let more = u64::from(time.subsec_nanos() > 0);
-    time.as_secs().saturating_add(more).max(1)
+    let round_up = u64::from(time.subsec_nanos() > 0);
+    time.as_secs().saturating_add(round_up).max(1)
 }
 
 fn executed<T, E>(replies: &Replies<T, E>) -> Executed {

@@ -166,7 +166,7 @@ impl StoredCall {
                 "`among` and `failover_if` are not supported; select nodes with `on`".into()
             );
         }
-        if !matches!(spec.target, CallTarget::Unsaid) || shared.options.requirement().is_some() {
+        if !matches!(spec.target, CallTarget::Unset) || shared.options.requirement().is_some() {
             return Err(
                 "`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned()
             );
@@ -178,7 +178,7 @@ impl StoredCall {
         codec.read_args(&args, values)?;
         let mut trace = match &shared.within {
             Some(within) => within.inherited_headers(),
-            None => OuterCall::now().map_or_else(Headers::new, |outer| outer.handed),
+            None => OuterCall::now().map_or_else(Headers::new, |outer| outer.inherited_headers),
         };
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
@@ -186,12 +186,12 @@ impl StoredCall {
         // A stored call runs in the background, so it does not inherit the enclosing call's
         // priority.
         trace.remove(PRIORITY_HEADER);
-        let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
-        fault.map_or(Ok(()), Err)?;
+        let (headers, error) = headers::merge(shared.options.headers(), options.headers(), &trace);
+        error.map_or(Ok(()), Err)?;
         let defaults = spec.defaults().limits;
         let now = Instant::now();
         let limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
-        let term = limits.term(now, None);
+        let time_budget = limits.term(now, None);
         let (service, method) = spec.method.names();
         let keys = [info.key()].into_iter().chain(info.shorter_keys());
         let contract = spec.method.contract();
@@ -202,8 +202,9 @@ impl StoredCall {
             signature: StoredSignature(keys.map(u64::from_be_bytes).collect()),
             fallible,
             args,
-            timeout_ms: u64::try_from((term.deadline() - now).as_millis()).unwrap_or(u64::MAX),
-            extensions: term.extensions(),
+            timeout_ms: u64::try_from((time_budget.deadline() - now).as_millis())
+                .unwrap_or(u64::MAX),
+            extensions: time_budget.extensions(),
             headers: headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
             on: spec.selector().map(Selector::to_string),
             inherits_timeout,
@@ -288,10 +289,10 @@ impl StoredCall {
                 UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
             let mut payload =
                 StoredPayload { args: self.args.clone(), fallible: self.fallible, error: None };
-            let made = poll_fn(|task| call.poll(&mut payload, task)).await;
+            let outcome = poll_fn(|task| call.poll(&mut payload, task)).await;
             let result = match payload.error {
-                Some(error) if made.is_ok() => Err(CallError::App(error)),
-                _ => made.map_err(CallError::widen),
+                Some(error) if outcome.is_ok() => Err(CallError::App(error)),
+                _ => outcome.map_err(CallError::widen),
             };
             (result, metadata.headers())
         })
@@ -320,7 +321,7 @@ impl StoredCall {
             Some(Ok(selector)) => Ok(options.on(selector)),
             Some(Err(error)) => {
                 let why = CandidateReport::new(&self.service, &self.method);
-                Err(CallError::NoProvider(why.fault(&error.to_string())))
+                Err(CallError::NoProvider(why.with_fatal_error(&error.to_string())))
             }
         }
     }

@@ -47,13 +47,14 @@ impl TrackedAttempt {
     /// instance needs this only for streams and failures.
     #[cold]
     pub(crate) fn local(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         router: &Arc<Router>,
         method: u64,
         ticket: Ticket,
     ) -> Option<Self> {
-        (router.is_adaptive && has_peers(own_node, method))
-            .then(|| Self::new(router, own_node.node_ref(), router.begin(&own_node.id(), ticket)))
+        (router.is_adaptive && has_peers(local_node, method)).then(|| {
+            Self::new(router, local_node.node_ref(), router.begin(&local_node.id(), ticket))
+        })
     }
 
     /// Sets what is reported.
@@ -82,9 +83,9 @@ pub(crate) fn has_timed_out(deadline: Instant, timeout: Duration) -> bool {
 
 /// Whether another node serves the method.
 #[cold]
-pub(crate) fn has_peers(own_node: &CallingNode, method: u64) -> bool {
-    let own = own_node.id();
-    own_node.mesh.with_view(|view| view.providers(method).iter().any(|it| it.node != own))
+pub(crate) fn has_peers(local_node: &CallingNode, method: u64) -> bool {
+    let local_id = local_node.id();
+    local_node.mesh.with_view(|view| view.providers(method).iter().any(|it| it.node != local_id))
 }
 
 #[inline]

@@ -59,12 +59,12 @@ impl Context {
             .ok_or(ReplyHeaderError::Elsewhere)?;
         let key = key.as_ref();
         let value = value.as_ref();
-        let said = if self.expendable {
+        let is_set = if self.is_preemptible {
             control.reply_header_of_body(key, value)?
         } else {
             control.reply_header(key, value)?
         };
-        if said { Ok(()) } else { Err(ReplyHeaderError::Over) }
+        if is_set { Ok(()) } else { Err(ReplyHeaderError::Over) }
     }
 
     /// The reply headers that the method and the plugins have [added](Self::reply_header) so far.
@@ -85,9 +85,9 @@ impl Context {
 pub(crate) struct ReplyHeadersGuard<'c>(Option<&'c Context>);
 
 impl<'c> ReplyHeadersGuard<'c> {
-    /// Creates the guard. `own` is the handler's context, and `cx` is the call's.
-    pub(crate) fn new(own: &mut Context, cx: &'c Context) -> Self {
-        own.expendable = true;
+    /// Creates the guard. `handler_cx` is the handler's context, and `cx` is the call's.
+    pub(crate) fn new(handler_cx: &mut Context, cx: &'c Context) -> Self {
+        handler_cx.is_preemptible = true;
         Self(Some(cx))
     }
 
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn reply_headers_are_shared_by_all_contexts_of_a_call() {
-        let term = DeadlineBudget::new(Instant::now() + SECOND, SECOND, 3);
-        let cx = Context::new(None, term, None, Headers::new());
+        let time_budget = DeadlineBudget::new(Instant::now() + SECOND, SECOND, 3);
+        let cx = Context::new(None, time_budget, None, Headers::new());
         let elsewhere = |cx: &Context| {
             std::thread::scope(|scope| scope.spawn(|| cx.reply_header("k", "v")).join().unwrap())
         };
@@ -141,9 +141,9 @@ mod tests {
         assert_eq!(elsewhere(&clone), Ok(()), "a clone must work on any thread");
         assert_eq!(off_thread.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
         assert!(off_thread.reply_headers().is_empty());
-        let said = scope.end();
-        assert_eq!(said.iter().collect::<Vec<_>>(), [("k", "v"), ("twin", "1")]);
-        assert_eq!(twin.reply_headers(), said);
+        let sent = scope.end();
+        assert_eq!(sent.iter().collect::<Vec<_>>(), [("k", "v"), ("twin", "1")]);
+        assert_eq!(twin.reply_headers(), sent);
         assert_eq!(clone.reply_header("late", "1"), Err(ReplyHeaderError::Over));
         // A test reads the reply headers of a handler.
         let alone = Context::detached(SECOND);

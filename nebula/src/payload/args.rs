@@ -151,13 +151,13 @@ impl<'b> ArgDecoder<'b> {
     fn new(
         bytes: &'b [u8],
         format: Format,
-        takes: usize,
+        expected: usize,
         names: &[&str],
     ) -> Result<Self, Malformed> {
         match format {
             Format::Postcard => Ok(Self { format, named: None, rest: bytes }),
             Format::Cbor => {
-                let named = Some(named_args(bytes, takes, names)?.into_iter());
+                let named = Some(named_args(bytes, expected, names)?.into_iter());
                 Ok(Self { format, named, rest: &[] })
             }
         }
@@ -174,40 +174,40 @@ impl<'b> ArgDecoder<'b> {
     }
 }
 
-/// Returns the bytes of each argument in declaration order. The method has `takes` arguments with
-/// these names.
+/// Returns the bytes of each argument in declaration order. The method has `expected` arguments
+/// with these names.
 fn named_args<'b>(
     bytes: &'b [u8],
-    takes: usize,
+    expected: usize,
     names: &[&str],
 ) -> Result<Vec<&'b [u8]>, Malformed> {
     let (given_names, values) = split_args(bytes)?;
-    if given_names.len() > takes {
+    if given_names.len() > expected {
         return Err(too_many_args(names, &given_names));
     }
-    if given_names.len() < takes {
-        return Err(Malformed::of(wrong_count(takes, given_names.len())));
+    if given_names.len() < expected {
+        return Err(Malformed::of(wrong_count(expected, given_names.len())));
     }
     let order = match_names(names, &given_names).ok_or_else(|| {
-        let takes = names.join("`, `");
+        let expected = names.join("`, `");
         let given = given_names.join("`, `");
-        ReadError::new(format!("expected arguments `{takes}`, got `{given}`"))
+        ReadError::new(format!("expected arguments `{expected}`, got `{given}`"))
     })?;
     Ok(order.into_iter().filter_map(|at| values.get(at).copied()).collect())
 }
 
 /// Returns the error of a call with more arguments than the method has.
 #[cold]
-pub(crate) fn too_many_args(own: &[&str], given: &[String]) -> Malformed {
-    let unknown = given.iter().find(|name| !own.contains(&name.as_str()));
-    match unknown.map(|name| &name[..name.floor_char_boundary(MAX_NAME)]) {
+pub(crate) fn too_many_args(declared: &[&str], given: &[String]) -> Malformed {
+    let unknown = given.iter().find(|name| !declared.contains(&name.as_str()));
+    match unknown.map(|name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]) {
         Some(name) => Malformed::of(format!("unknown argument `{}`", Safe(name))),
-        None => Malformed::of(wrong_count(own.len(), given.len())),
+        None => Malformed::of(wrong_count(declared.len(), given.len())),
     }
 }
 
 /// The maximum length, in bytes, of an unknown name in an error.
-const MAX_NAME: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 
 /// Splits arguments in the named encoding into their names and their bytes.
 pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malformed> {
@@ -231,29 +231,29 @@ pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malf
 /// `None` in the named encoding.
 pub(crate) const NULL: &[u8] = &[cbor::NULL];
 
-pub(crate) fn wrong_count(takes: usize, given: usize) -> String {
-    let arguments = if takes == 1 { "argument" } else { "arguments" };
-    format!("expected {takes} {arguments}, got {given}")
+pub(crate) fn wrong_count(expected: usize, given: usize) -> String {
+    let arguments = if expected == 1 { "argument" } else { "arguments" };
+    format!("expected {expected} {arguments}, got {given}")
 }
 
 /// Maps each of the method's parameters to an index into `given`, matching by name and falling back
 /// to position. Returns `None` if the assignment is ambiguous.
-fn match_names(own: &[&str], given: &[String]) -> Option<Vec<usize>> {
+fn match_names(declared: &[&str], given: &[String]) -> Option<Vec<usize>> {
     let by_name = |name: &str| given.iter().position(|other| !name.is_empty() && other == name);
-    let is_own = |name: &String| !name.is_empty() && own.contains(&name.as_str());
-    let place = |at: usize| match own.get(at).and_then(|name| by_name(name)) {
+    let is_declared = |name: &String| !name.is_empty() && declared.contains(&name.as_str());
+    let index_of = |at: usize| match declared.get(at).and_then(|name| by_name(name)) {
         Some(named) => Some(named),
         // The caller uses a different name for this argument.
-        None => given.get(at).is_some_and(|name| !is_own(name)).then_some(at),
+        None => given.get(at).is_some_and(|name| !is_declared(name)).then_some(at),
     };
-    (0..given.len()).map(place).collect()
+    (0..given.len()).map(index_of).collect()
 }
 
 /// Combines per-argument samples into samples of the whole argument list. The count is that of the
 /// longest sample list, or zero if any list is empty.
 #[cfg(feature = "testing")]
 pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Vec<u8>> {
-    let most = arguments.iter().map(Vec::len).max().unwrap_or(1);
+    let count = arguments.iter().map(Vec::len).max().unwrap_or(1);
     let join = |number: usize| {
         let mut out = Vec::new();
         begin_args(Format::Cbor, arguments.len(), &mut out);
@@ -263,7 +263,7 @@ pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
         }
         Some(out)
     };
-    (0..most).filter_map(join).collect()
+    (0..count).filter_map(join).collect()
 }
 
 /// `None` in the positional encoding.
@@ -288,16 +288,16 @@ pub(crate) fn complete_args(
         CallCodec::Postcard => Ok([&body[..], &vec![NONE; missing]].concat().into()),
         CallCodec::Cbor => {
             let common = method.arguments().len().saturating_sub(missing);
-            let own = method.arguments();
+            let declared = method.arguments();
             let (given, entries) = take_map_head(&body)?;
             if given > common {
-                let own = own.get(..common).unwrap_or_default();
-                return Err(too_many_args(own, &split_args(&body)?.0));
+                let declared = declared.get(..common).unwrap_or_default();
+                return Err(too_many_args(declared, &split_args(&body)?.0));
             }
             let mut out = Vec::with_capacity(body.len() + 32 * missing);
             put_head(cbor::MAP, (given + missing) as u64, &mut out);
             out.extend_from_slice(entries);
-            for name in own.iter().skip(common) {
+            for name in declared.iter().skip(common) {
                 put_text(name, &mut out);
                 out.extend_from_slice(NULL);
             }
@@ -310,7 +310,7 @@ pub(crate) fn complete_args(
 
 /// Removes trailing arguments from the named encoding, for a node that does not know them. Returns
 /// `None` if any of these arguments is `Some`.
-pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
+pub(crate) fn omit_trailing_args(missing: usize, args: &Bytes) -> Option<Bytes> {
     let (given, mut entries) = take_map_head(args).ok()?;
     let (names, values) = split_args(args).ok()?;
     let kept = given.checked_sub(missing)?;

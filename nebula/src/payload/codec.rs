@@ -110,7 +110,7 @@ impl CallCodec {
     }
 
     /// Returns an encoding that round-trips values of these types.
-    pub(crate) fn of_types(types: TypesKey) -> Self {
+    pub(crate) fn for_types(types: TypesKey) -> Self {
         match types {
             TypesKey::Known(_) => Self::Postcard,
             _ => Self::Cbor,
@@ -208,7 +208,7 @@ fn unsupported(name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn of(name: &str) -> Result<CallCodec, HandlerError> {
+    fn codec_named(name: &str) -> Result<CallCodec, HandlerError> {
         let mut headers = Headers::new();
         headers.insert(HEADER, name).unwrap();
         CallCodec::from_headers(&headers)
@@ -218,8 +218,8 @@ mod tests {
     fn codec_is_chosen_by_its_header_and_rejected_when_unknown() {
         assert_eq!(CallCodec::from_headers(&Headers::new()), Ok(CallCodec::Postcard));
         #[cfg(feature = "json")]
-        assert_eq!(of("json"), Ok(CallCodec::Json));
-        let error = of(&"x\u{7}".repeat(100)).unwrap_err();
+        assert_eq!(codec_named("json"), Ok(CallCodec::Json));
+        let error = codec_named(&"x\u{7}".repeat(100)).unwrap_err();
         let HandlerError::Malformed(text) = error else { panic!("{error:?}") };
         assert!(text.starts_with("they are in the form `x\\u{7}") && text.len() < 700, "{text}");
         assert!(unsupported("json").contains("without the feature `json`"));

@@ -27,21 +27,21 @@ pub(crate) struct JsonArgs<'j> {
 }
 
 impl<'j> JsonArgs<'j> {
-    /// Splits the JSON for a method that has `takes` arguments with these names.
+    /// Splits the JSON for a method that has `arity` arguments with these names.
     ///
     /// # Errors
     ///
     /// Returns a message if the arguments do not match the method.
-    pub(crate) fn new(json: &'j [u8], takes: usize, names: &'j [&'j str]) -> Result<Self, String> {
+    pub(crate) fn new(json: &'j [u8], arity: usize, names: &'j [&'j str]) -> Result<Self, String> {
         let given = match json.trim_ascii_start().first() {
-            Some(b'{') => in_order(json, names)?,
+            Some(b'{') => in_declaration_order(json, names)?,
             _ => {
                 let all: Result<Vec<_>, _> = serde_json::from_slice(json);
                 all.map_err(|error| error.to_string())?.into_iter().map(Some).collect()
             }
         };
-        if given.len() > takes {
-            Err(wrong_count(takes, given.len()))
+        if given.len() > arity {
+            Err(wrong_count(arity, given.len()))
         } else {
             Ok(Self { given, names, at: 0 })
         }
@@ -73,7 +73,10 @@ impl<'j> JsonArgs<'j> {
 }
 
 /// Sorts the entries of an object into the declaration order of the method's arguments.
-fn in_order<'j>(json: &'j [u8], names: &[&str]) -> Result<Vec<Option<&'j RawValue>>, String> {
+fn in_declaration_order<'j>(
+    json: &'j [u8],
+    names: &[&str],
+) -> Result<Vec<Option<&'j RawValue>>, String> {
     let mut reader = serde_json::Deserializer::from_slice(json);
     let given = reader.deserialize_map(NamedArgsVisitor).and_then(|it| reader.end().map(|()| it));
     let mut given = given.map_err(|error| error.to_string())?;
@@ -109,7 +112,7 @@ impl<'j> Visitor<'j> for NamedArgsVisitor {
 }
 
 /// Maximum length of a path in bytes, which leaves space for the reason after it.
-const MAX_PATH: usize = 200;
+const MAX_PATH_BYTES: usize = 200;
 
 /// A JSON array or object that is not yet closed at the current position.
 enum OpenContainer<'j> {
@@ -128,31 +131,31 @@ pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) 
     let reason = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
     let lines = json.split_inclusive('\n').take(line.saturating_sub(1));
     let end = json.floor_char_boundary(lines.map(str::len).sum::<usize>() + column);
-    let read = json.get(..end).unwrap_or_default().trim_end();
+    let prefix = json.get(..end).unwrap_or_default().trim_end();
     // A value of the wrong type is rejected before it is consumed. A validation error, such as from
     // `try_from`, is reported after the comma that follows the item.
-    let read = if reason.starts_with("invalid type") {
-        read
+    let prefix = if reason.starts_with("invalid type") {
+        prefix
     } else {
-        read.strip_suffix(',').unwrap_or(read)
+        prefix.strip_suffix(',').unwrap_or(prefix)
     };
-    (path_at_end(read), reason.to_owned())
+    (path_at_end(prefix), reason.to_owned())
 }
 
 /// The path of the value that is being parsed at the end of this JSON prefix.
-fn path_at_end(read: &str) -> String {
+fn path_at_end(prefix: &str) -> String {
     let mut open = Vec::new();
-    let mut text_from = None;
+    let mut string_start = None;
     let mut is_escaped = false;
-    for (at, byte) in read.bytes().enumerate() {
-        match (byte, text_from, open.last_mut()) {
+    for (at, byte) in prefix.bytes().enumerate() {
+        match (byte, string_start, open.last_mut()) {
             _ if is_escaped => is_escaped = false,
             (b'\\', ..) => is_escaped = true,
-            (b'"', None, _) => text_from = Some(at + 1),
+            (b'"', None, _) => string_start = Some(at + 1),
             (b'"', Some(from), innermost) => {
-                text_from = None;
+                string_start = None;
                 if let Some(OpenContainer::Object(key @ None)) = innermost {
-                    *key = read.get(from..at);
+                    *key = prefix.get(from..at);
                 }
             }
             (_, Some(_), _) => {}
@@ -169,8 +172,8 @@ fn path_at_end(read: &str) -> String {
         OpenContainer::Object(key) => key.map(|key| format!(".{key}")).unwrap_or_default(),
     };
     let mut path: String = open.iter().map(step).collect();
-    if path.len() > MAX_PATH {
-        path.truncate(path.floor_char_boundary(MAX_PATH));
+    if path.len() > MAX_PATH_BYTES {
+        path.truncate(path.floor_char_boundary(MAX_PATH_BYTES));
         path.push('…');
     }
     path
@@ -292,6 +295,6 @@ mod json_path_tests {
     #[test]
     fn path_is_truncated_when_a_key_is_long() {
         let (path, _) = located(&format!(r#"{{"seats": {{"{}": 1}}}}"#, "ä".repeat(5000)));
-        assert!(path.len() <= MAX_PATH + '…'.len_utf8() && path.ends_with('…'), "{path}");
+        assert!(path.len() <= MAX_PATH_BYTES + '…'.len_utf8() && path.ends_with('…'), "{path}");
     }
 }

@@ -59,14 +59,13 @@ fn samples<T: Wire>() -> TypeSamples {
 fn with_schema_samples<T: Wire>(mut samples: TypeSamples) -> TypeSamples {
     use nebula_schema::{Direction, SampleReader, SchemaDefinitions, find, write_value};
 
-    let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
-        let value = T::deserialize(from)?;
+    let mut read = |reader: SampleReader<'_>, out: Option<&mut Vec<u8>>| {
+        let value = T::deserialize(reader)?;
         let mut bytes = Vec::new();
-        if written.is_some() && nebula_codec::wire::encode(&value, Format::Cbor, &mut bytes).is_ok()
-        {
+        if out.is_some() && nebula_codec::wire::encode(&value, Format::Cbor, &mut bytes).is_ok() {
             samples.values.push(bytes);
         }
-        write_value(&value, written);
+        write_value(&value, out);
         Ok(())
     };
     let mut definitions = SchemaDefinitions::default();

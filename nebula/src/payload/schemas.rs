@@ -52,14 +52,14 @@ pub struct DerivedSchemas {
 
 /// The [`ReadErrorFn`] for a `Result<T, E>` that is the reply of `M`, or an item of its stream.
 pub(crate) fn read_error<M: Method, T: 'static, E: Wire>(
-    from: SampleReader<'_>,
-    written: Option<&mut Vec<u8>>,
+    reader: SampleReader<'_>,
+    out: Option<&mut Vec<u8>>,
 ) -> Result<Option<Status>, Refusal> {
-    let error = E::deserialize(from)?;
-    if written.is_none() {
+    let error = E::deserialize(reader)?;
+    if out.is_none() {
         return Ok(None);
     }
-    write_value(&error, written);
+    write_value(&error, out);
     let failed: &dyn Any = &Err::<T, E>(error);
     Ok(failed.downcast_ref().map_or_else(|| M::Shape::item_status(failed), M::Shape::error_status))
 }
@@ -90,8 +90,8 @@ impl MethodSchemas {
         let name_of = |part: &str| pascal_case(&format!("{method} {part}"));
         let arguments = info.arguments().iter().zip(types.arguments.iter().copied());
         for (at, (name, mut read)) in arguments.enumerate() {
-            let own = derived.arguments.get(at).copied().flatten();
-            let mut schema = find(&mut read, own, &name_of(name), Direction::Read, definitions);
+            let derive = derived.arguments.get(at).copied().flatten();
+            let mut schema = find(&mut read, derive, &name_of(name), Direction::Read, definitions);
             gaps.extend(definitions.gaps(name, &schema));
             if let Some(docs) = argument_docs(info, name) {
                 prepend_description(&mut schema, docs);
@@ -112,7 +112,9 @@ impl MethodSchemas {
         gaps.extend(definitions.gaps("the result", &returns));
         let errors = types.reply.errors.into_iter().zip(derived.errors);
         let mut errors: Vec<_> = errors
-            .filter_map(|(read, own)| Some(find_error(read?, own, &name_of("error"), definitions)))
+            .filter_map(|(read, derive)| {
+                Some(find_error(read?, derive, &name_of("error"), definitions))
+            })
             .collect();
         // A streaming method may have two error types. If only one maps to a status, clients see
         // the schema of the other.
@@ -123,8 +125,8 @@ impl MethodSchemas {
         let statuses = statuses.into_iter().flatten().reduce(|all, more| &all | &more);
         let error = (!errors.is_empty()).then(|| any_of("anyOf", errors.into_iter()));
         // An error that has a status is hidden from gateway clients, including its type names.
-        let shown = error.iter().filter(|_| statuses.is_none());
-        gaps.extend(shown.flat_map(|error| definitions.gaps("the error", error)));
+        let public = error.iter().filter(|_| statuses.is_none());
+        gaps.extend(public.flat_map(|error| definitions.gaps("the error", error)));
         let mut seen = BTreeSet::new();
         gaps.retain(|gap| seen.insert(gap.clone()));
         Self { arguments, returns, error, statuses, gaps }
@@ -147,12 +149,12 @@ fn find_error(
     definitions: &mut SchemaDefinitions,
 ) -> (Value, Option<BTreeSet<(u16, String)>>) {
     let mut statuses = None::<BTreeSet<_>>;
-    let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
-        if let Some(status) = unlogged(|| read(from, written))? {
+    let mut read = |reader: SampleReader<'_>, out: Option<&mut Vec<u8>>| {
+        if let Some(status) = unlogged(|| read(reader, out))? {
             // Skip the status of an error that wraps a `Status`, because it only echoes the sample.
-            let is_own = ![TEXT, ""].contains(&status.code());
-            let own = is_own.then(|| (status.http(), status.code().to_owned()));
-            statuses.get_or_insert_default().extend(own);
+            let is_declared = ![TEXT, ""].contains(&status.code());
+            let entry = is_declared.then(|| (status.http(), status.code().to_owned()));
+            statuses.get_or_insert_default().extend(entry);
         }
         Ok(())
     };

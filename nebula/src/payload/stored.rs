@@ -24,10 +24,10 @@ const SUCCESS: &[u8] = b"\xa1\x62Ok\xf6";
 pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
     let Some(timeout) = headers.get(STORED_HEADER) else { return false };
     if let Ok(timeout) = timeout.parse().map(Duration::from_millis) {
-        let left = control.deadline().saturating_duration_since(Instant::now());
+        let remaining = control.deadline().saturating_duration_since(Instant::now());
         // The extension is used even without a wait, so that the handler does not get an extra one.
         // If the deadline cannot be extended, the call runs in the time that it has left.
-        let _ = control.extend(timeout.saturating_sub(left).max(Duration::from_micros(1)));
+        let _ = control.extend(timeout.saturating_sub(remaining).max(Duration::from_micros(1)));
     }
     headers.remove(STORED_HEADER)
 }

@@ -13,12 +13,12 @@ pub(super) fn as_integers(json: &str) -> Option<String> {
     let mut out = String::new();
     let mut rest = json;
     while let Some(at) = rest.find(|c: char| c == '"' || c.is_ascii_digit()) {
-        let (before, from) = rest.split_at_checked(at)?;
-        let length = match from.strip_prefix('"') {
-            Some(text) => 1 + text_length(text)?,
-            None => from.find(|c| !"0123456789.eE+-".contains(c)).unwrap_or(from.len()),
+        let (before, tail) = rest.split_at_checked(at)?;
+        let length = match tail.strip_prefix('"') {
+            Some(text) => 1 + string_length(text)?,
+            None => tail.find(|c| !"0123456789.eE+-".contains(c)).unwrap_or(tail.len()),
         };
-        let (token, after) = from.split_at_checked(length)?;
+        let (token, after) = tail.split_at_checked(length)?;
         out.push_str(before);
         out.push_str(integer(token).as_deref().unwrap_or(token));
         rest = after;
@@ -28,7 +28,7 @@ pub(super) fn as_integers(json: &str) -> Option<String> {
 }
 
 /// The length of a string, up to and including its closing quote.
-fn text_length(text: &str) -> Option<usize> {
+fn string_length(text: &str) -> Option<usize> {
     let mut is_escaped = false;
     let is_end = |byte| {
         let is_end = byte == b'"' && !is_escaped;
@@ -44,14 +44,14 @@ fn integer(number: &str) -> Option<String> {
         return None;
     }
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let all = format!("{whole}{fraction}");
+    let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let all = format!("{integer_part}{fraction}");
     let significant = all.trim_end_matches('0');
     let digits = significant.trim_start_matches('0');
     if digits.is_empty() {
         return Some("0".to_owned());
     }
-    let point = whole.len().checked_add_signed(exponent.parse().ok()?)?;
+    let point = integer_part.len().checked_add_signed(exponent.parse().ok()?)?;
     let zeros = point.checked_sub(significant.len())?;
     (zeros.saturating_add(digits.len()) <= MAX_DIGITS)
         .then(|| digits.to_owned() + &"0".repeat(zeros))

@@ -1,6 +1,6 @@
 //! Load balancing: orders the candidates of each level by the call's policy.
 //!
-//! Guarantee: the same candidates, round-robin turn and random numbers give the same order.
+//! Guarantee: the same candidates, round-robin counter and random numbers give the same order.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -19,14 +19,14 @@ const EXPLORE_ONE_IN: u32 = 16;
 /// plus this margin.
 const SCORE_LOAD_MARGIN: u32 = 2;
 
-/// Sorts the candidates into the order of their attempts. `turn` is the call's round-robin counter.
-pub(super) fn sort(candidates: &mut [Candidate], policy: Policy, turn: u64, rng: &mut impl Rng) {
+/// Sorts the candidates into the order of their attempts. Only round robin uses `counter`.
+pub(super) fn sort(candidates: &mut [Candidate], policy: Policy, counter: u64, rng: &mut impl Rng) {
     candidates.sort_by_key(Candidate::level);
     for level in candidates.chunk_by_mut(|a, b| a.level() == b.level()) {
         match policy {
             Policy::LocalFirst => two_choices(after_local(level), rng),
             Policy::LeastLoaded => two_choices(level, rng),
-            Policy::RoundRobin => level.rotate_left((turn % level.len() as u64) as usize),
+            Policy::RoundRobin => level.rotate_left((counter % level.len() as u64) as usize),
             Policy::Random => level.shuffle(rng),
             Policy::Closest => closest(level, rng),
             Policy::Sticky(key) | Policy::StickyBounded(key) | Policy::Keyed(key) => {
@@ -51,11 +51,11 @@ fn after_local(level: &mut [Candidate]) -> &mut [Candidate] {
 /// Repeatedly takes the better of two random nodes, which keeps callers with the same stale metrics
 /// from herding: M. Mitzenmacher, "The power of two choices in randomized load balancing" (2001).
 fn two_choices(level: &mut [Candidate], rng: &mut impl Rng) {
-    for open in (2..=level.len()).rev() {
-        let first = rng.random_range(0..open);
-        let other = (first + rng.random_range(1..open)) % open;
+    for unsorted in (2..=level.len()).rev() {
+        let first = rng.random_range(0..unsorted);
+        let other = (first + rng.random_range(1..unsorted)) % unsorted;
         let other_wins = beats(&level[other], &level[first]);
-        level.swap(if other_wins { other } else { first }, open - 1);
+        level.swap(if other_wins { other } else { first }, unsorted - 1);
     }
     level.reverse();
 }
@@ -73,13 +73,13 @@ fn beats(a: &Candidate, b: &Candidate) -> bool {
 fn closest(level: &mut [Candidate], rng: &mut impl Rng) {
     let count = level.len();
     let remote = after_local(level);
-    remote.sort_by_key(|candidate| candidate.trip.unwrap_or(Duration::MAX));
-    let measured = remote.partition_point(|candidate| candidate.trip.is_some());
+    remote.sort_by_key(|candidate| candidate.round_trip.unwrap_or(Duration::MAX));
+    let measured = remote.partition_point(|candidate| candidate.round_trip.is_some());
     two_choices(&mut remote[measured..], rng);
     let mut rest = &mut remote[..measured];
-    while let Some(nearest) = rest.first().and_then(|candidate| candidate.trip) {
-        let near = nearest + nearest / 10 + Duration::from_micros(500);
-        let ties = rest.partition_point(|candidate| candidate.trip <= Some(near));
+    while let Some(nearest) = rest.first().and_then(|candidate| candidate.round_trip) {
+        let tie_limit = nearest + nearest / 10 + Duration::from_micros(500);
+        let ties = rest.partition_point(|candidate| candidate.round_trip <= Some(tie_limit));
         two_choices(&mut rest[..ties], rng);
         rest = &mut rest[ties..];
     }

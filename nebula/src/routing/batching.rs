@@ -69,8 +69,8 @@ impl CallBatcher {
         self.run_time.store(micros.unwrap_or(u32::MAX), Relaxed);
     }
 
-    /// Whether the method is quick enough for batches.
-    pub(crate) fn is_quick(&self) -> bool {
+    /// Whether the method is fast enough for batches.
+    pub(crate) fn is_fast(&self) -> bool {
         self.run_time.load(Relaxed) <= MAX_BATCHED_RUN_MICROS
     }
 
@@ -80,9 +80,9 @@ impl CallBatcher {
         let mut batch = self.open.lock();
         let open = batch.as_mut()?;
         // The call may predate the batch, if it had to wait for candidate nodes.
-        let apart = began.saturating_duration_since(open.since)
+        let gap = began.saturating_duration_since(open.since)
             + open.since.saturating_duration_since(began);
-        let is_open = open.calls < MAX_CALLS && apart <= BATCH_WINDOW;
+        let is_open = open.calls < MAX_CALLS && gap <= BATCH_WINDOW;
         open.calls += u32::from(is_open);
         is_open.then_some((open.node, open.index))
     }
@@ -125,14 +125,14 @@ mod tests {
     #[test]
     fn method_is_quick_when_its_last_known_run_time_is_short() {
         let batcher = CallBatcher::default();
-        assert!(!batcher.is_quick(), "the run time is not known yet");
+        assert!(!batcher.is_fast(), "the run time is not known yet");
         let asks = (0..128).filter(|_| batcher.asks_for_run_time()).count();
         assert_eq!(asks, 2);
-        for (micros, is_quick) in
+        for (micros, is_fast) in
             [(Some(1), true), (Some(500), false), (Some(20), true), (None, false)]
         {
             batcher.set_run_time(micros);
-            assert_eq!(batcher.is_quick(), is_quick, "{micros:?}");
+            assert_eq!(batcher.is_fast(), is_fast, "{micros:?}");
         }
     }
 }

@@ -56,7 +56,7 @@ pub(crate) struct Candidate {
     /// Whether the method falls behind on this node.
     pub(crate) is_congested: bool,
     /// The smoothed round-trip time, if there is a connection.
-    pub(crate) trip: Option<Duration>,
+    pub(crate) round_trip: Option<Duration>,
     /// Higher is better.
     pub(crate) score: Option<f64>,
 }
@@ -82,7 +82,7 @@ impl Candidate {
             preference: 0,
             load: 0,
             is_congested: false,
-            trip: None,
+            round_trip: None,
             score: None,
         }
     }

@@ -45,13 +45,13 @@ pub(crate) struct RetryFacts {
     pub(crate) executed: Executed,
     /// Whether the same node is worth another attempt. False if the node denies the caller, serves
     /// a different signature, has a limit that the arguments exceed, or is overloaded.
-    pub(crate) again: bool,
+    pub(crate) may_retry_node: bool,
     /// The delay that an overloaded node requested before the next attempt. It also applies if the
     /// call starts a new round because of another node.
-    pub(crate) busy: Option<Duration>,
+    pub(crate) overload_delay: Option<Duration>,
     /// The node does not accept such calls, and rejected this call immediately. Trying the next
     /// node then adds no more load than trying it first, so it is not charged to the retry budget.
-    pub(crate) refused: bool,
+    pub(crate) is_rejected: bool,
     /// The call waits until a node accepts it, so a new round after a rejection is not a retry and
     /// is not charged to the budget either.
     pub(crate) waits: bool,
@@ -62,12 +62,19 @@ pub(crate) struct RetryFacts {
 impl RetryFacts {
     /// A failure after which only another node is worth an attempt.
     pub(crate) fn new(executed: Executed, waits: bool) -> Self {
-        Self { executed, again: false, busy: None, refused: false, waits, lost: false }
+        Self {
+            executed,
+            may_retry_node: false,
+            overload_delay: None,
+            is_rejected: false,
+            waits,
+            lost: false,
+        }
     }
 
     pub(crate) fn from_error(error: &RpcError, executed: Executed, waits: bool) -> Self {
         let other_node = Self::new(executed, waits);
-        let any_node = Self { again: true, ..other_node };
+        let any_node = Self { may_retry_node: true, ..other_node };
         match error {
             RpcError::Unreachable(_) | RpcError::Parted { .. } => any_node,
             RpcError::Disconnected | RpcError::Silent | RpcError::OutcomeUnknown(_) => {
@@ -75,11 +82,15 @@ impl RetryFacts {
             }
             // Treated like a node crash. The node is no longer processing the call, so a call that
             // waits for a provider keeps waiting.
-            RpcError::Aborted => Self { executed: Executed::Unknown, refused: waits, ..any_node },
-            RpcError::UnknownMethod | RpcError::Draining => Self { refused: true, ..any_node },
-            RpcError::Overloaded { retry_after } => Self { busy: Some(*retry_after), ..other_node },
+            RpcError::Aborted => {
+                Self { executed: Executed::Unknown, is_rejected: waits, ..any_node }
+            }
+            RpcError::UnknownMethod | RpcError::Draining => Self { is_rejected: true, ..any_node },
+            RpcError::Overloaded { retry_after } => {
+                Self { overload_delay: Some(*retry_after), ..other_node }
+            }
             RpcError::Incompatible { .. } | RpcError::RequestTooLarge { .. } => {
-                Self { refused: true, ..other_node }
+                Self { is_rejected: true, ..other_node }
             }
             _ => other_node,
         }
@@ -92,7 +103,7 @@ pub(crate) enum RetryDecision {
     /// Try the next candidate now.
     TryNext,
     /// All candidates were tried: back off, then start a new round with the first candidate.
-    StartOver {
+    NewRound {
         /// The backoff, which elapses before the deadline.
         after: Duration,
     },
@@ -110,9 +121,9 @@ pub(crate) struct FailoverMachine {
     attempts: u32,
     round: u32,
     /// Whether a node of this round is worth another attempt.
-    again: bool,
+    may_retry_node: bool,
     /// The shortest delay that an overloaded node requested in this round.
-    busy: Option<Duration>,
+    overload_delay: Option<Duration>,
     /// The call failed because the retry budget was exhausted.
     lacks_budget: bool,
     /// The number of nodes that were lost while they may have run the call.
@@ -155,16 +166,16 @@ impl FailoverMachine {
     /// Charges a hedged attempt to the budget. Returns false if a limit is reached.
     pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
         let may_start = !self.has_lost_too_many() && self.attempts < MAX_ATTEMPTS;
-        let fine = may_start && budget.withdraw();
-        self.attempts += u32::from(fine);
-        fine
+        let is_granted = may_start && budget.withdraw();
+        self.attempts += u32::from(is_granted);
+        is_granted
     }
 
     /// Records a failed attempt, without deciding the next step.
     pub(crate) fn note(&mut self, failed: RetryFacts) {
-        self.again |= failed.again;
+        self.may_retry_node |= failed.may_retry_node;
         self.lost += u32::from(failed.lost);
-        self.busy = match (self.busy, failed.busy) {
+        self.overload_delay = match (self.overload_delay, failed.overload_delay) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         };
@@ -189,16 +200,17 @@ impl FailoverMachine {
         {
             return RetryDecision::GiveUp;
         }
-        let awaits_capacity = self.waits_for_capacity && self.busy.is_some();
-        let step = if has_next {
+        let awaits_capacity = self.waits_for_capacity && self.overload_delay.is_some();
+        let decision = if has_next {
             RetryDecision::TryNext
         } else {
-            if !self.again && !awaits_capacity {
+            if !self.may_retry_node && !awaits_capacity {
                 return RetryDecision::GiveUp;
             }
             // Jitter applies here too, so that calls with the same requested delay do not retry in
             // lockstep.
-            let mut after = self.busy.unwrap_or_default().saturating_add(backoff(self.round, rng));
+            let mut after =
+                self.overload_delay.unwrap_or_default().saturating_add(backoff(self.round, rng));
             if after >= remaining {
                 return RetryDecision::GiveUp;
             }
@@ -207,10 +219,11 @@ impl FailoverMachine {
                 after += (waited / 4).min((remaining - after) / 2).mul_f64(rng.random());
                 self.waited_ms = (waited + after).as_millis().try_into().unwrap_or(u32::MAX);
             }
-            RetryDecision::StartOver { after }
+            RetryDecision::NewRound { after }
         };
         let is_wait = awaits_capacity && failed.executed == Executed::No;
-        let is_free = is_wait || failed.refused && (failed.waits || step == RetryDecision::TryNext);
+        let is_free =
+            is_wait || failed.is_rejected && (failed.waits || decision == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
             self.lacks_budget = true;
             return RetryDecision::GiveUp;
@@ -219,10 +232,10 @@ impl FailoverMachine {
         self.charged += u32::from(!is_free);
         if !has_next {
             self.round += 1;
-            self.again = false;
-            self.busy = None;
+            self.may_retry_node = false;
+            self.overload_delay = None;
         }
-        step
+        decision
     }
 }
 

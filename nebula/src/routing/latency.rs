@@ -33,15 +33,15 @@ impl LatencyEstimate {
     }
 
     /// Adds the duration of a call.
-    pub(crate) fn observe(&self, took: Duration) {
+    pub(crate) fn observe(&self, elapsed: Duration) {
         let estimate = self.estimate.load(Relaxed);
         let step = estimate / 4000;
-        let moved = if nanos(took) > estimate {
+        let updated = if nanos(elapsed) > estimate {
             estimate.saturating_add(step * PERCENTILE)
         } else {
             estimate.saturating_sub(step * (100 - PERCENTILE))
         };
-        self.estimate.store(moved.clamp(nanos(MIN_ESTIMATE), nanos(MAX_ESTIMATE)), Relaxed);
+        self.estimate.store(updated.clamp(nanos(MIN_ESTIMATE), nanos(MAX_ESTIMATE)), Relaxed);
     }
 }
 
@@ -65,23 +65,27 @@ mod tests {
     #[test]
     fn latency_estimate_settles_near_the_95th_percentile() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let usual = LatencyEstimate::default();
-        assert_eq!(usual.get(), INITIAL_ESTIMATE);
+        let estimate = LatencyEstimate::default();
+        assert_eq!(estimate.get(), INITIAL_ESTIMATE);
         let mut longer = 0;
         for call in 0..20_000 {
-            let took = Duration::from_millis(rng.random_range(100..200));
-            longer += usize::from(call >= 10_000 && took > usual.get());
-            usual.observe(took);
+            let elapsed = Duration::from_millis(rng.random_range(100..200));
+            longer += usize::from(call >= 10_000 && elapsed > estimate.get());
+            estimate.observe(elapsed);
         }
         assert!((450..=550).contains(&longer), "{longer} of 10 000 took longer");
     }
 
     #[test]
     fn latency_estimate_stays_within_its_bounds() {
-        let usual = LatencyEstimate::default();
-        (0..10_000).for_each(|_| usual.observe(Duration::ZERO));
-        assert!(usual.get() >= MIN_ESTIMATE && usual.get() < 2 * MIN_ESTIMATE, "{:?}", usual.get());
-        (0..10_000).for_each(|_| usual.observe(Duration::from_secs(3600)));
-        assert_eq!(usual.get(), MAX_ESTIMATE);
+        let estimate = LatencyEstimate::default();
+        (0..10_000).for_each(|_| estimate.observe(Duration::ZERO));
+        assert!(
+            estimate.get() >= MIN_ESTIMATE && estimate.get() < 2 * MIN_ESTIMATE,
+            "{:?}",
+            estimate.get()
+        );
+        (0..10_000).for_each(|_| estimate.observe(Duration::from_secs(3600)));
+        assert_eq!(estimate.get(), MAX_ESTIMATE);
     }
 }

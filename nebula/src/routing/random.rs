@@ -26,7 +26,7 @@ pub(crate) struct CallRandomSource {
     seed: u64,
     calls: AtomicU64,
     ejections: AtomicU64,
-    turns: Mutex<BTreeMap<RoundRobinKey, u64>>,
+    counters: Mutex<BTreeMap<RoundRobinKey, u64>>,
 }
 
 /// Identifies a round-robin counter, shared by the calls of a method that have the same selector.
@@ -56,7 +56,7 @@ impl RoundRobinKey {
 pub(crate) struct CallRandom {
     pub(crate) rng: SmallRng,
     /// The value of its round-robin counter; 0 if it uses none.
-    pub(crate) turn: u64,
+    pub(crate) counter: u64,
 }
 
 impl CallRandomSource {
@@ -65,14 +65,14 @@ impl CallRandomSource {
             seed,
             calls: AtomicU64::new(0),
             ejections: AtomicU64::new(0),
-            turns: Mutex::default(),
+            counters: Mutex::default(),
         }
     }
 
     /// Returns the random numbers for a call, and advances its counter if it has one.
-    pub(crate) fn draw(&self, turns: Option<RoundRobinKey>) -> CallRandom {
+    pub(crate) fn draw(&self, key: Option<RoundRobinKey>) -> CallRandom {
         let number = self.calls.fetch_add(1, Relaxed);
-        CallRandom { rng: self.stream(0, number), turn: turns.map_or(0, |turns| self.turn(turns)) }
+        CallRandom { rng: self.stream(0, number), counter: key.map_or(0, |key| self.counter(key)) }
     }
 
     /// Returns the generator for the jitter of an ejection time.
@@ -86,16 +86,17 @@ impl CallRandomSource {
 
     /// Counters start at a random value, so that the nodes of a cluster do not choose the same
     /// targets in lockstep.
-    fn turn(&self, mut of: RoundRobinKey) -> u64 {
-        let mut turns = self.turns.lock();
-        if turns.len() >= MAX_COUNTERS && !turns.contains_key(&of) {
+    fn counter(&self, mut key: RoundRobinKey) -> u64 {
+        let mut counters = self.counters.lock();
+        if counters.len() >= MAX_COUNTERS && !counters.contains_key(&key) {
             // Programs that build a new selector for each call would fill the map.
-            of = RoundRobinKey::for_method(of.method);
+            key = RoundRobinKey::for_method(key.method);
         }
-        let turn = turns.entry(of).or_insert_with(|| mix(self.seed ^ of.method ^ of.selector_hash));
-        let now = *turn;
-        *turn = turn.wrapping_add(1);
-        now
+        let counter =
+            counters.entry(key).or_insert_with(|| mix(self.seed ^ key.method ^ key.selector_hash));
+        let current = *counter;
+        *counter = counter.wrapping_add(1);
+        current
     }
 }
 
@@ -112,7 +113,7 @@ mod tests {
             let choices = CallRandomSource::new(seed);
             let draw = |method| {
                 let mut draw = choices.draw(Some(RoundRobinKey::for_method(method)));
-                (draw.rng.next_u64(), draw.turn, choices.jitter().next_u64())
+                (draw.rng.next_u64(), draw.counter, choices.jitter().next_u64())
             };
             (0..20).map(|call| draw(call % 3)).collect()
         };
@@ -127,7 +128,7 @@ mod tests {
     #[test]
     fn round_robin_turns_are_counted_per_method_and_selector() {
         let choices = CallRandomSource::new(7);
-        let turn = |turns| choices.draw(Some(turns)).turn;
+        let counter = |key| choices.draw(Some(key)).counter;
         let all = [
             RoundRobinKey::for_method(1),
             RoundRobinKey::for_method(2),
@@ -135,26 +136,26 @@ mod tests {
             RoundRobinKey::for_selector(1, &tag("web")),
             RoundRobinKey::for_selector(2, &tag("db")),
         ];
-        let first = all.map(turn);
-        assert_eq!(choices.draw(None).turn, 0);
-        assert_eq!(all.map(turn), first.map(|turn| turn.wrapping_add(1)));
-        assert_eq!(turn(RoundRobinKey::for_selector(1, &tag("db"))), first[2].wrapping_add(2));
+        let first = all.map(counter);
+        assert_eq!(choices.draw(None).counter, 0);
+        assert_eq!(all.map(counter), first.map(|counter| counter.wrapping_add(1)));
+        assert_eq!(counter(RoundRobinKey::for_selector(1, &tag("db"))), first[2].wrapping_add(2));
     }
 
     #[test]
     fn selectors_beyond_the_counter_limit_share_the_turns_of_their_method() {
         let choices = CallRandomSource::new(7);
-        let turn = |turns| choices.draw(Some(turns)).turn;
+        let counter = |key| choices.draw(Some(key)).counter;
         let selector = |number: usize| RoundRobinKey::for_selector(1, &tag(number.to_string()));
-        let first = turn(selector(0));
+        let first = counter(selector(0));
         for number in 1..MAX_COUNTERS {
-            turn(selector(number));
+            counter(selector(number));
         }
-        let method = turn(RoundRobinKey::for_method(1));
+        let method = counter(RoundRobinKey::for_method(1));
         for (more, number) in (MAX_COUNTERS..MAX_COUNTERS + 10).zip(1..) {
-            assert_eq!(turn(selector(more)), method.wrapping_add(number));
+            assert_eq!(counter(selector(more)), method.wrapping_add(number));
         }
-        assert_eq!(turn(selector(0)), first.wrapping_add(1), "an existing counter must be kept");
-        assert_eq!(choices.turns.lock().len(), MAX_COUNTERS + 1);
+        assert_eq!(counter(selector(0)), first.wrapping_add(1), "an existing counter must be kept");
+        assert_eq!(choices.counters.lock().len(), MAX_COUNTERS + 1);
     }
 }

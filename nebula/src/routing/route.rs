@@ -75,7 +75,7 @@ impl Route {
             return;
         }
         let may_batch = is_first
-            && router.batcher.is_quick()
+            && router.batcher.is_fast()
             && providers.local().is_none()
             && !providers.has_rules()
             && matches!(providers.policy(), Policy::LocalFirst | Policy::LeastLoaded);
@@ -108,9 +108,9 @@ impl Route {
                 if self.count > SAMPLE_ABOVE && !providers.has_rules() =>
             {
                 let rng = &mut draw(&mut self.random, providers).rng;
-                let few = sample(rng, self.count, SAMPLE_SIZE);
+                let sampled = sample(rng, self.count, SAMPLE_SIZE);
                 let local = providers.local().filter(|_| policy == Policy::LocalFirst);
-                self.rank(providers, few.iter().filter(|at| Some(*at) != local).chain(local));
+                self.rank(providers, sampled.iter().filter(|at| Some(*at) != local).chain(local));
                 self.ranked.retain(|candidate| !candidate.is_failing());
             }
             _ => self.rank(providers, 0..self.count),
@@ -132,9 +132,9 @@ impl Route {
         self.ranked.extend(indices.map(|index| providers.describe(index)));
         let candidates = &mut self.ranked[known..];
         let policy = providers.policy();
-        let CallRandom { rng, turn } = draw(&mut self.random, providers);
+        let CallRandom { rng, counter } = draw(&mut self.random, providers);
         providers.router().assess(candidates, policy, providers.now(), rng);
-        balance::sort(candidates, policy, *turn, rng);
+        balance::sort(candidates, policy, *counter, rng);
     }
 
     pub(crate) fn has_next(&self) -> bool {
@@ -168,13 +168,14 @@ impl Route {
 
     /// The candidates that may take the call instead of the current one, if that needs a dial and
     /// the dial is slow. Slowness is no reason to exceed a share, or to call a failing node.
-    pub(crate) fn dial_rivals(&self) -> &[Candidate] {
-        let Some(current) = self.current().filter(|it| it.trip.is_none() && !it.is_local) else {
+    pub(crate) fn dial_alternatives(&self) -> &[Candidate] {
+        let Some(current) = self.current().filter(|it| it.round_trip.is_none() && !it.is_local)
+        else {
             return &[];
         };
-        let is_rival = |it: &&Candidate| it.exceeds_share == current.exceeds_share;
+        let is_alternative = |it: &&Candidate| it.exceeds_share == current.exceeds_share;
         let rest = &self.ranked[self.taken..];
-        &rest[..rest.iter().take_while(|it| is_rival(it) && !it.is_failing()).count()]
+        &rest[..rest.iter().take_while(|it| is_alternative(it) && !it.is_failing()).count()]
     }
 
     /// Returns the current candidate, to which nothing was sent, and makes `index` the next.
@@ -224,8 +225,8 @@ impl Route {
         }
         let remaining = deadline.saturating_duration_since(now);
         let rng = &mut draw(&mut self.random, providers).rng;
-        let step = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
-        (step != RetryDecision::GiveUp || !is_waiting).then_some(step)
+        let decision = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
+        (decision != RetryDecision::GiveUp || !is_waiting).then_some(decision)
     }
 
     /// Refunds the retries of a call that has succeeded. A method error is no success: it may come
@@ -249,7 +250,11 @@ fn owners(providers: &impl Providers, key: StickyKey) -> Vec<Candidate> {
     let mut indices = Vec::from_iter(0..providers.count());
     indices.sort_by_cached_key(|at| (preference(*at), balance::rendezvous(key, providers.id(*at))));
     let mut all = indices.into_iter().map(|index| providers.describe(index)).peekable();
-    let above = std::iter::from_fn(|| all.next_if(|candidate| candidate.is_unreachable));
-    let above = Vec::from_iter(above.take(KEY_CANDIDATES));
-    all.filter(|candidate| !candidate.is_unreachable).take(KEY_CANDIDATES).chain(above).collect()
+    let unreachable_above =
+        std::iter::from_fn(|| all.next_if(|candidate| candidate.is_unreachable));
+    let unreachable_above = Vec::from_iter(unreachable_above.take(KEY_CANDIDATES));
+    all.filter(|candidate| !candidate.is_unreachable)
+        .take(KEY_CANDIDATES)
+        .chain(unreachable_above)
+        .collect()
 }

@@ -64,7 +64,7 @@ pub(crate) struct Router {
     /// Whether load, rejections, panics and method errors count. Otherwise only lost nodes and
     /// timeouts do, for all methods alike, and calls take no lock until one fails.
     pub(crate) is_adaptive: bool,
-    is_local_in_doubt: AtomicBool,
+    is_local_suspect: AtomicBool,
     pub(crate) batcher: CallBatcher,
     pub(super) random: Arc<CallRandomSource>,
     pauses: Arc<PauseDetector>,
@@ -89,7 +89,7 @@ impl Routers {
                 service: self.service(if self.has_overload_protection { service } else { "" }),
                 method: if is_adaptive { id } else { 0 },
                 is_adaptive,
-                is_local_in_doubt: AtomicBool::new(false),
+                is_local_suspect: AtomicBool::new(false),
                 batcher: CallBatcher::default(),
                 random: Arc::clone(&self.random),
                 pauses: Arc::clone(&self.pauses),
@@ -114,7 +114,7 @@ impl Routers {
     /// Call every second. Forgets old failures, departed nodes and unused routers.
     pub(crate) fn tick(&self, now: Instant, is_member: impl Fn(&NodeId) -> bool) {
         self.pauses.tick(now);
-        self.methods.lock().retain(|_, it| Arc::strong_count(it) > 1 || it.is_local_in_doubt());
+        self.methods.lock().retain(|_, it| Arc::strong_count(it) > 1 || it.is_local_suspect());
         self.services.lock().retain(|_, service| {
             let mut health = service.health.lock();
             service.has_failures.store(health.expire(now, &is_member), Relaxed);
@@ -196,8 +196,8 @@ impl Router {
         if is_failure || change.is_some() {
             self.service.has_failures.store(true, Relaxed);
         }
-        if ticket.is_local && health.is_in_doubt(node, self.method, now) {
-            self.set_local_in_doubt(true);
+        if ticket.is_local && health.is_suspect(node, self.method, now) {
+            self.set_local_suspect(true);
         }
         change
     }
@@ -256,23 +256,23 @@ impl Router {
         }
         let mut health = self.service.health.lock();
         health.defer(candidates, self.method, policy, now, rng);
-        if self.is_local_in_doubt()
+        if self.is_local_suspect()
             && let Some(local) = candidates.iter().find(|candidate| candidate.is_local)
         {
-            let is_in_doubt = health.is_in_doubt(&local.node, self.method, now);
-            self.set_local_in_doubt(is_in_doubt || local.is_congested);
+            let is_suspect = health.is_suspect(&local.node, self.method, now);
+            self.set_local_suspect(is_suspect || local.is_congested);
         }
     }
 
     /// Whether local-first calls must rank the local instance with the others. Otherwise they skip
     /// the engine, and report only their failures.
     #[inline]
-    pub(crate) fn is_local_in_doubt(&self) -> bool {
-        self.is_local_in_doubt.load(Relaxed)
+    pub(crate) fn is_local_suspect(&self) -> bool {
+        self.is_local_suspect.load(Relaxed)
     }
 
-    pub(crate) fn set_local_in_doubt(&self, is_in_doubt: bool) {
-        self.is_local_in_doubt.store(is_in_doubt && self.is_adaptive, Relaxed);
+    pub(crate) fn set_local_suspect(&self, is_suspect: bool) {
+        self.is_local_suspect.store(is_suspect && self.is_adaptive, Relaxed);
     }
 
     /// Counts a successful local call that had no ticket.

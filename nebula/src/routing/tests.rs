@@ -163,7 +163,7 @@ fn slow_dial_is_raced_neither_by_a_canary_nor_by_an_ejected_node() {
     caller.eject(3, Lost);
     let mut route = caller.route();
     assert_eq!(route.next(&caller), Some(0));
-    assert_eq!(Vec::from_iter(route.dial_rivals().iter().map(|it| it.index)), [1]);
+    assert_eq!(Vec::from_iter(route.dial_alternatives().iter().map(|it| it.index)), [1]);
     route.switch_to(1);
     assert_eq!(Vec::from_iter(std::iter::from_fn(|| route.next(&caller))), [1, 0, 3, 2]);
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 
-use super::value::{MAX_CODE, Reference, Status, StatusFields, is_code, is_http};
+use super::value::{MAX_CODE_BYTES, Reference, Status, StatusFields, is_code, is_http};
 
 /// The maximum size of an encoded status, in bytes.
 pub const MAX_BYTES: usize = 4096;
@@ -24,9 +24,9 @@ const MAX_VALUE_BYTES: usize = 256;
 const MAX_KEY_BYTES: usize = 64;
 /// The size of everything but the data: code, message, lengths and HTTP status code of up to 3
 /// bytes each, reference and flag.
-const HEAD: usize = MAX_CODE + MAX_MESSAGE_BYTES + 4 * 3 + 17 + 1;
+const MAX_FIXED_BYTES: usize = MAX_CODE_BYTES + MAX_MESSAGE_BYTES + 4 * 3 + 17 + 1;
 /// The size of the length prefixes of a key and its value.
-const LENGTHS: usize = 2 * 2;
+const LENGTH_PREFIX_BYTES: usize = 2 * 2;
 
 /// The bytes are not a valid status.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -57,7 +57,7 @@ impl Status {
     /// bytes, are left out.
     pub fn to_bytes(&self) -> Vec<u8> {
         let bytes = encoded(self);
-        if bytes.len() <= MAX_BYTES { bytes } else { encoded(&self.cut()) }
+        if bytes.len() <= MAX_BYTES { bytes } else { encoded(&self.truncated()) }
     }
 
     /// Decodes the result of [`to_bytes`](Self::to_bytes). Memory use is proportional to the size
@@ -76,18 +76,19 @@ impl Status {
         }
     }
 
-    fn cut(&self) -> Self {
+    fn truncated(&self) -> Self {
         let StatusFields { code, http, message, data, reference, internal } = &*self.0;
-        let mut room = MAX_BYTES.saturating_sub(HEAD);
+        let mut capacity = MAX_BYTES.saturating_sub(MAX_FIXED_BYTES);
         let pairs = data.iter().filter(|(key, _)| key.len() <= MAX_KEY_BYTES);
-        let pairs =
-            pairs.map(|(key, value)| (key, cut(value, MAX_VALUE_BYTES))).filter(|(key, value)| {
-                let left = room.checked_sub(key.len() + value.len() + LENGTHS);
-                room = left.unwrap_or(room);
-                left.is_some()
-            });
+        let pairs = pairs.map(|(key, value)| (key, truncated(value, MAX_VALUE_BYTES))).filter(
+            |(key, value)| {
+                let remaining = capacity.checked_sub(key.len() + value.len() + LENGTH_PREFIX_BYTES);
+                capacity = remaining.unwrap_or(capacity);
+                remaining.is_some()
+            },
+        );
         let data = pairs.map(|(key, value)| (key.clone(), value)).collect();
-        let message = cut(message, MAX_MESSAGE_BYTES).into();
+        let message = truncated(message, MAX_MESSAGE_BYTES).into();
         let code = code.clone();
         let http = *http;
         let reference = *reference;
@@ -101,14 +102,14 @@ fn encoded(status: &Status) -> Vec<u8> {
     postcard::to_allocvec(status).unwrap_or_default()
 }
 
-/// Truncates the text to at most `most` bytes.
-fn cut(text: &str, most: usize) -> String {
-    const MARK: char = '…';
-    if text.len() <= most {
+/// Truncates the text to at most `max_bytes`.
+fn truncated(text: &str, max_bytes: usize) -> String {
+    const ELLIPSIS: char = '…';
+    if text.len() <= max_bytes {
         return text.to_owned();
     }
-    let room = most.saturating_sub(MARK.len_utf8());
-    format!("{}{MARK}", text.get(..text.floor_char_boundary(room)).unwrap_or_default())
+    let capacity = max_bytes.saturating_sub(ELLIPSIS.len_utf8());
+    format!("{}{ELLIPSIS}", text.get(..text.floor_char_boundary(capacity)).unwrap_or_default())
 }
 
 /// The human-readable format, which leaves out empty fields:
@@ -156,17 +157,18 @@ struct Read {
 /// Serializes the whole status, even an internal one. Call [`public`](super::IntoStatus::public)
 /// before sending it to clients outside the cluster.
 impl Serialize for Status {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let StatusFields { code, http, message, data, reference, internal } = &*self.0;
         let code = &**code;
         let message = &**message;
         let http = *http;
         let reference = *reference;
         let internal = *internal;
-        if to.is_human_readable() {
-            HumanReadableStatus { code, http, message, data, reference, internal }.serialize(to)
+        if serializer.is_human_readable() {
+            HumanReadableStatus { code, http, message, data, reference, internal }
+                .serialize(serializer)
         } else {
-            BinaryStatus { code, http, message, data, reference, internal }.serialize(to)
+            BinaryStatus { code, http, message, data, reference, internal }.serialize(serializer)
         }
     }
 }
@@ -175,8 +177,9 @@ impl Serialize for Status {
 ///
 /// Returns an error for a code or an HTTP status code that [`Status::new`] would change.
 impl<'de> Deserialize<'de> for Status {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let Read { code, http, message, data, reference, internal } = Read::deserialize(from)?;
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Read { code, http, message, data, reference, internal } =
+            Read::deserialize(deserializer)?;
         if !is_code(&code) {
             return Err(D::Error::custom(MalformedStatus::Code));
         }

@@ -7,19 +7,24 @@ use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
 use super::value::Status;
 
-pub(crate) fn serialize<S: Serializer>(status: &Option<Status>, to: S) -> Result<S::Ok, S::Error> {
-    if to.is_human_readable() {
-        return status.serialize(to);
+pub(crate) fn serialize<S: Serializer>(
+    status: &Option<Status>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    if serializer.is_human_readable() {
+        return status.serialize(serializer);
     }
-    status.as_ref().map(Status::to_bytes).serialize(to)
+    status.as_ref().map(Status::to_bytes).serialize(serializer)
 }
 
 /// Bytes that are not a valid status decode as `None`, so the enclosing error is treated as
 /// internal.
-pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Status>, D::Error> {
-    if from.is_human_readable() {
-        return Option::deserialize(from);
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Status>, D::Error> {
+    if deserializer.is_human_readable() {
+        return Option::deserialize(deserializer);
     }
-    let bytes = Option::<Vec<u8>>::deserialize(from)?;
+    let bytes = Option::<Vec<u8>>::deserialize(deserializer)?;
     Ok(bytes.and_then(|bytes| Status::from_bytes(&bytes).ok()))
 }

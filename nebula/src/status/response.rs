@@ -11,15 +11,15 @@ use super::{IntoStatus as _, Status};
 /// data has the key `retry_after`, the header `Retry-After` is set to the same value.
 impl IntoResponse for Status {
     fn into_response(self) -> Response {
-        let shown = self.public();
+        let public = self.public();
         // This cannot fail: it contains strings and numbers only.
-        let body = serde_json::to_vec(&shown).unwrap_or_default();
+        let body = serde_json::to_vec(&public).unwrap_or_default();
         let mut response = Response::new(Body::from(body));
         *response.status_mut() =
-            StatusCode::from_u16(shown.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            StatusCode::from_u16(public.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let retry_after = shown.get("retry_after").and_then(|seconds| seconds.parse::<u64>().ok());
+        let retry_after = public.get("retry_after").and_then(|seconds| seconds.parse::<u64>().ok());
         if let Some(seconds) = retry_after {
             headers.insert(RETRY_AFTER, seconds.into());
         }
@@ -44,8 +44,10 @@ mod tests {
             crate::client::error::CallError::NoProvider(why);
         let status = Status::from(error);
         assert!(status.to_string().contains("db-1"), "{status}");
-        let shown = status.public();
-        assert!(!format!("{shown:?}").contains("db-1") && shown.code() == "service_not_available");
+        let public = status.public();
+        assert!(
+            !format!("{public:?}").contains("db-1") && public.code() == "service_not_available"
+        );
         assert_eq!(http_response(status).0, 503);
     }
 

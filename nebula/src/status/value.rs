@@ -13,7 +13,7 @@ use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::{Serialize, Serializer};
 
 /// The maximum length of a code, in bytes.
-pub(super) const MAX_CODE: usize = 64;
+pub(super) const MAX_CODE_BYTES: usize = 64;
 /// The key in the data that marks the message as internal.
 const MESSAGE_VISIBILITY_KEY: &str = "nebula.sentence";
 const INTERNAL_MESSAGE_MARKER: &str = "internal";
@@ -75,7 +75,7 @@ impl Status {
         http: u16,
         message: impl Into<Cow<'static, str>>,
     ) -> Self {
-        let code = as_code(code.into());
+        let code = normalize_code(code.into());
         let mut message = message.into();
         if message.is_empty() {
             message = text(&code).map_or_else(|| code.clone(), Cow::Borrowed);
@@ -119,8 +119,8 @@ impl Status {
     pub(super) fn with_public_message(mut self) -> Self {
         if self.get(MESSAGE_VISIBILITY_KEY) == Some(INTERNAL_MESSAGE_MARKER) {
             self.0.data.remove(MESSAGE_VISIBILITY_KEY);
-            let usual = text(&self.0.code);
-            self.0.message = usual.map_or_else(|| self.0.code.clone(), Cow::Borrowed);
+            let default = text(&self.0.code);
+            self.0.message = default.map_or_else(|| self.0.code.clone(), Cow::Borrowed);
         }
         self
     }
@@ -198,7 +198,7 @@ impl std::error::Error for Status {}
 
 /// Whether the text is a valid code.
 pub(super) fn is_code(text: &str) -> bool {
-    (1..=MAX_CODE).contains(&text.len()) && text.chars().all(is_in_code)
+    (1..=MAX_CODE_BYTES).contains(&text.len()) && text.chars().all(is_code_char)
 }
 
 /// Whether the number is a valid HTTP status code.
@@ -206,16 +206,16 @@ pub(super) fn is_http(number: u16) -> bool {
     (100..=599).contains(&number)
 }
 
-fn is_in_code(c: char) -> bool {
+fn is_code_char(c: char) -> bool {
     matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '.')
 }
 
-fn as_code(text: Cow<'static, str>) -> Cow<'static, str> {
+fn normalize_code(text: Cow<'static, str>) -> Cow<'static, str> {
     if is_code(&text) {
         return text;
     }
-    let letters = text.chars().map(|c| c.to_ascii_lowercase()).take(MAX_CODE);
-    let code: String = letters.map(|c| if is_in_code(c) { c } else { '_' }).collect();
+    let letters = text.chars().map(|c| c.to_ascii_lowercase()).take(MAX_CODE_BYTES);
+    let code: String = letters.map(|c| if is_code_char(c) { c } else { '_' }).collect();
     if code.is_empty() { "unknown".into() } else { code.into() }
 }
 
@@ -230,7 +230,7 @@ macro_rules! table {
         plain { $($plain:ident $plain_http:literal $plain_text:literal,)* }
         named { $($named:ident $named_http:literal $named_text:literal $key:literal $form:literal,)* }
     ) => {
-        pub(super) const ROWS: &[BuiltinStatus] = &[
+        pub(super) const BUILTIN_STATUSES: &[BuiltinStatus] = &[
             $((stringify!($fixed), $fixed_http, $fixed_text),)*
             $((stringify!($plain), $plain_http, $plain_text),)*
             $((stringify!($named), $named_http, $named_text),)*
@@ -324,7 +324,7 @@ pub(super) fn text(code: &str) -> Option<&'static str> {
 }
 
 fn row(code: &str) -> Option<&'static BuiltinStatus> {
-    ROWS.iter().find(|(known, _, _)| *known == code)
+    BUILTIN_STATUSES.iter().find(|(known, _, _)| *known == code)
 }
 
 /// Correlation id of a failure whose details are withheld. It has 128 bits, and is unique as long
@@ -360,11 +360,11 @@ impl fmt::Debug for Reference {
 }
 
 impl Serialize for Reference {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        if to.is_human_readable() {
-            to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() {
+            serializer.collect_str(self)
         } else {
-            self.0.to_be_bytes().serialize(to)
+            self.0.to_be_bytes().serialize(serializer)
         }
     }
 }
@@ -376,11 +376,12 @@ impl Serialize for Reference {
 ///
 /// Returns an error for any other text.
 impl<'de> Deserialize<'de> for Reference {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        if !from.is_human_readable() {
-            return <[u8; 16]>::deserialize(from).map(|bytes| Self(u128::from_be_bytes(bytes)));
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            return <[u8; 16]>::deserialize(deserializer)
+                .map(|bytes| Self(u128::from_be_bytes(bytes)));
         }
-        let text = String::deserialize(from)?;
+        let text = String::deserialize(deserializer)?;
         let digits = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         let bits = digits.then(|| u128::from_str_radix(&text, 16).ok()).flatten();
         bits.map(Self).ok_or_else(|| D::Error::custom("a reference must be 32 hexadecimal digits"))

@@ -22,7 +22,7 @@ use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::plan::CallStart;
 use crate::client::reply::NodeRef;
 use crate::client::tracked::TrackedAttempt;
-use crate::context::trace::wanted;
+use crate::context::trace::spans_enabled;
 use crate::context::{Context, HandlerScope};
 use crate::payload::values::CallPayload;
 use crate::routing::health::Ticket;
@@ -39,18 +39,18 @@ use crate::service::served::ServedService;
 #[inline(always)]
 pub(crate) fn run_inline(
     (served, position): (&Arc<ServedService>, u16),
-    own_node: Option<&Arc<CallingNode>>,
+    local_node: Option<&Arc<CallingNode>>,
     start: &CallStart,
     payload: &mut dyn CallPayload,
     task: &mut Task<'_>,
 ) -> Result<Headers, LocalStart> {
     // The work of plugins and of the handler belongs to the client span of the call, if it has one.
     // A handler may also need a runtime, which only the slow path enters.
-    let Some(values) = payload.values().filter(|_| !wanted() && is_in_runtime()) else {
+    let Some(values) = payload.values().filter(|_| !spans_enabled() && is_in_runtime()) else {
         cold_path();
         return Err(LocalStart::New(None));
     };
-    let Some(place) = served.gate(position).pass() else {
+    let Some(permit) = served.gate(position).pass() else {
         cold_path();
         return Err(LocalStart::New(None));
     };
@@ -59,20 +59,20 @@ pub(crate) fn run_inline(
         // The service may have been closed as idle after the lookup, before this permit was taken.
         return Err(LocalStart::New(None));
     }
-    let is_encoded = is_encoded(own_node.map(|own| &**own), served);
+    let is_encoded = is_encoded(local_node.map(|node| &**node), served);
     if is_encoded {
         round_trip_args(values).map_err(LocalStart::Failed)?;
     }
-    let CallStart { term, headers, .. } = start;
-    let scope = HandlerScope::new(*term, None, headers.clone());
-    let caller = || own_node.map(|own| Arc::clone(&own.caller));
-    let cx = || Context::new(caller(), *term, None, headers.clone());
+    let CallStart { time_budget, headers, .. } = start;
+    let scope = HandlerScope::new(*time_budget, None, headers.clone());
+    let caller = || local_node.map(|node| Arc::clone(&node.caller));
+    let cx = || Context::new(caller(), *time_budget, None, headers.clone());
     let polled = poll_in_place((served, position, true), cx, scope, values, task);
     if is_encoded && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
-    polled.map_err(|why| match why {
-        Unfinished::Pending(call) => LocalStart::Running(call, place.keep()),
+    polled.map_err(|unfinished| match unfinished {
+        Unfinished::Pending(call) => LocalStart::Running(call, permit.keep()),
         Unfinished::Failed(error) => LocalStart::Failed(error),
     })
 }
@@ -89,8 +89,8 @@ pub(crate) struct InlineCall<'a> {
 
 impl<'a> InlineCall<'a> {
     /// Whether a call needs neither a cancellation token nor reports to its router.
-    pub(crate) fn suits(spec: &CallSpec<'_>, served: &ServedService, position: u16) -> bool {
-        spec.shared.within.is_none() && !is_local_in_doubt(spec) && !served.is_congested(position)
+    pub(crate) fn is_eligible(spec: &CallSpec<'_>, served: &ServedService, position: u16) -> bool {
+        spec.shared.within.is_none() && !is_local_suspect(spec) && !served.is_congested(position)
     }
 
     pub(crate) fn new(
@@ -99,7 +99,7 @@ impl<'a> InlineCall<'a> {
         served: Arc<ServedService>,
         running: (Box<RunningCall>, Permit),
     ) -> Box<Self> {
-        let due = start.term.deadline().min(start.started + NODE_WATCH_DELAY);
+        let due = start.time_budget.deadline().min(start.started + NODE_WATCH_DELAY);
         let timer = Box::pin(sleep_until(due));
         Box::new(Self { spec, start, served, running: Some(running), timer })
     }
@@ -110,13 +110,13 @@ impl<'a> InlineCall<'a> {
         payload: &mut dyn CallPayload,
         task: &mut Task<'_>,
     ) -> Poll<Result<Headers, LocalStart>> {
-        let own_node = self.spec.shared.place.node().map(Arc::as_ref);
-        let _entered = enter(own_node);
+        let local_node = self.spec.shared.home.node().map(Arc::as_ref);
+        let _entered = enter(local_node);
         let Some(((mut call, mut permit), values)) = self.running.take().zip(payload.values())
         else {
             return Poll::Ready(Err(LocalStart::Failed(RpcError::UnknownMethod.into())));
         };
-        let Poll::Ready(ended) = call.poll(values, task) else {
+        let Poll::Ready(result) = call.poll(values, task) else {
             // The handler may have exhausted the task's coop budget.
             if unconstrained(&mut self.timer).poll_unpin(task).is_ready() {
                 return Poll::Ready(Err(LocalStart::Running(call, permit)));
@@ -124,14 +124,14 @@ impl<'a> InlineCall<'a> {
             self.running = Some((call, permit));
             return Poll::Pending;
         };
-        if ended.is_ok() {
+        if result.is_ok() {
             permit.complete();
         }
         drop((call, permit));
-        if ended.is_ok() && is_encoded(own_node, &self.served) {
+        if result.is_ok() && is_encoded(local_node, &self.served) {
             round_trip_reply(values).map_err(LocalStart::Failed)?;
         }
-        Poll::Ready(ended.map_err(LocalStart::Failed))
+        Poll::Ready(result.map_err(LocalStart::Failed))
     }
 }
 
@@ -139,9 +139,9 @@ impl Drop for InlineCall<'_> {
     fn drop(&mut self) {
         if self.running.is_some()
             && let Some(recorder) =
-                self.spec.recorder(self.start.started, self.start.term.deadline())
+                self.spec.recorder(self.start.started, self.start.time_budget.deadline())
         {
-            let node = NodeRef::own(self.spec.shared.place.node().map(Arc::as_ref));
+            let node = NodeRef::own(self.spec.shared.home.node().map(Arc::as_ref));
             recorder.cancelled(Some((node.id, &node.name)));
         }
     }
@@ -163,7 +163,7 @@ pub(crate) fn report_reply(
         }
     }
     if let Some(metadata) = spec.options.metadata() {
-        metadata.put(NodeRef::own(spec.shared.place.node().map(Arc::as_ref)), headers);
+        metadata.put(NodeRef::own(spec.shared.home.node().map(Arc::as_ref)), headers);
     }
 }
 
@@ -171,21 +171,21 @@ pub(crate) fn report_reply(
 #[cold]
 #[inline(never)]
 fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPayload) {
-    if let Some(recorder) = spec.recorder(start.started, start.term.deadline()) {
-        recorder.erred_locally(payload);
+    if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
+        recorder.failed_locally(payload);
     }
-    let (Some(own_node), Some(history)) = (spec.shared.place.node(), &spec.defaults().history)
+    let (Some(local_node), Some(history)) = (spec.shared.home.node(), &spec.defaults().history)
     else {
         return;
     };
-    let ticket = Ticket::local(start.started, matches!(spec.target, CallTarget::Unsaid));
+    let ticket = Ticket::local(start.started, matches!(spec.target, CallTarget::Unset));
     let method = spec.method.wire_id();
-    if let Some(mut tracked) = TrackedAttempt::local(own_node, &history.router, method, ticket) {
-        tracked.set(Outcome::MethodError, Some(start.term.deadline()));
+    if let Some(mut tracked) = TrackedAttempt::local(local_node, &history.router, method, ticket) {
+        tracked.set(Outcome::MethodError, Some(start.time_budget.deadline()));
     }
 }
 
 #[inline(always)]
-pub(crate) fn is_local_in_doubt(spec: &CallSpec<'_>) -> bool {
-    spec.defaults().history.as_ref().is_some_and(|method| method.router.is_local_in_doubt())
+pub(crate) fn is_local_suspect(spec: &CallSpec<'_>) -> bool {
+    spec.defaults().history.as_ref().is_some_and(|method| method.router.is_local_suspect())
 }

@@ -49,12 +49,12 @@ pub(crate) enum LocalStart {
 
 pub(crate) struct LocalAttempt {
     /// None for a client without a node.
-    own_node: Option<Arc<CallingNode>>,
+    local_node: Option<Arc<CallingNode>>,
     served: Arc<ServedService>,
     pub(super) began: Instant,
     /// The deadline and the cancellation of the call.
     pub(crate) control: CallControl,
-    run: BoxFuture<'static, LocalOutcome>,
+    future: BoxFuture<'static, LocalOutcome>,
     tracked: Option<Box<TrackedAttempt>>,
 }
 
@@ -62,7 +62,7 @@ impl LocalAttempt {
     /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
     /// before the first poll.
     pub(crate) fn new(
-        own_node: Option<Arc<CallingNode>>,
+        local_node: Option<Arc<CallingNode>>,
         served: Arc<ServedService>,
         plan: &CallPlan,
         began: Instant,
@@ -73,14 +73,14 @@ impl LocalAttempt {
             LocalStart::Running(call, _) => call.control(),
             _ => None,
         };
-        let control = control.unwrap_or_else(|| CallControl::new(plan.term));
+        let control = control.unwrap_or_else(|| CallControl::new(plan.time_budget));
         let deadline = DeadlineWatch {
             control: control.clone(),
             caller: plan.cancellation.clone(),
-            own_node: own_node.clone(),
+            local_node: local_node.clone(),
             began,
         };
-        let run = match (start, payload.values()) {
+        let future = match (start, payload.values()) {
             (LocalStart::Running(call, permit), Some(values)) => {
                 let handler = AdmittedHandler { call, values: values.take(), permit };
                 let executed = executed_while_pending(&served);
@@ -89,29 +89,32 @@ impl LocalAttempt {
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
             (LocalStart::New(args), _) => {
-                let call = UnadmittedCall::new(own_node.clone(), Arc::clone(&served), plan);
+                let call = UnadmittedCall::new(local_node.clone(), Arc::clone(&served), plan);
                 call.take_values(args, payload).map(|values| call.run(values, deadline).boxed())
             }
         };
-        let run = run.unwrap_or_else(|failure| ready(LocalOutcome::Failed(None, failure)).boxed());
-        let mut attempt = Self { own_node, served, began, control, run, tracked: None };
+        let future =
+            future.unwrap_or_else(|failure| ready(LocalOutcome::Failed(None, failure)).boxed());
+        let mut attempt = Self { local_node, served, began, control, future, tracked: None };
         match plan.router() {
-            Some(router) if router.is_local_in_doubt() => {
+            Some(router) if router.is_local_suspect() => {
                 attempt.tracked = attempt.track(plan).map(Box::new);
                 match &mut attempt.tracked {
-                    Some(tracked) => tracked.set(Outcome::Dropped, Some(plan.term.deadline())),
-                    None => router.set_local_in_doubt(false),
+                    Some(tracked) => {
+                        tracked.set(Outcome::Dropped, Some(plan.time_budget.deadline()))
+                    }
+                    None => router.set_local_suspect(false),
                 }
             }
             Some(router) => {
                 let position = plan.method.position_in(&attempt.served);
                 if position.is_some_and(|position| attempt.served.is_congested(position))
                     && attempt
-                        .own_node
+                        .local_node
                         .as_ref()
                         .is_some_and(|it| has_peers(it, plan.method.wire_id()))
                 {
-                    router.set_local_in_doubt(true);
+                    router.set_local_suspect(true);
                 }
             }
             _ => {}
@@ -123,7 +126,7 @@ impl LocalAttempt {
     fn track(&self, plan: &CallPlan) -> Option<TrackedAttempt> {
         let ticket = Ticket::local(self.began, plan.is_comparable());
         TrackedAttempt::local(
-            self.own_node.as_ref()?,
+            self.local_node.as_ref()?,
             plan.router()?,
             plan.method.wire_id(),
             ticket,
@@ -132,7 +135,7 @@ impl LocalAttempt {
 
     /// The node that runs the attempt.
     pub(super) fn node(&self) -> NodeRef {
-        NodeRef::own(self.own_node.as_deref())
+        NodeRef::own(self.local_node.as_deref())
     }
 
     pub(super) fn poll(
@@ -141,38 +144,38 @@ impl LocalAttempt {
         payload: &mut dyn CallPayload,
         task: &mut Task<'_>,
     ) -> Poll<AttemptResult> {
-        let _entered = enter(self.own_node.as_deref());
-        let ended = match ready!(self.run.poll_unpin(task)) {
+        let _entered = enter(self.local_node.as_deref());
+        let result = match ready!(self.future.poll_unpin(task)) {
             LocalOutcome::Replied(values, headers) => {
                 self.store_reply(values, plan, payload).map(|()| headers)
             }
             LocalOutcome::Opened(items, headers) => {
-                let own_node = self.own_node.clone();
+                let local_node = self.local_node.clone();
                 let method = plan.method.clone();
                 let node = self.node();
                 let path = Path::Local;
                 let began = self.began;
                 let tracked = self.tracked.take().map(|it| *it).or_else(|| self.track(plan));
-                let origin = StreamOrigin { own_node, method, node, path, began, tracked };
+                let origin = StreamOrigin { local_node, method, node, path, began, tracked };
                 let idle = plan.streams.and_then(|streams| streams.idle);
                 payload.open(&mut Some(OpenedStream { items: *items, origin, idle }));
                 plan.recorder().inspect(|recorder| recorder.succeeded_locally());
                 return Poll::Ready(Ok(headers));
             }
             LocalOutcome::Failed(values, failure) => {
-                if let Some((lent, mut values)) = payload.values().zip(values) {
-                    lent.swap(&mut *values);
+                if let Some((caller_values, mut values)) = payload.values().zip(values) {
+                    caller_values.swap(&mut *values);
                 }
                 Err(failure)
             }
         };
-        let outcome = match &ended {
+        let outcome = match &result {
             Ok(_) => Outcome::from_reply(payload.is_error()),
             Err(failure) => outcome_of(failure),
         };
         match (plan.recorder(), outcome) {
             (Some(recorder), Outcome::Succeeded) => recorder.succeeded_locally(),
-            (Some(recorder), Outcome::MethodError) => recorder.erred_locally(payload),
+            (Some(recorder), Outcome::MethodError) => recorder.failed_locally(payload),
             // The driver decides whether a failed attempt fails the call.
             _ => {}
         }
@@ -183,7 +186,7 @@ impl LocalAttempt {
         {
             tracked.set(outcome, Some(self.control.deadline()));
         }
-        Poll::Ready(ended.map_err(|failure| self.failed(*failure, plan)))
+        Poll::Ready(result.map_err(|failure| self.failed(*failure, plan)))
     }
 
     /// Moves the reply into the payload, encoding it if the caller does not have its type.
@@ -193,7 +196,7 @@ impl LocalAttempt {
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), Box<Failure>> {
-        let Some(lent) = payload.values() else {
+        let Some(caller_values) = payload.values() else {
             let reply = match plan.method.stored_signature() {
                 Some(_) => stored::write_outcome(&mut *values),
                 None => CallCodec::take_from(&mut plan.headers.clone())
@@ -203,9 +206,9 @@ impl LocalAttempt {
             let (codec, reply) = reply.map_err(RpcError::ReplyUnwritable)?;
             return Ok(codec.read_reply(&reply, payload).map_err(RpcError::ReplyUnwritable)?);
         };
-        lent.swap(&mut *values);
-        if is_encoded(self.own_node.as_deref(), &self.served) {
-            round_trip_reply(lent)
+        caller_values.swap(&mut *values);
+        if is_encoded(self.local_node.as_deref(), &self.served) {
+            round_trip_reply(caller_values)
         } else {
             Ok(())
         }
@@ -214,8 +217,9 @@ impl LocalAttempt {
     #[cold]
     fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
         let unavailable = || {
-            let stops = self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining());
-            let reason = if stops { "is shutting down" } else { "is not accepting calls" };
+            let is_draining =
+                self.local_node.as_ref().is_some_and(|local_node| local_node.mesh.is_draining());
+            let reason = if is_draining { "is shutting down" } else { "is not accepting calls" };
             Failure::Refused { refusal: Refusal::Unavailable(reason.to_owned()), executed: false }
         };
         let failure = match failure {
@@ -230,15 +234,15 @@ impl LocalAttempt {
             }
             failure => failure,
         };
-        let asked = FailureContext {
+        let context = FailureContext {
             node: self.node(),
             path: Path::Local,
             elapsed: self.began.elapsed(),
-            term: plan.term,
+            time_budget: plan.time_budget,
             key: plan.method.key().unwrap_or_default(),
             waits: plan.waits(),
             executed: None,
         };
-        FailedAttempt::new(failure, &asked)
+        FailedAttempt::new(failure, &context)
     }
 }

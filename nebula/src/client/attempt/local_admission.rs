@@ -39,12 +39,12 @@ pub(super) fn executed_while_pending(served: &ServedService) -> Executed {
 
 /// A call that has not passed its method's admission gate.
 pub(super) struct UnadmittedCall {
-    own_node: Option<Arc<CallingNode>>,
+    local_node: Option<Arc<CallingNode>>,
     served: Arc<ServedService>,
     method: CalledMethod,
     /// The index of the method in the service.
     position: u16,
-    term: DeadlineBudget,
+    time_budget: DeadlineBudget,
     headers: Headers,
     codec: CallCodec,
     streams: Option<StreamOptions>,
@@ -52,7 +52,7 @@ pub(super) struct UnadmittedCall {
 
 impl UnadmittedCall {
     pub(super) fn new(
-        own_node: Option<Arc<CallingNode>>,
+        local_node: Option<Arc<CallingNode>>,
         served: Arc<ServedService>,
         plan: &CallPlan,
     ) -> Self {
@@ -63,9 +63,9 @@ impl UnadmittedCall {
         }
         let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
         let method = plan.method.clone();
-        let term = plan.term;
+        let time_budget = plan.time_budget;
         let streams = plan.streams;
-        Self { own_node, served, method, position, term, headers, codec, streams }
+        Self { local_node, served, method, position, time_budget, headers, codec, streams }
     }
 
     /// Returns the arguments in the method's types: taken from the payload, or else decoded.
@@ -87,7 +87,7 @@ impl UnadmittedCall {
             Some(values) => match encoded.filter(|_| values.args().is_none()) {
                 Some(encoded) => encoded,
                 None => {
-                    if is_encoded(self.own_node.as_deref(), &self.served) {
+                    if is_encoded(self.local_node.as_deref(), &self.served) {
                         round_trip_args(values)?;
                     }
                     return Ok(values.take());
@@ -114,11 +114,11 @@ impl UnadmittedCall {
             stored::admit(&mut self.headers, &deadline.control);
         }
         permit.observe(self.method.wire_id(), &deadline.control);
-        let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
-        record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
-        let caller = own_node.map(|own| Arc::clone(&own.caller));
+        let Self { local_node, served, position, time_budget, headers, codec, streams, .. } = self;
+        record_attempt(local_node.as_ref().map_or(IN_PROCESS, |node| &node.name));
+        let caller = local_node.map(|node| Arc::clone(&node.caller));
         let control = deadline.control.clone();
-        let mut cx = Context::new(caller, term, Some(control.clone()), headers);
+        let mut cx = Context::new(caller, time_budget, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             let errors = ItemErrors::new(codec, &*values);
             LocalStreams::new(options, (&served, position), &mut cx, values.input(), errors)
@@ -144,7 +144,7 @@ impl UnadmittedCall {
     /// Resolves when the node shuts down, after which the queued call would be rejected anyway.
     async fn until_shutdown(&self) {
         self.served.closed().await;
-        if !self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining()) {
+        if !self.local_node.as_ref().is_some_and(|local_node| local_node.mesh.is_draining()) {
             pending().await
         }
     }
@@ -153,33 +153,34 @@ impl UnadmittedCall {
     async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
         let gate = self.served.gate(self.position);
         let call = || {
-            let left = self.term.deadline().saturating_duration_since(Instant::now());
-            (gate.flow(self.method.wire_id(), LOCAL_CALLER, &self.headers), left)
+            let remaining = self.time_budget.deadline().saturating_duration_since(Instant::now());
+            (gate.flow(self.method.wire_id(), LOCAL_CALLER, &self.headers), remaining)
         };
         let decision = match gate.admit(call) {
             Admission::Admitted(permit) => Ok(permit),
-            Admission::Queued(turn) => tokio::select! {
+            Admission::Queued(queued) => tokio::select! {
                 // If the permit races with expiry or cancellation, the permit loses.
                 biased;
-                failure = deadline.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
+                failure = deadline.aborted() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
-                decision = turn => decision,
+                decision = queued => decision,
             },
             Admission::Rejected(retry_after) => Err(retry_after),
         };
         let permit = decision.map_err(|retry_after| {
-            if let Some(own_node) = &self.own_node {
-                own_node.mesh.note_overloaded();
+            if let Some(local_node) = &self.local_node {
+                local_node.mesh.note_overloaded();
                 let (service, method) = self.method.names();
                 let name = format!("{service}.{method}");
-                own_node.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
+                local_node.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
             }
             RpcError::Overloaded { retry_after }
         })?;
         // The plugins of the service may have changed during the wait.
-        let now = self.own_node.as_ref().and_then(|own_node| own_node.serving(&self.method));
-        if let Some(now) = now.filter(|now| now.is_same_service(&self.served)) {
-            self.served = now;
+        let current =
+            self.local_node.as_ref().and_then(|local_node| local_node.serving(&self.method));
+        if let Some(current) = current.filter(|current| current.is_same_service(&self.served)) {
+            self.served = current;
         }
         // The service may have been closed as idle after the lookup, before this permit was taken.
         if self.served.is_closed() { Err(RpcError::Draining.into()) } else { Ok(permit) }

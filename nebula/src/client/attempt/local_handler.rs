@@ -52,7 +52,7 @@ pub(super) struct DeadlineWatch {
     /// The cancellation token of the handler that makes this call. Fires when that handler's own
     /// caller is gone.
     pub(super) caller: Option<CancellationToken>,
-    pub(super) own_node: Option<Arc<CallingNode>>,
+    pub(super) local_node: Option<Arc<CallingNode>>,
     pub(super) began: Instant,
 }
 
@@ -63,19 +63,19 @@ fn stopped(_: Phase, executed: Executed) -> Failure {
 
 impl DeadlineWatch {
     /// Resolves when the deadline has passed, the call was cancelled, or its node has stopped.
-    pub(super) async fn over(&self) -> fn(Phase, Executed) -> Failure {
-        let late = async {
+    pub(super) async fn aborted(&self) -> fn(Phase, Executed) -> Failure {
+        let expired = async {
             sleep_until(self.control.deadline().min(self.began + NODE_WATCH_DELAY)).await;
             tokio::select! {
                 biased;
                 () = self.control.expired() => Failure::Late,
-                () = cancelled(self.own_node.as_ref().map(|own| own.background.stopped())) => stopped,
+                () = cancelled(self.local_node.as_ref().map(|node| node.background.stopped())) => stopped,
             }
         };
         tokio::select! {
             biased;
             () = cancelled(self.caller.as_ref()) => Failure::Cancelled,
-            failure = late => failure,
+            failure = expired => failure,
         }
     }
 
@@ -90,13 +90,13 @@ impl DeadlineWatch {
         // deadline. Unlike in `select!`, the handler is polled regardless of the remaining budget:
         // after an inline poll, the handler's next poll is a no-op, and that no-op must happen now.
         let mut handler = pin!(handler);
-        let mut over = pin!(unconstrained(self.over()));
+        let mut aborted = pin!(unconstrained(self.aborted()));
         poll_fn(move |task| match handler.as_mut().poll(task) {
             Poll::Pending => {
-                let failure = ready!(over.as_mut().poll(task));
+                let failure = ready!(aborted.as_mut().poll(task));
                 Poll::Ready(LocalOutcome::Failed(None, Box::new(failure(Phase::Run, executed()))))
             }
-            ended => ended,
+            result => result,
         })
         .await
     }
@@ -111,11 +111,11 @@ pub(super) struct AdmittedHandler {
 
 impl AdmittedHandler {
     pub(super) async fn run(mut self) -> LocalOutcome {
-        let ended = poll_fn(|task| self.call.poll(&mut *self.values, task)).await;
-        if ended.is_ok() {
+        let result = poll_fn(|task| self.call.poll(&mut *self.values, task)).await;
+        if result.is_ok() {
             self.permit.complete();
         }
-        match ended {
+        match result {
             Ok(headers) => LocalOutcome::Replied(self.values, headers),
             Err(failure) => LocalOutcome::Failed(Some(self.values), failure),
         }
@@ -135,9 +135,9 @@ impl AdmittedHandler {
         };
         let task = tokio::spawn(run_blocking_method(method, run).boxed());
         let mut spawned = HandlerTaskGuard { task, control };
-        let ended = (&mut spawned.task).await;
+        let result = (&mut spawned.task).await;
         // Joining fails only if the runtime shuts down.
-        ended.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into()))
+        result.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into()))
     }
 }
 
@@ -214,25 +214,25 @@ impl LocalStreams {
         let Self { opened, sent, mut stop, mut upload } = self;
         // The handler may send its items and return with the last of the task's coop budget.
         let mut opened = unconstrained(opened).fuse();
-        let begun = poll_fn(|task| {
-            let ended = poll_handler(&mut handler, &stop, task);
+        let opening = poll_fn(|task| {
+            let result = poll_handler(&mut handler, &stop, task);
             if let Poll::Ready(Ok(items)) = opened.poll_unpin(task) {
-                return Poll::Ready(Ok((items, ended)));
+                return Poll::Ready(Ok((items, result)));
             }
-            let failure = match (ended, stop.poll(None, task), &mut upload) {
-                (Poll::Ready(ended), ..) => return Poll::Ready(Err(ended)),
+            let failure = match (result, stop.poll(None, task), &mut upload) {
+                (Poll::Ready(result), ..) => return Poll::Ready(Err(result)),
                 (_, Poll::Ready(reason), _) => reason.into(),
                 (.., Some(upload)) => ready!(upload.poll(task)),
                 (.., None) => return Poll::Pending,
             };
             Poll::Ready(Err(LocalOutcome::Failed(None, failure)))
         });
-        let (items, ended) = match begun.await {
+        let (items, result) = match opening.await {
             Ok(opened) => opened,
-            Err(ended) => return ended,
+            Err(result) => return result,
         };
-        if let Poll::Ready(ended) = ended {
-            handler = future::ready(ended).boxed();
+        if let Poll::Ready(result) = result {
+            handler = future::ready(result).boxed();
         }
         let call = poll_fn(move |task| match poll_handler(&mut handler, &stop, task) {
             Poll::Ready(LocalOutcome::Failed(_, failure)) => Poll::Ready(Err(failure)),

@@ -45,28 +45,28 @@ impl RunningAttempt {
     ///
     /// Returns an error message if the arguments cannot be sent.
     pub(crate) fn start(
-        own_node: Option<&Arc<CallingNode>>,
+        local_node: Option<&Arc<CallingNode>>,
         plan: &CallPlan,
         node: &NodeRef,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         let local = plan.local.as_ref();
-        if let Some(served) = local.filter(|_| own_node.is_none_or(|own| node.id == own.id())) {
+        if let Some(served) = local.filter(|_| local_node.is_none_or(|it| node.id == it.id())) {
             if options.keeps_args {
                 // Arguments that cannot be encoded fail only an attempt on another node.
                 let _ = args.encode(payload, NegotiatedEncoding::first(plan.types).codec(), true);
             }
             let served = Arc::clone(served);
-            let start = LocalStart::New(args.replacing(payload));
+            let start = LocalStart::New(args.kept_if_consumed(payload));
             let attempt =
-                LocalAttempt::new(own_node.cloned(), served, plan, options.began, start, payload);
+                LocalAttempt::new(local_node.cloned(), served, plan, options.began, start, payload);
             return Ok(Self::Local(attempt));
         }
-        let Some(own_node) = own_node else {
+        let Some(local_node) = local_node else {
             return Err("the client has no node to send the arguments from".to_owned());
         };
-        let attempt = RemoteAttempt::new(own_node, plan, node, (args, payload), options)?;
+        let attempt = RemoteAttempt::new(local_node, plan, node, (args, payload), options)?;
         Ok(Self::Remote(attempt))
     }
 
@@ -84,8 +84,8 @@ impl RunningAttempt {
             Self::Local(attempt) => (Path::Local, attempt.began),
             Self::Remote(attempt) => (attempt.path(), attempt.began),
         };
-        let how = (Phase::Run, Outcome::Cancelled, Executed::Unknown);
-        Attempt::ended(&self.node(), path, began.elapsed(), how)
+        let details = (Phase::Run, Outcome::Cancelled, Executed::Unknown);
+        Attempt::finished(&self.node(), path, began.elapsed(), details)
     }
 
     pub(crate) fn poll(

@@ -35,14 +35,14 @@ pub(crate) struct RemoteAttempt {
     pub(super) request: RemoteRequest,
     pub(super) began: Instant,
     /// How many times the request was resent in another encoding.
-    repeats: u8,
+    resends: u8,
     /// The encoded arguments, if the payload's arguments may have been consumed.
     args: Option<Box<EncodedArgs>>,
     /// The history of the method, if one is kept.
     history: Option<Arc<MethodHistory>>,
     /// `None` once the end of the attempt is reported.
     ticket: Option<Ticket>,
-    calling: ResponseFuture,
+    response_future: ResponseFuture,
     /// Delays a keyed request that is not on the lane until the earlier requests have arrived.
     barrier: Option<BoxFuture<'static, ()>>,
     /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
@@ -61,7 +61,7 @@ pub(crate) struct AttemptOptions<'t, 'w> {
     /// Whether the attempt may be dropped for another node until its request is sent.
     pub(crate) is_raced: bool,
     /// Shares the deadline extension with other tasks.
-    pub(crate) moved: Option<DeadlineExtension>,
+    pub(crate) extension: Option<DeadlineExtension>,
     /// The polling task's context, needed to send the request immediately. If `None`, the request
     /// is sent on the first poll.
     pub(crate) task: Option<&'t Context<'w>>,
@@ -75,59 +75,61 @@ impl RemoteAttempt {
     /// Returns an error message if the arguments cannot be sent.
     #[inline]
     pub(crate) fn new(
-        own_node: &Arc<CallingNode>,
+        local_node: &Arc<CallingNode>,
         plan: &CallPlan,
         target: &NodeRef,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         options: AttemptOptions<'_, '_>,
     ) -> Result<Box<Self>, String> {
         record_attempt(&target.name);
-        let AttemptOptions { began, keeps_args, can_fail_over, is_raced, moved, task } = options;
+        let AttemptOptions { began, keeps_args, can_fail_over, is_raced, extension, task } =
+            options;
         let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
         let known =
-            history.and_then(|known| known.encoding(&own_node.mesh, &target.id, plan.types));
-        let may_ask = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
-        let ticket = Ticket::remote(began, plan.is_comparable(), may_ask);
+            history.and_then(|known| known.encoding(&local_node.mesh, &target.id, plan.types));
+        let may_request_load = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
+        let ticket = Ticket::remote(began, plan.is_comparable(), may_request_load);
         let ticket = plan.router().map(|router| router.begin(&target.id, ticket));
         let asks_for_load = ticket.is_some_and(|ticket| ticket.asks_for_load);
         let mut request = RemoteRequest {
-            own_node: Arc::clone(own_node),
+            local_node: Arc::clone(local_node),
             target: target.clone(),
-            term: plan.term,
-            key: plan.key_on(own_node, &target.id),
+            time_budget: plan.time_budget,
+            key: plan.key_on(local_node, &target.id),
             encoding: known.unwrap_or(NegotiatedEncoding::first(plan.types)),
-            leaves_if_silent: can_fail_over && plan.idempotent,
+            aborts_if_unresponsive: can_fail_over && plan.idempotent,
             needs_same_types: false,
             asks_for_run_time: asks_for_load
                 || (can_fail_over
                     && history.is_some_and(|known| known.router.batcher.asks_for_run_time())),
             asks_for_load,
-            moved,
+            extension,
             sent: (is_raced || plan.cancellation.is_some()).then(SentFlag::default),
         };
         let now = task.map(|task| (began, task.waker()));
-        let calling = request.send(plan, (args, payload), keeps_args, now).inspect_err(|_| {
-            if let Some((router, ticket)) = plan.router().zip(ticket) {
-                tracked::report(
-                    router,
-                    target,
-                    ticket,
-                    plan.term.deadline(),
-                    Outcome::Inconclusive,
-                );
-            }
-        })?;
-        let needs_barrier = plan.policy.is_keyed() && !calling.is_sent();
+        let response_future =
+            request.send(plan, (args, payload), keeps_args, now).inspect_err(|_| {
+                if let Some((router, ticket)) = plan.router().zip(ticket) {
+                    tracked::report(
+                        router,
+                        target,
+                        ticket,
+                        plan.time_budget.deadline(),
+                        Outcome::Inconclusive,
+                    );
+                }
+            })?;
+        let needs_barrier = plan.policy.is_keyed() && !response_future.is_sent();
         Ok(Box::new(Self {
             barrier: needs_barrier.then(|| request.barrier()),
             request,
             began,
-            repeats: 0,
+            resends: 0,
             args: keeps_args.then(|| Box::new(args.clone())),
             history: plan.history.clone(),
             ticket,
-            is_registered: calling.is_sent(),
-            calling,
+            is_registered: response_future.is_sent(),
+            response_future,
             cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
         }))
     }
@@ -139,21 +141,23 @@ impl RemoteAttempt {
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
-        let own_node = plan.streams.map(|_| Arc::clone(&self.request.own_node));
-        let _entered = own_node.as_deref().and_then(|own| enter(Some(own)));
+        let local_node = plan.streams.map(|_| Arc::clone(&self.request.local_node));
+        let _entered = local_node.as_deref().and_then(|node| enter(Some(node)));
         while !std::mem::take(&mut self.is_registered) {
             if self.barrier.as_mut().is_some_and(|it| it.poll_unpin(task).is_pending()) {
                 break;
             }
             self.barrier = None;
-            let Poll::Ready(response) = Pin::new(&mut self.calling).poll(task) else { break };
+            let Poll::Ready(response) = Pin::new(&mut self.response_future).poll(task) else {
+                break;
+            };
             let next = match self.next_encoding(&response, plan, payload) {
                 Ok(Some(next)) => next,
-                Ok(None) => return Poll::Ready(self.ended(response, plan, payload)),
+                Ok(None) => return Poll::Ready(self.finish(response, plan, payload)),
                 Err(error) => return Poll::Ready(Err(error)),
             };
             self.request.encoding = next;
-            self.request.term = response.term;
+            self.request.time_budget = response.term;
             if let Err(reason) = self.resend(plan, payload, task) {
                 return Poll::Ready(Err(self.failed(Failure::Unwritable(reason), plan)));
             }
@@ -176,13 +180,13 @@ impl RemoteAttempt {
 
     /// Whether the request is on the connection's lane, so that later requests cannot overtake it.
     pub(crate) fn is_on_lane(&self) -> bool {
-        self.calling.is_sent()
+        self.response_future.is_sent()
     }
 
     /// Whether the node is unresponsive. Usually a single atomic load.
     pub(crate) fn is_node_unresponsive(&self) -> bool {
-        !self.calling.is_node_answering() && {
-            let peer = self.request.own_node.mesh.peer(&self.request.target.id);
+        !self.response_future.is_node_answering() && {
+            let peer = self.request.local_node.mesh.peer(&self.request.target.id);
             peer.connected && peer.suspect
         }
     }
@@ -190,15 +194,16 @@ impl RemoteAttempt {
     /// Abandons the attempt on an unresponsive node, unless no time would be left for a retry.
     #[cold]
     pub(crate) fn abandon(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
-        let mut term = self.request.term;
-        if let Some(deadline) = self.calling.deadline() {
+        let mut time_budget = self.request.time_budget;
+        if let Some(deadline) = self.response_future.deadline() {
             // `extend` fails if the handler has not extended the deadline, which is fine.
-            let _ = term.extend(deadline.saturating_duration_since(term.deadline()), self.began);
+            let _ = time_budget
+                .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began);
         }
-        if term.deadline() <= Instant::now() {
+        if time_budget.deadline() <= Instant::now() {
             return None;
         }
-        self.request.term = term;
+        self.request.time_budget = time_budget;
         self.report_outcome(Outcome::Lost);
         self.measure_unanswered();
         Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
@@ -206,24 +211,24 @@ impl RemoteAttempt {
 
     /// The path of the current connection to the node.
     pub(crate) fn path(&self) -> Path {
-        path_to(&self.request.own_node.mesh, &self.request.target.id)
+        path_to(&self.request.local_node.mesh, &self.request.target.id)
     }
 
     #[cold]
     fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
-        let asked = FailureContext {
+        let context = FailureContext {
             node: self.request.target.clone(),
             path: self.path(),
             elapsed: self.began.elapsed(),
-            term: self.request.term,
+            time_budget: self.request.time_budget,
             key: self.request.key,
             waits: plan.waits(),
             // A request for samples runs no method.
             executed: matches!(self.request.encoding, NegotiatedEncoding::Samples(_))
                 .then_some(rpc::Executed::No),
         };
-        let failed = FailedAttempt::new(failure, &asked);
-        counters::failed(&self.request.own_node.name, &failed.attempt.outcome);
+        let failed = FailedAttempt::new(failure, &context);
+        counters::failed(&self.request.local_node.name, &failed.attempt.outcome);
         failed
     }
 
@@ -234,17 +239,17 @@ impl RemoteAttempt {
     }
 
     fn report_outcome(&mut self, outcome: Outcome) {
-        self.report(outcome, self.request.term.deadline());
+        self.report(outcome, self.request.time_budget.deadline());
     }
 
     /// Adds an attempt without a reply to the latency estimate if it was slow. Otherwise the
     /// estimate would see only the fast attempts.
     fn measure_unanswered(&self) {
         let Some(history) = &self.history else { return };
-        let now = self.calling.replied().unwrap_or_else(Instant::now);
-        let took = now.saturating_duration_since(self.began);
-        if took > history.latency.get() {
-            history.latency.observe(took);
+        let now = self.response_future.replied().unwrap_or_else(Instant::now);
+        let elapsed = now.saturating_duration_since(self.began);
+        if elapsed > history.latency.get() {
+            history.latency.observe(elapsed);
         }
     }
 }
@@ -253,7 +258,8 @@ impl Drop for RemoteAttempt {
     fn drop(&mut self) {
         if self.ticket.is_some() {
             // The node may have extended the deadline.
-            let deadline = self.calling.deadline().unwrap_or(self.request.term.deadline());
+            let deadline =
+                self.response_future.deadline().unwrap_or(self.request.time_budget.deadline());
             self.report(Outcome::Dropped, deadline);
             self.measure_unanswered();
         }

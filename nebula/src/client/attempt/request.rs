@@ -21,13 +21,13 @@ use crate::payload::values::CallPayload;
 
 /// The parts of a request other than the call's arguments and options.
 pub(super) struct RemoteRequest {
-    pub(super) own_node: Arc<CallingNode>,
+    pub(super) local_node: Arc<CallingNode>,
     pub(super) target: NodeRef,
-    pub(super) term: DeadlineBudget,
+    pub(super) time_budget: DeadlineBudget,
     /// The method's signature key on the target node, as the trait declares it.
     pub(super) key: [u8; 8],
     pub(super) encoding: NegotiatedEncoding,
-    pub(super) leaves_if_silent: bool,
+    pub(super) aborts_if_unresponsive: bool,
     /// Set once the replies of a node behind the target bridge have proved unreadable.
     pub(super) needs_same_types: bool,
     /// Asks the node to report the method's run time in the reply, if the method did not wait.
@@ -35,7 +35,7 @@ pub(super) struct RemoteRequest {
     /// Asks for the load of the method as well.
     pub(super) asks_for_load: bool,
     /// Shares the deadline extension with other tasks.
-    pub(super) moved: Option<DeadlineExtension>,
+    pub(super) extension: Option<DeadlineExtension>,
     /// Records whether the request was sent. Set for a call that can be cancelled or raced.
     pub(super) sent: Option<SentFlag>,
 }
@@ -62,10 +62,10 @@ impl RemoteRequest {
             method: plan.wire_id(),
             key: encoding.key(self.key),
             body: body.first,
-            headers: encoding.describe(&plan.headers)?,
-            leave_if_silent: self.leaves_if_silent,
-            term: self.term,
-            moved: self.moved.clone(),
+            headers: encoding.add_headers(&plan.headers)?,
+            leave_if_silent: self.aborts_if_unresponsive,
+            term: self.time_budget,
+            moved: self.extension.clone(),
             sent: self.sent.clone(),
         };
         if plan.bridged_id.is_some() {
@@ -75,7 +75,7 @@ impl RemoteRequest {
         let value = if self.asks_for_load { WITH_LOAD } else { "" };
         self.asks_for_run_time =
             self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
-        let mesh = &self.own_node.mesh;
+        let mesh = &self.local_node.mesh;
         let node = self.target.id;
         Ok(match plan.streams {
             None => mesh.call_vectored(node, request, body.tail, now),
@@ -83,8 +83,9 @@ impl RemoteRequest {
                 // Samples are requested without the input.
                 let input =
                     payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
-                let start =
-                    |input| upload::start(input, encoding.codec(), options, &self.own_node.handle);
+                let start = |input| {
+                    upload::start(input, encoding.codec(), options, &self.local_node.handle)
+                };
                 mesh.open_vectored(node, request, body.tail, input.map(start))
             }
         })
@@ -100,15 +101,15 @@ impl RemoteRequest {
         let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
         let hints = CallHints {
             is_idempotent: plan.idempotent,
-            leaves_if_silent: self.leaves_if_silent,
+            leaves_if_silent: self.aborts_if_unresponsive,
             has_streams: plan.streams.is_some(),
             can_use_names: is_positional && !self.needs_same_types,
         };
         headers.insert_optional(HINTS_HEADER, &hints.text());
         let readable = match (self.encoding, plan.types) {
             (NegotiatedEncoding::Samples(Some(theirs)), _) => key_text(theirs),
-            (NegotiatedEncoding::Names(Some(theirs)), TypesKey::Known(own)) => {
-                format!("{},{}", key_text(theirs), key_text(own))
+            (NegotiatedEncoding::Names(Some(theirs)), TypesKey::Known(ours)) => {
+                format!("{},{}", key_text(theirs), key_text(ours))
             }
             _ => return Ok(()),
         };
@@ -119,12 +120,12 @@ impl RemoteRequest {
     /// Resolves when the target has received this node's earlier requests, or at the deadline.
     #[cold]
     pub(super) fn barrier(&self) -> BoxFuture<'static, ()> {
-        let own_node = Arc::clone(&self.own_node);
+        let local_node = Arc::clone(&self.local_node);
         let target = self.target.id;
-        let deadline = self.term.deadline();
-        Box::pin(in_runtime(Some(Arc::clone(&own_node)), async move {
+        let deadline = self.time_budget.deadline();
+        Box::pin(in_runtime(Some(Arc::clone(&local_node)), async move {
             // The request reports the timeout.
-            let _ = timeout_at(deadline, own_node.mesh.flush(target)).await;
+            let _ = timeout_at(deadline, local_node.mesh.flush(target)).await;
         }))
     }
 }

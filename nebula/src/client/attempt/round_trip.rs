@@ -18,8 +18,8 @@ use crate::service::served::ServedService;
 
 /// Whether local calls to this service are encoded and decoded. Never for a client without a node.
 #[inline]
-pub(super) fn is_encoded(own_node: Option<&CallingNode>, served: &ServedService) -> bool {
-    own_node.is_some_and(|own_node| own_node.encodes_local_calls) && served.info().is_global()
+pub(super) fn is_encoded(local_node: Option<&CallingNode>, served: &ServedService) -> bool {
+    local_node.is_some_and(|local_node| local_node.encodes_local_calls) && served.info().is_global()
 }
 
 /// Replaces the arguments with the values that a remote node would decode.
@@ -33,7 +33,7 @@ pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<F
     if values.args().is_none() {
         return Ok(());
     }
-    let written = CallCodec::of_types(values.types()).write_args(values);
+    let written = CallCodec::for_types(values.types()).write_args(values);
     let read = written.and_then(|(codec, args)| codec.read_args(&args, values));
     read.map_err(|why| {
         RpcError::Malformed(format!("a remote node could not decode them: {why}")).into()
@@ -51,7 +51,7 @@ pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<
     if values.reply().is_none() {
         return Ok(());
     }
-    let written = CallCodec::of_types(values.types()).write_reply(values);
+    let written = CallCodec::for_types(values.types()).write_reply(values);
     let read = written.and_then(|(codec, reply)| codec.read_reply(&reply, values));
     read.map_err(|why| {
         RpcError::ReplyUnwritable(format!("a remote node could not decode it: {why}")).into()

@@ -2,9 +2,9 @@
 //!
 //! [`query`] finds candidates in one view of the cluster, or explains why there are none.
 //! [`waiting`] waits for a candidate to appear, [`providers`] feeds the router, [`pick`] lets a
-//! closure choose, and [`far`] finds bridges to other clusters.
+//! closure choose, and [`bridges`] finds bridges to other clusters.
 
-pub(crate) mod far;
+pub(crate) mod bridges;
 pub(crate) mod names;
 pub(crate) mod pick;
 mod providers;
@@ -35,7 +35,7 @@ use crate::contract::method::SignatureKey;
 pub(crate) struct Candidates {
     pub(crate) nodes: Arc<[NodeRef]>,
     /// The index of the local node among the candidates.
-    pub(crate) itself: Option<usize>,
+    pub(crate) local_index: Option<usize>,
     /// The wire id of the method on the nodes, if they are bridges.
     pub(crate) bridged_id: Option<u64>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Candidates {
 /// The reason why a call has no candidate.
 #[derive(Debug)]
 pub(crate) enum NoCandidates {
-    Why(CandidateReport),
+    Transient(CandidateReport),
     /// Waiting would not help.
     Final(CandidateReport),
     /// The call was cancelled while it waited.
@@ -55,10 +55,12 @@ pub(crate) enum NoCandidates {
 
 impl NoCandidates {
     /// Returns the candidate report, in which an incompatible node is one reason among others.
-    pub(crate) fn into_why(self, plan: &CallPlan) -> CandidateReport {
+    pub(crate) fn into_report(self, plan: &CallPlan) -> CandidateReport {
         match self {
-            Self::Why(why) | Self::Final(why) => why,
-            Self::Cancelled => plan.why().fault("the call was cancelled before it was sent"),
+            Self::Transient(why) | Self::Final(why) => why,
+            Self::Cancelled => {
+                plan.why().with_fatal_error("the call was cancelled before it was sent")
+            }
             Self::Incompatible(_, theirs) => {
                 let reason = format!("serves only signature {theirs} of the method");
                 plan.why().node("every node", &reason)
@@ -68,16 +70,18 @@ impl NoCandidates {
 
     /// Returns the call's final error. `log` holds the earlier attempts.
     pub(crate) fn into_call_error(self, plan: &CallPlan, mut log: AttemptLog) -> CallError {
-        let gone = |attempt: &Attempt| {
+        let is_rejection = |attempt: &Attempt| {
             matches!(attempt.outcome, Outcome::Draining | Outcome::NotServed | Outcome::Overloaded)
         };
         match self {
             Self::Cancelled => CallError::Cancelled(log),
-            _ if !log.attempts().iter().all(gone) => CallError::Disconnected(log),
-            Self::Why(why) | Self::Final(why) => CallError::NoProvider(why.with_attempts(&log)),
+            _ if !log.attempts().iter().all(is_rejection) => CallError::Disconnected(log),
+            Self::Transient(why) | Self::Final(why) => {
+                CallError::NoProvider(why.with_attempts(&log))
+            }
             Self::Incompatible(node, theirs) => {
-                let how = (Phase::Resolve, Outcome::Incompatible, Executed::No);
-                log.push(Attempt::ended(&node, Path::Direct, Duration::ZERO, how));
+                let details = (Phase::Resolve, Outcome::Incompatible, Executed::No);
+                log.push(Attempt::finished(&node, Path::Direct, Duration::ZERO, details));
                 let ours = SignatureKey::from_bytes(plan.key.unwrap_or_default());
                 CallError::Incompatible { ours, theirs, log }
             }
@@ -89,77 +93,80 @@ impl Candidates {
     /// Finds the nodes for a call. Waits while this node is joining the cluster, node records are
     /// missing, or a provider may still appear, but never past the call's deadline.
     pub(crate) async fn find(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &mut CallPlan,
     ) -> Result<Self, NoCandidates> {
-        match Self::known(own_node, plan) {
+        match Self::known(local_node, plan) {
             Some(found) => found,
             // The future is large, and hardly any call needs it.
-            None => Box::pin(Self::wait_for(own_node, plan)).await,
+            None => Box::pin(Self::wait_for(local_node, plan)).await,
         }
     }
 
     /// Finds the candidates if there is nothing to wait for: all nodes are known, and either a
     /// candidate was found or none is likely to appear.
     pub(crate) fn known(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
     ) -> Option<Result<Self, NoCandidates>> {
-        if own_node.has_stopped() {
+        if local_node.has_stopped() {
             let why = "the calling node has been shut down; call through a running node";
-            return Some(Err(NoCandidates::Final(plan.why().fault(why))));
+            return Some(Err(NoCandidates::Final(plan.why().with_fatal_error(why))));
         }
         if let (TargetFilter::Selector(selector), Some(declared)) = (&plan.targets, &plan.topology)
             && let Err(unknown) = declared.topology.check(selector)
         {
-            return Some(Err(NoCandidates::Final(plan.why().fault(&unknown.to_string()))));
+            return Some(Err(NoCandidates::Final(
+                plan.why().with_fatal_error(&unknown.to_string()),
+            )));
         }
         if let TargetFilter::Among(replicas) = &plan.targets
             && replicas.sets.iter().any(Vec::is_empty)
         {
             let why = "the replica set is empty; pass at least one node name to `among`";
-            return Some(Err(NoCandidates::Final(plan.why().fault(why))));
+            return Some(Err(NoCandidates::Final(plan.why().with_fatal_error(why))));
         }
-        if !own_node.mesh.has_joined() {
+        if !local_node.mesh.has_joined() {
             return None;
         }
-        own_node.mesh.with_view(|view| {
-            match view.is_complete().then(|| Self::search(own_node, plan, view))? {
+        local_node.mesh.with_view(|view| {
+            match view.is_complete().then(|| Self::search(local_node, plan, view))? {
                 Ok(found) => Some(Ok(found)),
-                Err(none) => {
-                    (!Self::provider_may_appear(own_node, plan, view, &none)).then_some(Err(none))
+                Err(no_candidates) => {
+                    (!Self::provider_may_appear(local_node, plan, view, &no_candidates))
+                        .then_some(Err(no_candidates))
                 }
             }
         })
     }
 
     /// Finds the candidates among the currently known nodes, even if others may still appear.
-    pub(crate) fn now(own_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
-        let known = Self::known(own_node, plan);
-        known.unwrap_or_else(|| Self::search(own_node, plan, &own_node.mesh.view()))
+    pub(crate) fn now(local_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
+        let known = Self::known(local_node, plan);
+        known.unwrap_or_else(|| Self::search(local_node, plan, &local_node.mesh.view()))
     }
 
     /// Searches the view once.
     fn search(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
         view: &Arc<View>,
     ) -> Result<Self, NoCandidates> {
-        let query = ProviderQuery { own_node, plan };
-        let FoundProviders { nodes, other_shape } = match &plan.targets {
+        let query = ProviderQuery { local_node, plan };
+        let FoundProviders { nodes, other_signature } = match &plan.targets {
             TargetFilter::AnyNode | TargetFilter::Among(_) => {
                 let mut nodes = query.all_providers(view);
                 if let TargetFilter::Among(replicas) = &plan.targets {
                     let members = replicas.names.iter().filter_map(|name| {
-                        names::newest(&own_node.mesh, names::with_name(&nodes, name))
+                        names::newest(&local_node.mesh, names::with_name(&nodes, name))
                     });
                     nodes = members.cloned().collect();
                 }
                 if !nodes.is_empty() {
-                    let position = |_| nodes.iter().position(|node| node.id == own_node.id());
-                    let itself = plan.local.as_ref().and_then(position);
-                    let near = Self { nodes, itself, bridged_id: None };
-                    return Ok(near.or_bridges_if_unresponsive(own_node, plan, view));
+                    let position = |_| nodes.iter().position(|node| node.id == local_node.id());
+                    let local_index = plan.local.as_ref().and_then(position);
+                    let local = Self { nodes, local_index, bridged_id: None };
+                    return Ok(local.or_bridges_if_unresponsive(local_node, plan, view));
                 }
                 // Only the reason is of interest.
                 FoundProviders { nodes: Vec::new(), ..query.find(view) }
@@ -168,25 +175,25 @@ impl Candidates {
         };
         if nodes.is_empty() {
             // A node whose record has not arrived may serve the method.
-            let knows_all = view.is_complete() && own_node.mesh.has_joined();
-            if (knows_all || plan.wait == ProviderWaitLimit::No)
-                && let Some(far) = Self::far(own_node, plan, view)
+            let is_view_complete = view.is_complete() && local_node.mesh.has_joined();
+            if (is_view_complete || plan.wait == ProviderWaitLimit::No)
+                && let Some(bridges) = Self::bridges(local_node, plan, view)
             {
-                return Ok(far);
+                return Ok(bridges);
             }
-            return Err(match other_shape {
+            return Err(match other_signature {
                 Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending) => {
                     NoCandidates::Incompatible(node, theirs)
                 }
-                _ => NoCandidates::Why(add_join_attempts(own_node, plan, query.why(view))),
+                _ => NoCandidates::Transient(add_join_attempts(local_node, plan, query.why(view))),
             });
         }
-        Ok(Self::from_nodes(own_node, nodes).or_bridges_if_unresponsive(own_node, plan, view))
+        Ok(Self::from_nodes(local_node, nodes).or_bridges_if_unresponsive(local_node, plan, view))
     }
 
-    pub(crate) fn from_nodes(own_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
-        let itself = nodes.iter().position(|node| node.id == own_node.id());
-        Self { nodes: nodes.into(), itself, bridged_id: None }
+    pub(crate) fn from_nodes(local_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
+        let local_index = nodes.iter().position(|node| node.id == local_node.id());
+        Self { nodes: nodes.into(), local_index, bridged_id: None }
     }
 }
 
@@ -201,16 +208,16 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
 /// Adds to the report the addresses that this node tried in order to join or to discover more
 /// nodes. Also notes that this node has found no peer, if other nodes may serve the service.
 pub(crate) fn add_join_attempts(
-    own_node: &CallingNode,
+    local_node: &CallingNode,
     plan: &CallPlan,
     why: CandidateReport,
 ) -> CandidateReport {
-    let joining = own_node.mesh.joining();
+    let joining = local_node.mesh.joining();
     let joining = joining.borrow();
     if joining.joined {
         // The mesh may have met a node just now.
-        let alone = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
-        let why = if alone { why.alone() } else { why };
+        let has_no_peers = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
+        let why = if has_no_peers { why.alone() } else { why };
         joining
             .tried
             .iter()

@@ -47,13 +47,13 @@ pub(crate) fn without_predecessors(
         (!known.record.as_ref()?.needs_relay()).then_some(known.addr)
     };
     let mut kept = Vec::with_capacity(nodes.len());
-    for namesakes in nodes.chunk_by(|a, b| a.name == b.name) {
-        let Some(newest) = newest(mesh, namesakes) else { continue };
-        let stays = |node: &&NodeRef| {
+    for same_name in nodes.chunk_by(|a, b| a.name == b.name) {
+        let Some(newest) = newest(mesh, same_name) else { continue };
+        let is_kept = |node: &&NodeRef| {
             let has_lost_address = address(node).is_some_and(|it| Some(it) == address(newest));
             node.id == newest.id || !(has_lost_address || is_replaced(node))
         };
-        kept.extend(namesakes.iter().filter(stays).cloned());
+        kept.extend(same_name.iter().filter(is_kept).cloned());
     }
     kept.into()
 }

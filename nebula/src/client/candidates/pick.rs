@@ -62,12 +62,12 @@ impl Candidates {
     /// one would lower the majority threshold.
     pub(crate) fn pick_targets(
         found: Result<Self, NoCandidates>,
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &mut CallPlan,
         pick: Option<NodePicker<'_>>,
     ) -> Result<Self, NoCandidates> {
         let Some(pick) = pick else { return found };
-        found?.pick_with(own_node, plan, |offers| {
+        found?.pick_with(local_node, plan, |offers| {
             let nodes = Nodes::new(offers.into_iter().map(|offer| offer.info).collect());
             match pick {
                 NodePicker::Once(choose) => choose(nodes),
@@ -76,19 +76,19 @@ impl Candidates {
         })
     }
 
-    /// Runs the pick closure of a unicast call. A closure that can run again is put into `kept`.
+    /// Runs the pick closure of a unicast call. A closure that can run again is put into `repick`.
     pub(crate) fn pick(
         self,
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &mut CallPlan,
         pick: NodePicker<'_>,
-        kept: &mut Option<Box<RepeatedPick>>,
+        repick: &mut Option<Box<RepeatedPick>>,
     ) -> Result<Self, NoCandidates> {
-        self.pick_with(own_node, plan, |offers| match pick {
+        self.pick_with(local_node, plan, |offers| match pick {
             NodePicker::Once(choose) => choose(single_snapshot(offers)),
             NodePicker::Repeated(mut pick) => {
                 let chosen = pick.pick(offers);
-                *kept = Some(pick);
+                *repick = Some(pick);
                 chosen
             }
         })
@@ -96,11 +96,11 @@ impl Candidates {
 
     fn pick_with(
         self,
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &mut CallPlan,
         choose: impl FnOnce(Vec<Offer>) -> Vec<NodeInfo>,
     ) -> Result<Self, NoCandidates> {
-        let offers = self.offers(own_node, plan);
+        let offers = self.offers(local_node, plan);
         let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| choose(offers))) {
             Ok(chosen) => (chosen, "was not picked".to_owned()),
             Err(panic) => {
@@ -117,16 +117,16 @@ impl Candidates {
             let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
             return Err(NoCandidates::Final(self.nodes.iter().fold(plan.why(), why)));
         }
-        Ok(Self::from_nodes(own_node, chosen))
+        Ok(Self::from_nodes(local_node, chosen))
     }
 
     /// Returns the candidates with their live load and their health.
-    fn offers(&self, own_node: &CallingNode, plan: &CallPlan) -> Vec<Offer> {
-        let mesh = &own_node.mesh;
-        let snapshot = own_node.live.nodes();
+    fn offers(&self, local_node: &CallingNode, plan: &CallPlan) -> Vec<Offer> {
+        let mesh = &local_node.mesh;
+        let snapshot = local_node.live.nodes();
         let view = mesh.view();
         let infos = self.nodes.iter().filter_map(|node| {
-            snapshot.get(node.id).or_else(|| unlisted(own_node, view.node(&node.id)?))
+            snapshot.get(node.id).or_else(|| unlisted_node_info(local_node, view.node(&node.id)?))
         });
         let (mut infos, mut candidates): (Vec<_>, Vec<_>) = infos
             .enumerate()
@@ -140,8 +140,9 @@ impl Candidates {
                 } else {
                     let peer = mesh.peer(&info.id());
                     candidate.is_unreachable = peer.suspect;
-                    let own = peer.in_flight.max(router.status(&info.id(), now).in_flight as usize);
-                    remote_load(mesh, &info.id(), own, info.runtime())
+                    let in_flight =
+                        peer.in_flight.max(router.status(&info.id(), now).in_flight as usize);
+                    remote_load(mesh, &info.id(), in_flight, info.runtime())
                 };
                 info.with_load(load)
             };
@@ -157,7 +158,7 @@ impl Candidates {
 }
 
 /// Returns the information on a node that is too new for the snapshot.
-fn unlisted(own_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
+fn unlisted_node_info(local_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
     let record = known.record.as_ref()?;
-    Some(NodeInfo::new(info(&own_node.mesh, record, None)))
+    Some(NodeInfo::new(info(&local_node.mesh, record, None)))
 }

@@ -21,7 +21,7 @@ use crate::routing::router::Router;
 const RELAYED_PENALTY: Duration = Duration::from_secs(10);
 
 pub(crate) struct CallProviders<'a> {
-    own_node: &'a CallingNode,
+    local_node: &'a CallingNode,
     plan: &'a CallPlan,
     candidates: &'a Candidates,
     router: &'a Router,
@@ -31,10 +31,15 @@ impl Candidates {
     /// `None` only for a client without a node.
     pub(crate) fn providers<'a>(
         &'a self,
-        own_node: Option<&'a CallingNode>,
+        local_node: Option<&'a CallingNode>,
         plan: &'a CallPlan,
     ) -> Option<CallProviders<'a>> {
-        Some(CallProviders { own_node: own_node?, plan, candidates: self, router: plan.router()? })
+        Some(CallProviders {
+            local_node: local_node?,
+            plan,
+            candidates: self,
+            router: plan.router()?,
+        })
     }
 }
 
@@ -46,11 +51,13 @@ impl CallProviders<'_> {
     }
 
     fn describe_local(&self, index: usize) -> Candidate {
-        let Self { own_node, plan, router, .. } = self;
+        let Self { local_node, plan, router, .. } = self;
         let local = plan.local.as_ref().and_then(|it| Some((it, plan.method.position_in(it)?)));
         let (load, is_congested) = match local {
             Some((served, position)) if router.is_adaptive => served.method_load(position),
-            _ => (local.map_or(0, |(served, _)| served.load()).max(own_node.mesh.serving()), false),
+            _ => {
+                (local.map_or(0, |(served, _)| served.load()).max(local_node.mesh.serving()), false)
+            }
         };
         let load = u32::try_from(load).unwrap_or(u32::MAX);
         Candidate { is_local: true, load, is_congested, ..Candidate::new(index, self.id(index)) }
@@ -63,11 +70,14 @@ impl Providers for CallProviders<'_> {
     }
 
     fn policy(&self) -> Policy {
-        let Self { own_node, plan, .. } = self;
+        let Self { local_node, plan, .. } = self;
         match (plan.policy, self.candidates.nodes.first()) {
-            (Policy::Keyed(key), Some(first)) => {
-                Policy::Keyed(peers::placement_key(&own_node.mesh, &first.id, plan.wire_id(), key))
-            }
+            (Policy::Keyed(key), Some(first)) => Policy::Keyed(peers::placement_key(
+                &local_node.mesh,
+                &first.id,
+                plan.wire_id(),
+                key,
+            )),
             // Round robin without a counter keeps the order of the candidates.
             _ if plan.is_ordered => Policy::RoundRobin,
             (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
@@ -87,17 +97,18 @@ impl Providers for CallProviders<'_> {
     }
 
     fn describe(&self, index: usize) -> Candidate {
-        let mesh = &self.own_node.mesh;
+        let mesh = &self.local_node.mesh;
         let mut candidate = if self.local() == Some(index) {
             self.describe_local(index)
         } else {
             peers::describe(mesh, index, self.id(index))
         };
         if self.plan.policy == Policy::Closest && path_to(mesh, &candidate.node) == Path::Relayed {
-            candidate.trip = candidate.trip.map(|trip| trip + RELAYED_PENALTY);
+            candidate.round_trip =
+                candidate.round_trip.map(|round_trip| round_trip + RELAYED_PENALTY);
         }
         if let Some(rules) = self.rules() {
-            rules.apply(self.own_node, &mut candidate);
+            rules.apply(self.local_node, &mut candidate);
         }
         candidate
     }
@@ -107,11 +118,11 @@ impl Providers for CallProviders<'_> {
     }
 
     fn local(&self) -> Option<usize> {
-        self.candidates.itself
+        self.candidates.local_index
     }
 
     fn shares_packets(&self, index: usize) -> bool {
-        let peer = self.own_node.mesh.peer(&self.id(index));
+        let peer = self.local_node.mesh.peer(&self.id(index));
         peer.in_flight > 0 && !peer.suspect
     }
 

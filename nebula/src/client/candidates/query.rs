@@ -12,7 +12,7 @@ use std::sync::Arc;
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
 
-use super::far::{is_bridged, missing_import};
+use super::bridges::{is_bridged, missing_import};
 use crate::client::calling_node::CallingNode;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter, served_keys};
@@ -26,7 +26,7 @@ use crate::service::served::ServedService;
 #[derive(Clone, Copy)]
 pub(crate) struct ProviderQuery<'a> {
     /// The state of this node.
-    pub(crate) own_node: &'a CallingNode,
+    pub(crate) local_node: &'a CallingNode,
     pub(crate) plan: &'a CallPlan,
 }
 
@@ -36,12 +36,12 @@ pub(crate) struct FoundProviders {
     /// The eligible nodes, sorted by name.
     pub(crate) nodes: Vec<NodeRef>,
     /// A matching node that serves a different signature of the method, with its signature key.
-    pub(crate) other_shape: Option<(NodeRef, SignatureKey)>,
+    pub(crate) other_signature: Option<(NodeRef, SignatureKey)>,
 }
 
 impl TargetFilter {
     /// Returns the reason why a node does not match, if there is one.
-    pub(super) fn rejects(&self, record: &NodeRecord) -> Option<String> {
+    pub(super) fn exclusion_reason(&self, record: &NodeRecord) -> Option<String> {
         match self {
             Self::AnyNode | Self::PickPending => None,
             Self::Selector(selector) => selector.rejecting_clause(&record.name, &record.tags),
@@ -57,9 +57,9 @@ impl TargetFilter {
 
     fn matches(&self, record: &NodeRecord) -> bool {
         match self {
-            // Same result as `rejects`, without building the message.
+            // Same result as `exclusion_reason`, without building the message.
             Self::Selector(selector) => selector.matches(&record.name, &record.tags),
-            _ => self.rejects(record).is_none(),
+            _ => self.exclusion_reason(record).is_none(),
         }
     }
 
@@ -82,8 +82,8 @@ impl ProviderQuery<'_> {
     /// Returns the nodes that would be eligible if the call had no targets, usually from a cache.
     #[inline]
     pub(super) fn all_providers(&self, view: &View) -> Arc<[NodeRef]> {
-        let Self { own_node, plan } = self;
-        let cache = plan.open_local().map_or(&own_node.routes, |_| &own_node.local_routes);
+        let Self { local_node, plan } = self;
+        let cache = plan.open_local().map_or(&local_node.routes, |_| &local_node.local_routes);
         let key = plan.key.filter(|_| plan.version.is_none()).map(|it| (plan.method.wire_id(), it));
         key.and_then(|key| cache.get(view, &key)).unwrap_or_else(|| {
             let nodes = self.find_among(&TargetFilter::AnyNode, view).nodes.into();
@@ -93,8 +93,8 @@ impl ProviderQuery<'_> {
     }
 
     fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
-        let Self { own_node, plan } = self;
-        let mut other_shape = None;
+        let Self { local_node, plan } = self;
+        let mut other_signature = None;
         let mut named = Vec::new();
         let matching = |id: &NodeId| {
             let record = view.node(id)?.record.as_ref()?;
@@ -102,27 +102,28 @@ impl ProviderQuery<'_> {
             is_match.then(|| (record.name.clone(), *id))
         };
         if plan.open_local().is_some() {
-            named.extend(matching(&own_node.id()));
+            named.extend(matching(&local_node.id()));
         }
         if plan.method.names().0 == DIAGNOSTICS_SERVICE {
-            let others = view.nodes().iter().filter(|node| node.id != own_node.id());
+            let others = view.nodes().iter().filter(|node| node.id != local_node.id());
             named.extend(others.filter_map(|node| matching(&node.id)));
         }
         for provider in view.providers(plan.method.wire_id()) {
-            if provider.node == own_node.id() || is_bridged(view, provider, plan.method.wire_id()) {
+            if provider.node == local_node.id() || is_bridged(view, provider, plan.method.wire_id())
+            {
                 continue;
             }
             let Some(target) = matching(&provider.node) else { continue };
             if plan.accepts_signature(provider.key) {
                 named.push(target);
             } else {
-                other_shape = Some((target, SignatureKey::from_bytes(provider.key)));
+                other_signature = Some((target, SignatureKey::from_bytes(provider.key)));
             }
         }
         let node = |(name, id): (String, NodeId)| NodeRef { id, name: name.into() };
-        let other_shape = other_shape.map(|(target, theirs)| (node(target), theirs));
+        let other_signature = other_signature.map(|(target, theirs)| (node(target), theirs));
         let named = BTreeSet::from_iter(named);
-        FoundProviders { nodes: named.into_iter().map(node).collect(), other_shape }
+        FoundProviders { nodes: named.into_iter().map(node).collect(), other_signature }
     }
 
     /// Lists each known node as eligible, or with the reason for its exclusion. Eligible nodes come
@@ -130,7 +131,7 @@ impl ProviderQuery<'_> {
     pub(crate) fn why(&self, view: &View) -> CandidateReport {
         let (service, _) = self.plan.method.names();
         let others =
-            SameContractServices::new(self.plan.method.client(), service, view, self.own_node);
+            SameContractServices::new(self.plan.method.client(), service, view, self.local_node);
         let reason = |known: &NodeView| match &known.record {
             None => (known.id.short(), Some("has not announced its services yet".to_owned())),
             Some(record) => self.bridge_with_exclusion_reason(view, record).unwrap_or_else(|| {
@@ -138,22 +139,22 @@ impl ProviderQuery<'_> {
             }),
         };
         let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
-        reasons.sort_by(|(a, kept), (b, also)| {
-            kept.is_some().cmp(&also.is_some()).then_with(|| a.cmp(b))
+        reasons.sort_by(|(a, a_reason), (b, b_reason)| {
+            a_reason.is_some().cmp(&b_reason.is_some()).then_with(|| a.cmp(b))
         });
         let why = reasons.into_iter().fold(self.plan.why(), |why, (name, reason)| match reason {
             Some(reason) => why.node(&name, &reason),
             None => why.available(&name),
         });
-        let gone = self.plan.targets.named().iter().filter(|id| view.node(id).is_none());
-        let mut gone = Vec::from_iter(gone.map(NodeId::short));
+        let absent = self.plan.targets.named().iter().filter(|id| view.node(id).is_none());
+        let mut absent = Vec::from_iter(absent.map(NodeId::short));
         if let TargetFilter::Among(replicas) = &self.plan.targets {
             let live = view.nodes().iter().filter_map(|it| Some(&*it.record.as_ref()?.name));
             let live = BTreeSet::from_iter(live);
             let names = replicas.names.iter().map(|name| &**name);
-            gone.extend(names.filter(|name| !live.contains(name)).map(str::to_owned));
+            absent.extend(names.filter(|name| !live.contains(name)).map(str::to_owned));
         }
-        gone.iter().fold(why, |why, name| why.node(name, "is not a live member of this cluster"))
+        absent.iter().fold(why, |why, name| why.node(name, "is not a live member of this cluster"))
     }
 
     fn exclusion_reason(
@@ -163,25 +164,25 @@ impl ProviderQuery<'_> {
         known: &NodeView,
         record: &NodeRecord,
     ) -> Option<String> {
-        let Self { own_node, plan } = self;
+        let Self { local_node, plan } = self;
         let service = plan.method.names().0;
-        let is_here = known.id == own_node.id();
-        if let Some(clause) = plan.targets.rejects(record) {
+        let is_local = known.id == local_node.id();
+        if let Some(clause) = plan.targets.exclusion_reason(record) {
             return Some(clause);
         }
-        if is_here && plan.open_local().is_some() {
-            return self.other_version(record);
+        if is_local && plan.open_local().is_some() {
+            return self.version_mismatch(record);
         }
         if record.status != NodeStatus::Serving {
             return Some("is shutting down".into());
         }
-        if is_here {
-            let is_other =
-                plan.method.client().is_some() && own_node.slots.served(service).is_some();
+        if is_local {
+            let has_other_contract =
+                plan.method.client().is_some() && local_node.slots.served(service).is_some();
             return Some(match &plan.local {
                 Some(_) => "is not accepting calls".into(),
-                None if is_other => "serves a different contract with this name".into(),
-                None => others.here(),
+                None if has_other_contract => "serves a different contract with this name".into(),
+                None => others.describe_local(),
             });
         }
         if !plan.method.is_global() {
@@ -190,33 +191,33 @@ impl ProviderQuery<'_> {
                  only local calls"
             ));
         }
-        let mut shapes = served_keys(view, plan.method.wire_id(), &known.id).peekable();
-        if shapes.peek().is_none() {
-            let info = own_node.live.nodes().get(known.id);
+        let mut signatures = served_keys(view, plan.method.wire_id(), &known.id).peekable();
+        if signatures.peek().is_none() {
+            let info = local_node.live.nodes().get(known.id);
             if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {
                 return Some("is drained".into());
             }
             let import = missing_import(record, service).filter(|_| !plan.is_near_only);
-            return import.or_else(|| Some(others.on_node(record, plan.method.wire_id())));
+            return import.or_else(|| Some(others.describe_remote(record, plan.method.wire_id())));
         }
-        signature_mismatch(|key| plan.accepts_signature(key), shapes)
-            .or_else(|| self.other_version(record))
+        signature_mismatch(|key| plan.accepts_signature(key), signatures)
+            .or_else(|| self.version_mismatch(record))
     }
 
     /// Whether the node serves the method in a version that the call accepts.
     fn accepts_version(&self, record: &NodeRecord) -> bool {
-        let takes = |wanted: &VersionRequirement| wanted.takes(self.version_of(record));
-        self.plan.version.as_ref().is_none_or(takes)
+        let accepts = |requirement: &VersionRequirement| requirement.takes(self.version_of(record));
+        self.plan.version.as_ref().is_none_or(accepts)
     }
 
     /// Returns why the call does not accept the node's version, if it does not.
-    fn other_version(&self, record: &NodeRecord) -> Option<String> {
+    fn version_mismatch(&self, record: &NodeRecord) -> Option<String> {
         self.plan.version.as_ref()?.rejection_reason(self.version_of(record))
     }
 
     /// Returns the version of the node's service that has the method; empty if none is announced.
     fn version_of<'r>(&'r self, record: &'r NodeRecord) -> &'r str {
-        if record.node == self.own_node.id() {
+        if record.node == self.local_node.id() {
             return self.plan.local.as_deref().map_or("", ServedService::version);
         }
         let id = self.plan.method.wire_id();
@@ -228,12 +229,12 @@ impl ProviderQuery<'_> {
 
 /// Returns why a node that serves a method with these signatures is ineligible.
 pub(super) fn signature_mismatch(
-    takes: impl Fn([u8; 8]) -> bool,
+    accepts: impl Fn([u8; 8]) -> bool,
     served: impl Iterator<Item = [u8; 8]>,
 ) -> Option<String> {
     let mut other = None;
     for key in served {
-        if takes(key) {
+        if accepts(key) {
             return None;
         }
         other = Some(SignatureKey::from_bytes(key));
@@ -242,36 +243,36 @@ pub(super) fn signature_mismatch(
 }
 
 /// The maximum number of services listed in a description.
-const MAX_NAMED: usize = 4;
+const MAX_NAMES_IN_MESSAGE: usize = 4;
 
 /// Services that implement the caller's contract under a name other than the requested name.
 pub(crate) struct SameContractServices<'a> {
     /// `None` if listing them would not help: the caller has no contract, as in a call by name, or
     /// some node has the requested service, so the name is correct.
     contract: Option<&'static ServiceInfo>,
-    own_node: &'a CallingNode,
+    local_node: &'a CallingNode,
 }
 
 impl<'a> SameContractServices<'a> {
     pub(crate) fn new(
         contract: Option<&'static ServiceInfo>,
-        sought: &str,
+        requested: &str,
         view: &View,
-        own_node: &'a CallingNode,
+        local_node: &'a CallingNode,
     ) -> Self {
         let mut records = view.nodes().iter().filter_map(|known| known.record.as_ref());
         let mut is_known = || {
-            own_node.slots.served(sought).is_some()
-                || records.any(|record| record.services.iter().any(|one| one.name == sought))
+            local_node.slots.served(requested).is_some()
+                || records.any(|record| record.services.iter().any(|it| it.name == requested))
         };
-        Self { contract: contract.filter(|_| !is_known()), own_node }
+        Self { contract: contract.filter(|_| !is_known()), local_node }
     }
 
     /// Describes the services of this node.
-    pub(crate) fn here(&self) -> String {
-        let served = self.own_node.slots.all().into_iter().filter(|served| !served.is_closed());
+    pub(crate) fn describe_local(&self) -> String {
+        let served = self.local_node.slots.all().into_iter().filter(|served| !served.is_closed());
         let same = |other: &&ServiceInfo| {
-            self.fits(|name, key| {
+            self.implements_contract(|name, key| {
                 let mut methods = other.methods().iter();
                 methods.any(|method| method.method_name() == name && method.key() == key)
             })
@@ -280,29 +281,30 @@ impl<'a> SameContractServices<'a> {
     }
 
     /// Describes what the node in `record` serves instead of `method` (a wire id).
-    pub(crate) fn on_node(&self, record: &NodeRecord, method: u64) -> String {
-        if self.own_node.live.has_served(&record.name, method) {
+    pub(crate) fn describe_remote(&self, record: &NodeRecord, method: u64) -> String {
+        if self.local_node.live.has_served(&record.name, method) {
             return "served it earlier, but is not accepting calls to it now".to_owned();
         }
         let same = record.services.iter().filter(|other| {
-            self.fits(|name, key| {
+            self.implements_contract(|name, key| {
                 other.methods.iter().any(|method| method.name == name && method.key == key)
             })
         });
         describe(same.map(|other| &*other.name))
     }
 
-    /// Whether a service has all methods of the contract. `has` returns whether the service has a
-    /// given method with a given signature key.
-    fn fits(&self, has: impl Fn(&str, [u8; 8]) -> bool) -> bool {
+    /// Whether a service has all methods of the contract. `has_method` returns whether the service
+    /// has a given method with a given signature key.
+    fn implements_contract(&self, has_method: impl Fn(&str, [u8; 8]) -> bool) -> bool {
         self.contract.is_some_and(|contract| {
-            contract.methods().iter().all(|method| has(method.method_name(), method.key()))
+            contract.methods().iter().all(|method| has_method(method.method_name(), method.key()))
         })
     }
 }
 
 fn describe<'n>(mut others: impl Iterator<Item = &'n str>) -> String {
-    let named: Vec<_> = others.by_ref().take(MAX_NAMED).map(|other| format!("`{other}`")).collect();
+    let named: Vec<_> =
+        others.by_ref().take(MAX_NAMES_IN_MESSAGE).map(|other| format!("`{other}`")).collect();
     let more = match others.count() {
         0 => String::new(),
         more => format!(" and {more} more"),
@@ -320,13 +322,13 @@ mod tests {
 
     #[test]
     fn node_is_eligible_when_one_of_its_signatures_matches() {
-        let fault = |served: &[u8]| {
-            signature_mismatch(|key| key == [1; 8], served.iter().map(|one| [*one; 8]))
+        let error = |served: &[u8]| {
+            signature_mismatch(|key| key == [1; 8], served.iter().map(|it| [*it; 8]))
         };
-        assert_eq!(fault(&[]), None);
-        assert!(fault(&[2]).unwrap().contains("serves only signature 0202"));
+        assert_eq!(error(&[]), None);
+        assert!(error(&[2]).unwrap().contains("serves only signature 0202"));
         for served in [&[1, 2], &[2, 1]] {
-            assert_eq!(fault(served), None);
+            assert_eq!(error(served), None);
         }
     }
 

@@ -23,14 +23,19 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// are started together are usually up by then.
 const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 /// The maximum number of missing nodes listed in an error.
-const MAX_NAMED: usize = 3;
+const MAX_NAMES_IN_MESSAGE: usize = 3;
 
 /// Returns the deadline of a provider wait that started at `began`, assuming that all live nodes
 /// are known.
-fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
+fn wait_deadline(
+    local_node: &CallingNode,
+    plan: &CallPlan,
+    view: &View,
+    began: Instant,
+) -> Instant {
     match plan.wait {
         ProviderWaitLimit::No => began,
-        ProviderWaitLimit::ToDeadline => plan.term.deadline(),
+        ProviderWaitLimit::ToDeadline => plan.time_budget.deadline(),
         // Only the local node can serve a non-global service.
         ProviderWaitLimit::Briefly if !plan.method.is_global() => began,
         // A node that is targeted by its id was alive once; if it is not in the view, it is gone.
@@ -40,9 +45,9 @@ fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: In
             began
         }
         ProviderWaitLimit::Briefly => {
-            let changed = own_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
-            let started = own_node.started + STARTUP_WINDOW;
-            if started > began && lacks_nodes(own_node, plan, view) {
+            let changed = local_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
+            let started = local_node.started + STARTUP_WINDOW;
+            if started > began && lacks_nodes(local_node, plan, view) {
                 started.max(changed)
             } else {
                 changed
@@ -52,15 +57,15 @@ fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: In
 }
 
 /// Whether nodes are missing: all other nodes, or a node that the topology declares.
-fn lacks_nodes(own_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
-    !own_node.mesh.joining().borrow().met || !missing(own_node, plan, view).is_empty()
+fn lacks_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
+    !local_node.mesh.joining().borrow().met || !missing(local_node, plan, view).is_empty()
 }
 
 /// Returns the nodes that the topology declares, that match the call, and that are not up.
-fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
+fn missing(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
-    let up: BTreeSet<_> = records.map(|record| &*record.name).collect();
-    let declared = own_node.declared();
+    let live: BTreeSet<_> = records.map(|record| &*record.name).collect();
+    let declared = local_node.declared();
     let names = declared.iter().flat_map(|declared| match &plan.targets {
         TargetFilter::Selector(selector) => declared.topology.configured(selector),
         TargetFilter::AnyNode | TargetFilter::PickPending => declared.topology.names().collect(),
@@ -69,7 +74,7 @@ fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> 
         }
         TargetFilter::Node(_) | TargetFilter::Picked(_) => Vec::new(),
     });
-    names.filter(|name| !up.contains(name)).map(str::to_owned).collect()
+    names.filter(|name| !live.contains(name)).map(str::to_owned).collect()
 }
 
 impl NoCandidates {
@@ -77,7 +82,7 @@ impl NoCandidates {
     /// known.
     pub(crate) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
         match self {
-            Self::Why(_) => wait != ProviderWaitLimit::No,
+            Self::Transient(_) => wait != ProviderWaitLimit::No,
             Self::Incompatible(..) => wait == ProviderWaitLimit::ToDeadline,
             Self::Final(_) | Self::Cancelled => false,
         }
@@ -86,101 +91,104 @@ impl NoCandidates {
     /// Adds how long the call waited, and the missing nodes.
     fn after_wait(
         self,
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
         began: Instant,
     ) -> Self {
-        let Self::Why(why) = self else { return self };
+        let Self::Transient(why) = self else { return self };
         // A shorter wait is not worth mentioning.
         let tenths = began.elapsed().as_millis() / 100;
         if tenths == 0 {
-            return Self::Why(why);
+            return Self::Transient(why);
         }
         let mut text = format!("waited {}.{} s for a provider", tenths / 10, tenths % 10);
-        let missing = missing(own_node, plan, view);
-        for (at, name) in missing.iter().take(MAX_NAMED).enumerate() {
-            let before = if at == 0 { "; topology nodes that are not up: " } else { ", " };
-            let _ = write!(text, "{before}{}", Safe(name));
+        let missing = missing(local_node, plan, view);
+        for (at, name) in missing.iter().take(MAX_NAMES_IN_MESSAGE).enumerate() {
+            let separator = if at == 0 { "; topology nodes that are not up: " } else { ", " };
+            let _ = write!(text, "{separator}{}", Safe(name));
         }
-        if let more @ 1.. = missing.len().saturating_sub(MAX_NAMED) {
+        if let more @ 1.. = missing.len().saturating_sub(MAX_NAMES_IN_MESSAGE) {
             let _ = write!(text, " and {more} more");
         }
-        Self::Why(why.waited(&text))
+        Self::Transient(why.waited(&text))
     }
 }
 
 impl Candidates {
     /// Whether a call without a candidate waits for one even though all live nodes are known.
     pub(crate) fn provider_may_appear(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
-        none: &NoCandidates,
+        no_candidates: &NoCandidates,
     ) -> bool {
         let now = Instant::now();
-        none.may_change(plan.wait) && wait_deadline(own_node, plan, view, now) > now
+        no_candidates.may_change(plan.wait) && wait_deadline(local_node, plan, view, now) > now
     }
 
     pub(crate) async fn wait_for(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &mut CallPlan,
     ) -> Result<Self, NoCandidates> {
-        let mut news = own_node.mesh.watch_view();
-        let mut here = own_node.services_here.clone();
-        let mut joining = own_node.mesh.joining();
+        let mut view_changes = local_node.mesh.watch_view();
+        let mut service_changes = local_node.local_services.clone();
+        let mut joining = local_node.mesh.joining();
         let began = Instant::now();
         let accepts_partial_view_at = began + SETTLE_TIMEOUT;
         // The records of the other nodes start to arrive when this node has joined.
-        let mut settled = None;
+        let mut settle_deadline = None;
         let token = plan.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
         // A closure can pick only once, so it waits for this node's own join.
         let picks = matches!(plan.targets, TargetFilter::PickPending);
         let mut accepts_partial_view = !picks
-            || own_node.live.has_synced(&own_node.mesh)
+            || local_node.live.has_synced(&local_node.mesh)
             || plan.wait == ProviderWaitLimit::No;
         loop {
-            news.mark_unchanged();
-            here.mark_unchanged();
-            let view = own_node.mesh.view();
+            view_changes.mark_unchanged();
+            service_changes.mark_unchanged();
+            let view = local_node.mesh.view();
             let joined = joining.borrow_and_update().joined;
             let complete = joined && view.is_complete();
-            let mut none = None;
-            plan.local = own_node.serving(&plan.method);
+            let mut no_candidates = None;
+            plan.local = local_node.serving(&plan.method);
             if complete || accepts_partial_view {
-                none = match Self::search(own_node, plan, &view) {
+                no_candidates = match Self::search(local_node, plan, &view) {
                     Ok(found) => return Ok(found),
-                    Err(none) if none.may_change(plan.wait) => Some(none),
+                    Err(no_candidates) if no_candidates.may_change(plan.wait) => {
+                        Some(no_candidates)
+                    }
                     // The node with a different signature may not be the only provider.
-                    Err(none @ NoCandidates::Incompatible(..))
+                    Err(no_candidates @ NoCandidates::Incompatible(..))
                         if !complete && plan.wait != ProviderWaitLimit::No =>
                     {
-                        Some(none)
+                        Some(no_candidates)
                     }
-                    Err(none) => return Err(none),
+                    Err(no_candidates) => return Err(no_candidates),
                 };
             }
-            let wait_deadline = || wait_deadline(own_node, plan, &view, began);
-            let until = match (&none, joined) {
+            let wait_deadline = || wait_deadline(local_node, plan, &view, began);
+            let until = match (&no_candidates, joined) {
                 (None, _) => accepts_partial_view_at,
-                (Some(_), false) => plan.term.deadline(),
+                (Some(_), false) => plan.time_budget.deadline(),
                 (Some(_), true) if complete => wait_deadline(),
                 (Some(_), true) => {
-                    let settled = settled.get_or_insert_with(|| Instant::now() + SETTLE_TIMEOUT);
-                    wait_deadline().max(*settled)
+                    let settle_deadline =
+                        settle_deadline.get_or_insert_with(|| Instant::now() + SETTLE_TIMEOUT);
+                    wait_deadline().max(*settle_deadline)
                 }
             };
             tokio::select! {
                 biased;
                 () = &mut cancelled => return Err(NoCandidates::Cancelled),
-                _ = news.changed() => {}
-                Ok(()) = here.changed() => {}
+                _ = view_changes.changed() => {}
+                Ok(()) = service_changes.changed() => {}
                 _ = joining.changed() => {}
-                () = sleep_until(until.min(plan.term.deadline())) => match none {
-                    Some(none) => {
-                        let far = Self::far(own_node, plan, &view);
-                        return far.ok_or_else(|| none.after_wait(own_node, plan, &view, began));
+                () = sleep_until(until.min(plan.time_budget.deadline())) => match no_candidates {
+                    Some(no_candidates) => {
+                        let bridges = Self::bridges(local_node, plan, &view);
+                        return bridges.ok_or_else(|| no_candidates.after_wait(local_node, plan, &view, began));
                     }
                     None => accepts_partial_view = true,
                 },

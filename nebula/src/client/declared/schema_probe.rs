@@ -64,9 +64,10 @@ impl<T> SchemaProbe<T, 2> {
     }
 }
 
-fn derive<T: JsonSchema>(is_written: bool) -> Value {
+fn derive<T: JsonSchema>(is_serializing: bool) -> Value {
     let settings = SchemaSettings::draft2020_12();
-    let settings = if is_written { settings.for_serialize() } else { settings.for_deserialize() };
+    let settings =
+        if is_serializing { settings.for_serialize() } else { settings.for_deserialize() };
     let mut generator = settings.into_generator();
     let mut schema = generator.subschema_for::<T>();
     schema.insert("$defs".to_owned(), generator.take_definitions(true).into());

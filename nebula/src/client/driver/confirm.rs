@@ -14,13 +14,19 @@ use crate::client::peers;
 impl CallDriver {
     /// Continues with the next candidate that answers a ping, or else with bridges.
     pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
-        let node = self.own_node.clone();
+        let node = self.local_node.clone();
         let confirm = async move {
-            let Self { own_node, plan, candidates, route, log, .. } = &mut *self;
-            let own_node = own_node.as_deref();
-            if let Some((own_node, providers)) = own_node.zip(candidates.providers(own_node, plan))
+            let Self { local_node, plan, candidates, route, log, .. } = &mut *self;
+            let local_node = local_node.as_deref();
+            if let Some((local_node, providers)) =
+                local_node.zip(candidates.providers(local_node, plan))
             {
-                let race = peers::confirm(&own_node.mesh, route, &providers, plan.term.deadline());
+                let race = peers::confirm(
+                    &local_node.mesh,
+                    route,
+                    &providers,
+                    plan.time_budget.deadline(),
+                );
                 let has_answer = tokio::select! {
                     biased;
                     () = cancelled(plan.cancellation.as_ref()) => {
@@ -44,7 +50,7 @@ impl CallDriver {
     pub(super) fn loses_dial_race(&mut self, task: &mut Context<'_>) -> bool {
         let Some(race) = &mut self.dial_race else { return false };
         if matches!(&self.running, Some(RunningAttempt::Remote(attempt)) if !attempt.has_sent()) {
-            let _entered = enter(self.own_node.as_deref());
+            let _entered = enter(self.local_node.as_deref());
             let Poll::Ready(winner) = race.poll_unpin(task) else { return false };
             if let Some(index) = winner {
                 self.running = None;

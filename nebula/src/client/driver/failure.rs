@@ -23,21 +23,21 @@ impl CallDriver {
         &mut self,
         payload: &dyn CallPayload,
     ) -> Option<Box<FailedAttempt>> {
-        let Self { own_node, plan, candidates, running, route, .. } = self;
-        let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
+        let Self { local_node, plan, candidates, running, route, .. } = self;
+        let (Some(local_node), Some(RunningAttempt::Remote(attempt))) = (local_node, &mut *running)
         else {
             return None;
         };
-        let may_leave = plan.idempotent && candidates.nodes.len() == 1;
-        if !may_leave || !attempt.is_node_unresponsive() || is_input_taken(payload) {
+        let may_abandon = plan.idempotent && candidates.nodes.len() == 1;
+        if !may_abandon || !attempt.is_node_unresponsive() || is_input_taken(payload) {
             return None;
         }
         if !route.may_lose_another(plan.router()?) {
             return None;
         }
-        plan.local = own_node.serving(&plan.method);
-        let now = Candidates::now(own_node, plan).ok()?;
-        now.nodes.iter().find(|node| !own_node.mesh.peer(&node.id).suspect)?;
+        plan.local = local_node.serving(&plan.method);
+        let current = Candidates::now(local_node, plan).ok()?;
+        current.nodes.iter().find(|node| !local_node.mesh.peer(&node.id).suspect)?;
         let failed = attempt.abandon(plan)?;
         *running = None;
         Some(failed)
@@ -50,7 +50,7 @@ impl CallDriver {
         &mut self,
         mut error: FailedAttempt,
         is_input_taken: bool,
-        can_repeat: bool,
+        can_resend: bool,
     ) -> Option<NextStep> {
         error.explain(&self.plan.method);
         if is_input_taken {
@@ -58,14 +58,15 @@ impl CallDriver {
             error.attempt.executed = Executed::Yes;
         }
         let is_waiting = self.running.is_some() || self.hedged.is_some();
-        if !is_waiting || error.term.deadline() > self.plan.term.deadline() {
+        if !is_waiting || error.time_budget.deadline() > self.plan.time_budget.deadline() {
             // The next attempt inherits the extended deadline and the count of extensions used.
-            self.plan.term = error.term;
+            self.plan.time_budget = error.time_budget;
         }
         // The decision of the actor's node is final, because no other node would run the call.
-        let is_open = |retry: &RetryFacts| retry.again || !self.plan.policy.is_keyed();
-        let retry = error.retry.filter(is_open);
-        let Some(failed) = retry.filter(|_| can_repeat && !is_input_taken) else {
+        let is_retryable =
+            |retry: &RetryFacts| retry.may_retry_node || !self.plan.policy.is_keyed();
+        let retry = error.retry.filter(is_retryable);
+        let Some(failed) = retry.filter(|_| can_resend && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
             running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
             return Some(self.end(error));
@@ -77,20 +78,20 @@ impl CallDriver {
             self.pick_again_after(failed);
             self.fail_over_to_bridges_after(failed);
         }
-        let Self { own_node: Some(own_node), plan, candidates, route, .. } = self else {
+        let Self { local_node: Some(local_node), plan, candidates, route, .. } = self else {
             return Some(self.end(error));
         };
-        let Some(providers) = candidates.providers(Some(own_node), plan) else {
+        let Some(providers) = candidates.providers(Some(local_node), plan) else {
             return Some(self.end(error));
         };
         route.failover.waits_for_capacity = plan.waits_for_capacity;
-        let deadline = plan.term.deadline();
-        let step =
+        let deadline = plan.time_budget.deadline();
+        let decision =
             route.after_failure(&providers, failed, error.attempt.elapsed, deadline, is_waiting);
-        if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
-            counters::count(counters::RETRIES, &own_node.name);
+        if let Some(RetryDecision::TryNext | RetryDecision::NewRound { .. }) = decision {
+            counters::count(counters::RETRIES, &local_node.name);
         }
-        let next = match step {
+        let next = match decision {
             Some(RetryDecision::GiveUp) => {
                 if route.failover.lacks_budget() {
                     self.log.set_lacks_budget();
@@ -115,7 +116,7 @@ impl CallDriver {
                 self.starts_next = true;
                 None
             }
-            Some(RetryDecision::StartOver { after }) => Some(NextStep::StartOver(after)),
+            Some(RetryDecision::NewRound { after }) => Some(NextStep::NewRound(after)),
         };
         self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
         // The rejections of a call that waits for capacity must leave room for its last attempt.
@@ -130,17 +131,17 @@ impl CallDriver {
     /// Finds the other candidates after the local service has rejected the call. An attempt on any
     /// of them counts as an ordinary retry.
     fn find_other_candidates(&mut self) {
-        if let (Some(own_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
-            (&self.own_node, &self.plan.targets)
+        if let (Some(local_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
+            (&self.local_node, &self.plan.targets)
         {
-            self.begin_round(Candidates::now(own_node, &self.plan).unwrap_or_default());
+            self.begin_round(Candidates::now(local_node, &self.plan).unwrap_or_default());
         }
     }
 
     /// Records a failure in the node's failed-call log, for operators.
-    pub(crate) fn note_failure(&self, ended: &Result<(), CallError>) {
-        if let (Err(error), Some(own_node)) = (ended, &self.own_node) {
-            own_node.failed_calls.note(self.plan.method.names(), error);
+    pub(crate) fn note_failure(&self, result: &Result<(), CallError>) {
+        if let (Err(error), Some(local_node)) = (result, &self.local_node) {
+            local_node.failed_calls.note(self.plan.method.names(), error);
             self.plan.recorder().inspect(|recorder| recorder.failed(error));
         }
     }

@@ -25,36 +25,36 @@ impl CallDriver {
 
     /// Whether an earlier call to the same actor may not have been delivered yet.
     #[inline]
-    pub(crate) fn must_wait_in_line(&self) -> bool {
+    pub(crate) fn has_earlier_calls(&self) -> bool {
         let is_busy = |order: &Sequencer| order.is_busy(|| self.actor().unwrap_or_default());
-        self.plan.policy.is_keyed() && self.own_node.as_ref().is_some_and(|it| is_busy(&it.order))
+        self.plan.policy.is_keyed() && self.local_node.as_ref().is_some_and(|it| is_busy(&it.order))
     }
 
     /// Makes later calls to the same actor wait for this one.
     pub(super) fn take_ticket(&mut self) {
         if self.ticket.is_none()
-            && let Some((own_node, actor)) = self.own_node.as_ref().zip(self.actor())
+            && let Some((local_node, actor)) = self.local_node.as_ref().zip(self.actor())
         {
-            self.ticket = Some(Box::new(own_node.order.ticket(actor)));
+            self.ticket = Some(Box::new(local_node.order.ticket(actor)));
         }
     }
 
     /// Waits for the earlier calls to the same actor, and then finds the candidates.
     #[cold]
-    pub(crate) fn wait_in_line<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
+    pub(crate) fn wait_for_earlier_calls<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         self.take_ticket();
-        let node = self.own_node.clone();
+        let node = self.local_node.clone();
         let wait = async move {
             if let Some(ticket) = &self.ticket {
                 let first = poll_fn(|task| ticket.poll_first(task));
-                if timeout_at(self.plan.term.deadline(), first).await.is_err() {
-                    let ended = Err(CallError::Deadline(self.log.take(&self.plan.method)));
-                    self.note_failure(&ended);
-                    return ended.map(|()| self);
+                if timeout_at(self.plan.time_budget.deadline(), first).await.is_err() {
+                    let result = Err(CallError::Deadline(self.log.take(&self.plan.method)));
+                    self.note_failure(&result);
+                    return result.map(|()| self);
                 }
             }
-            if let Some(own_node) = &self.own_node {
-                self.plan.local = own_node.serving(&self.plan.method);
+            if let Some(local_node) = &self.local_node {
+                self.plan.local = local_node.serving(&self.plan.method);
             }
             self.search(None, None).await
         };

@@ -14,8 +14,8 @@ impl CallDriver {
         found: Result<Candidates, NoCandidates>,
         pick: Option<NodePicker<'_>>,
     ) -> Result<Candidates, NoCandidates> {
-        match (pick, &self.own_node) {
-            (Some(pick), Some(own)) => found?.pick(own, &mut self.plan, pick, &mut self.repick),
+        match (pick, &self.local_node) {
+            (Some(pick), Some(node)) => found?.pick(node, &mut self.plan, pick, &mut self.repick),
             _ => found,
         }
     }
@@ -31,12 +31,13 @@ impl CallDriver {
     /// Makes the closure's next choice the next candidate, if the call may be retried.
     pub(super) fn pick_again_after(&mut self, failed: RetryFacts) {
         let may_continue = may_retry(failed.executed, self.plan.idempotent);
-        let (Some(own_node), Some(pick)) = (&self.own_node, self.repick.take_if(|_| may_continue))
+        let (Some(local_node), Some(pick)) =
+            (&self.local_node, self.repick.take_if(|_| may_continue))
         else {
             return;
         };
         let picked = std::mem::replace(&mut self.plan.targets, TargetFilter::PickPending);
-        let found = Candidates::now(own_node, &self.plan);
+        let found = Candidates::now(local_node, &self.plan);
         match self.pick(found, Some(NodePicker::Repeated(pick))) {
             Ok(next) => self.begin_round(next),
             Err(_) => self.plan.targets = picked,

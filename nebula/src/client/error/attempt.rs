@@ -38,7 +38,7 @@ pub struct Attempt {
 
 impl Attempt {
     /// Creates a finished attempt on `node`.
-    pub(crate) fn ended(
+    pub(crate) fn finished(
         node: &NodeRef,
         path: Path,
         elapsed: Duration,
@@ -48,11 +48,11 @@ impl Attempt {
         Self { node: node.node(), name, path, phase, elapsed, outcome, executed }
     }
 
-    /// Creates an attempt that sent nothing. `by` is the calling node, if any.
-    pub(crate) fn unsent(by: Option<&NodeRef>, elapsed: Duration, outcome: Outcome) -> Self {
+    /// Creates an attempt that sent nothing. `caller` is the calling node, if any.
+    pub(crate) fn unsent(caller: Option<&NodeRef>, elapsed: Duration, outcome: Outcome) -> Self {
         Self {
-            node: by.and_then(NodeRef::node),
-            name: by.map_or_else(|| "".into(), |by| Arc::clone(&by.name)),
+            node: caller.and_then(NodeRef::node),
+            name: caller.map_or_else(|| "".into(), |caller| Arc::clone(&caller.name)),
             path: Path::Local,
             phase: Phase::Resolve,
             elapsed,

@@ -23,7 +23,7 @@ pub struct AttemptLog(Option<Box<KeptAttempts>>);
 struct KeptAttempts {
     attempts: Vec<Attempt>,
     /// The number of attempts beyond `MAX_KEPT`.
-    left_out: usize,
+    omitted: usize,
     executed: Executed,
     /// The call was not retried, because the node's retry budget was exhausted.
     lacks_budget: bool,
@@ -37,9 +37,9 @@ struct KeptAttempts {
 
 impl PartialEq for AttemptLog {
     fn eq(&self, other: &Self) -> bool {
-        let left_out = |log: &Self| log.0.as_ref().map_or(0, |kept| kept.left_out);
+        let omitted = |log: &Self| log.0.as_ref().map_or(0, |kept| kept.omitted);
         self.attempts() == other.attempts()
-            && left_out(self) == left_out(other)
+            && omitted(self) == omitted(other)
             && self.executed() == other.executed()
             && self.lacks_budget() == other.lacks_budget()
             && self.summary() == other.summary()
@@ -77,7 +77,7 @@ impl AttemptLog {
         if kept.attempts.len() < MAX_KEPT {
             kept.attempts.push(attempt);
         } else {
-            kept.left_out = kept.left_out.saturating_add(1);
+            kept.omitted = kept.omitted.saturating_add(1);
         }
     }
 
@@ -115,7 +115,7 @@ impl AttemptLog {
         if let Some(later) = self.0.take() {
             let kept = earlier.0.get_or_insert_default();
             kept.executed = kept.executed.or(later.executed);
-            kept.left_out = kept.left_out.saturating_add(later.left_out);
+            kept.omitted = kept.omitted.saturating_add(later.omitted);
             for attempt in later.attempts {
                 earlier.push(attempt);
             }
@@ -146,17 +146,17 @@ impl fmt::Display for AttemptLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(kept) = &self.0 else { return Ok(()) };
         for (index, attempt) in kept.attempts.iter().enumerate() {
-            let is_alike =
+            let is_duplicate =
                 |other: &&Attempt| **other == Attempt { elapsed: other.elapsed, ..attempt.clone() };
-            if kept.attempts.iter().take(index).any(|earlier| is_alike(&earlier)) {
+            if kept.attempts.iter().take(index).any(|earlier| is_duplicate(&earlier)) {
                 continue;
             }
             write!(f, "\n  {}. {attempt}", index + 1)?;
-            if let times @ 2.. = kept.attempts.iter().filter(is_alike).count() {
+            if let times @ 2.. = kept.attempts.iter().filter(is_duplicate).count() {
                 write!(f, " ({times} times)")?;
             }
         }
-        match kept.left_out {
+        match kept.omitted {
             0 => Ok(()),
             more => write!(f, "\n  and {more} more"),
         }

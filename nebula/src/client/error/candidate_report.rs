@@ -17,7 +17,7 @@ const NO_PEERS: &str = "this node has found no other node in its realm";
 /// The number of nodes or addresses that a [`CandidateReport`] lists; the rest are counted.
 const MAX_LISTED: usize = 256;
 /// The maximum number of nodes or addresses in the one-line message.
-const MAX_NAMED: usize = 3;
+const MAX_NAMES_IN_MESSAGE: usize = 3;
 
 /// Explains why no node was eligible for a call: names the requested method, and why each known
 /// node was excluded.
@@ -35,7 +35,7 @@ struct CandidateReportInner {
     /// The known method with a similar name.
     suggestion: Option<Box<str>>,
     /// An error that prevents the call regardless of which nodes exist.
-    fault: Option<Box<str>>,
+    fatal_error: Option<Box<str>>,
     nodes: ExcludedNodes,
     /// The number of eligible nodes.
     available: usize,
@@ -53,7 +53,7 @@ struct CandidateReportInner {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 struct ExcludedNodes {
     pairs: Vec<(Box<str>, Box<str>)>,
-    left_out: usize,
+    omitted: usize,
 }
 
 impl CandidateReport {
@@ -85,8 +85,8 @@ impl CandidateReport {
     }
 
     /// Sets an error that prevents the call on any node, such as a tag that no configured node has.
-    pub(crate) fn fault(mut self, text: &str) -> Self {
-        self.0.fault = Some(text.into());
+    pub(crate) fn with_fatal_error(mut self, text: &str) -> Self {
+        self.0.fatal_error = Some(text.into());
         self
     }
 
@@ -100,7 +100,7 @@ impl CandidateReport {
 
     /// Whether no node can ever match.
     pub(crate) fn is_final(&self) -> bool {
-        self.0.fault.is_some()
+        self.0.fatal_error.is_some()
     }
 
     /// Adds nodes whose attempts failed. The outcome replaces the node's earlier reason.
@@ -169,7 +169,7 @@ impl CandidateReport {
 
     /// The number of known eligible nodes. Zero if the report explains a failure.
     pub fn askable(&self) -> usize {
-        if self.0.fault.is_some() { 0 } else { self.0.available }
+        if self.0.fatal_error.is_some() { 0 } else { self.0.available }
     }
 
     /// Addresses (at most 256) that this node tried without success while joining the cluster or
@@ -195,15 +195,15 @@ impl fmt::Display for CandidateReport {
 
 impl CandidateReport {
     fn write_reasons(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CandidateReportInner { service, method, suggestion, fault, nodes, .. } = &*self.0;
+        let CandidateReportInner { service, method, suggestion, fatal_error, nodes, .. } = &*self.0;
         let CandidateReportInner { available, joining, joined, alone, .. } = &*self.0;
         let dot = if method.is_empty() { "" } else { "." };
-        let wanted = fmt::from_fn(|f| match suggestion {
+        let requested = fmt::from_fn(|f| match suggestion {
             None => write!(f, "`{service}{dot}{method}`"),
             Some(name) => write!(f, "`{service}{dot}{method}` (did you mean `{}`?)", Safe(name)),
         });
-        if let Some(fault) = fault {
-            write!(f, "no eligible node for {wanted}: {fault}")?;
+        if let Some(error) = fatal_error {
+            write!(f, "no eligible node for {requested}: {error}")?;
             return if f.alternate() { nodes.write_lines(f) } else { Ok(()) };
         }
         if *available > 0 {
@@ -211,13 +211,13 @@ impl CandidateReport {
                 1 => f.write_str("the only known node is")?,
                 known => write!(f, "{available} of {known} known nodes")?,
             }
-            write!(f, " eligible for {wanted}: ")?;
+            write!(f, " eligible for {requested}: ")?;
             return nodes.write(f);
         }
         if joining.total() > 0 && !joined {
             write!(
                 f,
-                "no eligible node for {wanted}: this node is still joining the cluster; \
+                "no eligible node for {requested}: this node is still joining the cluster; \
                  check the seeds and the cluster secret (`cookie`); tried "
             )?;
             joining.write(f)?;
@@ -229,16 +229,16 @@ impl CandidateReport {
         match nodes.total() {
             0 => write!(
                 f,
-                "no eligible node for {wanted}: no node is known; serve `{service}` \
+                "no eligible node for {requested}: no node is known; serve `{service}` \
                  locally, or add a seed to join a cluster"
             ),
             1 => {
-                write!(f, "the only known node is not eligible for {wanted}: ")?;
+                write!(f, "the only known node is not eligible for {requested}: ")?;
                 nodes.write(f)
             }
             known => {
                 write!(f, "none of the {known} known nodes is eligible for ")?;
-                write!(f, "{wanted}: ")?;
+                write!(f, "{requested}: ")?;
                 nodes.write(f)
             }
         }?;
@@ -260,26 +260,27 @@ impl ExcludedNodes {
         if self.pairs.len() < MAX_LISTED {
             self.pairs.push((name.into(), reason.into()));
         } else {
-            self.left_out = self.left_out.saturating_add(1);
+            self.omitted = self.omitted.saturating_add(1);
         }
     }
 
     /// Inserts a node in name order, so that truncation keeps the alphabetically first names.
     /// Eligible nodes come before all others.
     fn add_by_name(&mut self, name: &str, reason: &str) {
-        let place = (reason != ELIGIBLE_LABEL, name);
-        let before =
-            |(name, reason): &(Box<str>, Box<str>)| (**reason != *ELIGIBLE_LABEL, &**name) <= place;
+        let sort_key = (reason != ELIGIBLE_LABEL, name);
+        let before = |(name, reason): &(Box<str>, Box<str>)| {
+            (**reason != *ELIGIBLE_LABEL, &**name) <= sort_key
+        };
         let at = self.pairs.partition_point(before);
         self.pairs.insert(at, (name.into(), reason.into()));
         if self.pairs.len() > MAX_LISTED {
             self.pairs.truncate(MAX_LISTED);
-            self.left_out = self.left_out.saturating_add(1);
+            self.omitted = self.omitted.saturating_add(1);
         }
     }
 
     fn total(&self) -> usize {
-        self.pairs.len().saturating_add(self.left_out)
+        self.pairs.len().saturating_add(self.omitted)
     }
 
     fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
@@ -296,11 +297,11 @@ impl ExcludedNodes {
 
     /// Writes the first few nodes on one line; with `{:#}`, also one line per node below it.
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (name, reason)) in self.displayed().take(MAX_NAMED).enumerate() {
+        for (index, (name, reason)) in self.displayed().take(MAX_NAMES_IN_MESSAGE).enumerate() {
             let comma = if index == 0 { "" } else { ", " };
             write!(f, "{comma}{} ({})", Safe(name), Safe(reason))?;
         }
-        if let more @ 1.. = self.total().saturating_sub(MAX_NAMED) {
+        if let more @ 1.. = self.total().saturating_sub(MAX_NAMES_IN_MESSAGE) {
             write!(f, " and {more} more")?;
         }
         if f.alternate() { self.write_lines(f) } else { Ok(()) }
@@ -310,7 +311,7 @@ impl ExcludedNodes {
         for (name, reason) in self.displayed() {
             write!(f, "\n  {}: {}", Safe(name), Safe(reason))?;
         }
-        match self.left_out {
+        match self.omitted {
             0 => Ok(()),
             more => write!(f, "\n  and {more} more"),
         }
@@ -374,8 +375,9 @@ mod tests {
 
     #[test]
     fn candidate_report_sentence_names_only_the_fault_when_there_is_one() {
-        let why =
-            CandidateReport::new("Users", "find").node("a@h", "lacks &db").fault("no such tag");
+        let why = CandidateReport::new("Users", "find")
+            .node("a@h", "lacks &db")
+            .with_fatal_error("no such tag");
         assert_eq!(why.to_string(), "no eligible node for `Users.find`: no such tag");
         assert!(format!("{why:#}").ends_with("\n  a@h: lacks &db"));
     }
@@ -481,7 +483,7 @@ mod tests {
             &db)";
         assert_eq!(why.to_string(), sentence);
         assert_eq!(format!("{why:#}"), format!("{sentence}\n  b@h: eligible\n  a@h: lacks &db"));
-        assert_eq!((why.askable(), why.fault("no such tag").askable()), (1, 0));
+        assert_eq!((why.askable(), why.with_fatal_error("no such tag").askable()), (1, 0));
     }
 
     #[cfg(feature = "json")]

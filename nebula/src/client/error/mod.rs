@@ -9,7 +9,7 @@ pub(crate) mod attempt;
 pub(crate) mod attempt_log;
 pub(crate) mod candidate_report;
 mod convert;
-mod sentence;
+mod message;
 mod serialized;
 
 use std::convert::Infallible;
@@ -110,11 +110,11 @@ impl<E> CallError<E> {
     ///
     /// Returns the call failure if it is not an application error.
     pub fn split(self) -> Result<E, CallError> {
-        self.app_or()
+        self.split_as()
     }
 
     /// Like `split`, but returns the failure as a `CallError<F>`.
-    fn app_or<F>(self) -> Result<E, CallError<F>> {
+    fn split_as<F>(self) -> Result<E, CallError<F>> {
         Err(match self {
             Self::App(error) => return Ok(error),
             Self::NoProvider(why) => CallError::NoProvider(why),
@@ -142,7 +142,7 @@ impl<E> CallError<E> {
 
     /// Maps the application error to another type, such as a wider enum.
     pub fn map_app<F>(self, map: impl FnOnce(E) -> F) -> CallError<F> {
-        self.app_or().map_or_else(|error| error, |error| CallError::App(map(error)))
+        self.split_as().map_or_else(|error| error, |error| CallError::App(map(error)))
     }
 
     /// For [`Denied`](Self::Denied): the status with which a plugin rejected the call, if any.

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use nebula_util::panics::panic_message;
 
 use super::multicast::Multicast;
-use super::targets::Goal;
+use super::targets::FanoutKind;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Outcome;
 use crate::client::not_a_future::not_a_future;
@@ -56,24 +56,32 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { call, threshold, is_equal } = self;
-        call.run(Goal::Quorum(Arc::clone(&threshold)), success, move |mut call, judge| async move {
-            let required = call.required(&*threshold).map_err(AgreementError::NotSent)?;
-            let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
-                .with_coverage(call.targets.coverage.clone());
-            while !machine.is_decided() && call.receive().await {
-                let arrived = &mut call.arrived;
-                for (TargetResult { index, result, elapsed, .. }, counts) in judge.votes(arrived) {
-                    machine.add(index, (result, counts), elapsed, |a, b| equal(&*is_equal, a, b));
+        call.run(
+            FanoutKind::Quorum(Arc::clone(&threshold)),
+            success,
+            move |mut call, classifier| async move {
+                let required = call.required(&*threshold).map_err(AgreementError::NotSent)?;
+                let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
+                    .with_coverage(call.targets.coverage.clone());
+                while !machine.is_decided() && call.receive().await {
+                    let arrived = &mut call.arrived;
+                    for (TargetResult { index, result, elapsed, .. }, is_success) in
+                        classifier.classify_all(arrived)
+                    {
+                        machine.add(index, (result, is_success), elapsed, |a, b| {
+                            equal(&*is_equal, a, b)
+                        });
+                    }
                 }
-            }
-            let result = machine.finish(|node| {
-                let result =
-                    Err(CallError::Cancelled(call.unanswered_log(&node, Outcome::Cancelled)));
-                Entry { node, result, elapsed: call.started.elapsed() }
-            });
-            call.decided(false);
-            result
-        })
+                let result = machine.finish(|node| {
+                    let result =
+                        Err(CallError::Cancelled(call.unanswered_log(&node, Outcome::Cancelled)));
+                    Entry { node, result, elapsed: call.started.elapsed() }
+                });
+                call.finish_stragglers(false);
+                result
+            },
+        )
     }
 }
 

@@ -7,8 +7,8 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 
 use super::multicast::{Multicast, Spans};
 use super::rolling::Rolling;
-use super::targets::Goal;
-use super::{FanoutCall, Judge};
+use super::targets::FanoutKind;
+use super::{FanoutCall, ReplyClassifier};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::in_runtime;
 use crate::client::error::attempt::Outcome;
@@ -77,13 +77,13 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
     call: Multicast<'a, T, E>,
 ) -> BoxStream<'a, Entry<T, E>> {
     let started = async move {
-        let (mut prepared, judge) = call.prepare(Goal::All).await;
+        let (mut prepared, classifier) = call.prepare(FanoutKind::All).await;
         let mut spans = Spans(std::mem::take(&mut prepared.spans));
-        let own_node = prepared.call.own_node.clone();
-        let call = in_runtime(own_node, within(spans.only(), async { prepared.start() })).await;
+        let local_node = prepared.call.local_node.clone();
+        let call = in_runtime(local_node, within(spans.only(), async { prepared.start() })).await;
         let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.why());
         let machine = machine.inspect_err(|_| spans.end("failed")).ok()?;
-        Some(StreamedAll { machine, call, judge, spans, tally: OutcomeTally::default() })
+        Some(StreamedAll { machine, call, classifier, spans, tally: OutcomeTally::default() })
     };
     let steps = stream::once(started).flat_map(|all| stream::unfold(all, step));
     steps.flat_map(stream::iter).boxed()
@@ -144,7 +144,7 @@ impl OutcomeTally {
 struct StreamedAll<'a, T, E> {
     machine: FanoutMachine<T, E>,
     call: FanoutCall,
-    judge: Judge<'a, T, E>,
+    classifier: ReplyClassifier<'a, T, E>,
     spans: Spans,
     tally: OutcomeTally,
 }
@@ -154,17 +154,19 @@ async fn step<T, E>(
     all: Option<StreamedAll<'_, T, E>>,
 ) -> Option<(Vec<Entry<T, E>>, Option<StreamedAll<'_, T, E>>)> {
     let mut all = all?;
-    let next =
-        in_runtime(all.call.own_node.clone(), all.call.step(&mut all.machine, &mut all.judge));
-    let goes_on = within(all.spans.only(), next).await;
+    let next = in_runtime(
+        all.call.local_node.clone(),
+        all.call.step(&mut all.machine, &mut all.classifier),
+    );
+    let has_more = within(all.spans.only(), next).await;
     let mut entries: Vec<_> = all.machine.drain().collect();
-    if goes_on {
+    if has_more {
         all.tally.take(&entries);
         return Some((entries, Some(all)));
     }
     let StreamedAll { machine, call, mut spans, mut tally, .. } = all;
-    let silent = |_, node: &_| call.unanswered_log(node, Outcome::Cancelled);
-    entries.extend(machine.into_replies(call.started.elapsed(), silent));
+    let unanswered = |_, node: &_| call.unanswered_log(node, Outcome::Cancelled);
+    entries.extend(machine.into_replies(call.started.elapsed(), unanswered));
     tally.take(&entries);
     spans.end(tally.outcome());
     Some((entries, None))
@@ -186,13 +188,13 @@ mod tests {
             result: if ok { Ok(1) } else { Err(CallError::Deadline(AttemptLog::default())) },
             elapsed: Duration::ZERO,
         };
-        let of = |came: &[bool]| {
+        let outcome = |successes: &[bool]| {
             let mut tally = OutcomeTally::default();
-            came.iter().for_each(|ok| tally.take(&[entry(*ok)]));
+            successes.iter().for_each(|ok| tally.take(&[entry(*ok)]));
             tally.outcome()
         };
-        assert_eq!((of(&[true, true]), of(&[false, false])), ("ok", "failed"));
-        assert_eq!(of(&[]), "failed");
-        assert_eq!((of(&[true, false]), of(&[false, true])), ("partial", "partial"));
+        assert_eq!((outcome(&[true, true]), outcome(&[false, false])), ("ok", "failed"));
+        assert_eq!(outcome(&[]), "failed");
+        assert_eq!((outcome(&[true, false]), outcome(&[false, true])), ("partial", "partial"));
     }
 }

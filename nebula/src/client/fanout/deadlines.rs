@@ -16,7 +16,7 @@ impl AttemptDeadline {
     fn at(&self) -> Instant {
         match self {
             Self::Local(control) => control.deadline(),
-            Self::Remote(first, moved) => *first + moved.by(),
+            Self::Remote(initial, extension) => *initial + extension.by(),
         }
     }
 
@@ -96,9 +96,9 @@ mod tests {
     async fn next_deadline_is_the_earliest_of_the_open_attempts() {
         let start = Instant::now();
         let control = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
-        let there = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
+        let remote = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
         let mut deadlines = OpenDeadlines::default();
-        let all = [AttemptDeadline::Local(control.clone()), there(100), there(100), there(300)];
+        let all = [AttemptDeadline::Local(control.clone()), remote(100), remote(100), remote(300)];
         all.into_iter().enumerate().for_each(|(index, it)| deadlines.insert(index, it));
         assert_eq!(deadlines.next(), Some(start + 100 * MS));
         control.extend(100 * MS).unwrap();

@@ -27,12 +27,13 @@ pub(super) struct Spares {
 
 impl Spares {
     pub(super) fn new(request: Request, targets: &Targets) -> Box<Self> {
-        let Request { own_node, plan, .. } = &request;
+        let Request { local_node, plan, .. } = &request;
         let live = targets.nodes.iter().cloned().enumerate();
         let (mut order, nodes): (Vec<_>, _) = live.filter(|it| !targets.is_absent(&it.1)).unzip();
-        let candidates = own_node.as_ref().map(|own_node| Candidates::from_nodes(own_node, nodes));
+        let candidates =
+            local_node.as_ref().map(|local_node| Candidates::from_nodes(local_node, nodes));
         if let Some(candidates) = &candidates
-            && let Some(providers) = candidates.providers(own_node.as_deref(), plan)
+            && let Some(providers) = candidates.providers(local_node.as_deref(), plan)
         {
             order = Route::preview(&providers).iter().map(|it| order[it.index]).collect();
         }
@@ -43,14 +44,14 @@ impl Spares {
 }
 
 impl FanoutCall {
-    /// Calls spares until the attempts in flight can supply the `lacking` successes. Slow attempts
+    /// Calls spares until the attempts in flight can supply the `needed` successes. Slow attempts
     /// keep running, but are not relied on.
-    pub(super) fn call_spares(&mut self, lacking: usize) {
+    pub(super) fn call_spares(&mut self, needed: usize) {
         let Some(mut spares) = self.spares.take() else { return };
         let now = Instant::now();
         let reliable = if now < spares.due { self.deadlines.len() } else { 0 };
         let nodes = Arc::clone(&self.targets.nodes);
-        for index in spares.order.by_ref().take(lacking.saturating_sub(reliable)) {
+        for index in spares.order.by_ref().take(needed.saturating_sub(reliable)) {
             let started = spares.request.start(&self.targets, (index, &nodes[index]), false);
             self.add(index, started);
         }

@@ -72,12 +72,12 @@ pub(crate) struct FanoutCall {
     /// Stays registered between replies.
     timer: Option<Pin<Box<Sleep>>>,
     /// The latest possible deadline of any attempt, including all extensions.
-    latest: Instant,
+    max_deadline: Instant,
     /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
     stragglers: Stragglers,
     straggler_budget: Option<usize>,
     /// None for a client without a node.
-    own_node: Option<Arc<CallingNode>>,
+    local_node: Option<Arc<CallingNode>>,
     /// Nothing is sent before the first poll, and dropping an attempt cancels it. `None` until an
     /// attempt starts, because an empty set allocates.
     attempts: Option<FuturesUnordered<TargetAttempt>>,
@@ -97,10 +97,10 @@ impl FanoutCall {
             started,
             deadlines: OpenDeadlines::default(),
             timer: None,
-            latest: started,
+            max_deadline: started,
             stragglers: Stragglers::Finish,
             straggler_budget: None,
-            own_node: None,
+            local_node: None,
             attempts: None,
             arrived: VecDeque::new(),
             spares: None,
@@ -128,30 +128,31 @@ impl FanoutCall {
     }
 
     /// Passes the next results to the machine. Returns whether the call continues.
-    // The predicate need not be `Sync`, so `judge` is borrowed mutably to keep the future `Send`.
+    // The predicate need not be `Sync`, so `classifier` is borrowed mutably to keep the future
+    // `Send`.
     async fn step<T, E>(
         &mut self,
         machine: &mut FanoutMachine<T, E>,
-        judge: &mut Judge<'_, T, E>,
+        classifier: &mut ReplyClassifier<'_, T, E>,
     ) -> bool {
-        self.call_spares(machine.lacking());
+        self.call_spares(machine.needed());
         if !self.receive().await {
             machine.on_deadline();
             return false;
         }
-        machine.on_replies(judge.votes(&mut self.arrived)).is_none()
+        machine.on_replies(classifier.classify_all(&mut self.arrived)).is_none()
     }
 
     /// Runs the call until it is decided, and converts the final state machine with `result`.
     async fn run<T, E, R>(
         &mut self,
         machine: FanoutMachine<T, E>,
-        mut judge: Judge<'_, T, E>,
+        mut classifier: ReplyClassifier<'_, T, E>,
         result: impl FnOnce(FanoutMachine<T, E>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> R,
     ) -> R {
         let mut machine = machine.with_coverage(self.targets.coverage.clone());
-        while self.step(&mut machine, &mut judge).await {}
-        let silent = |index, node: &NodeRef| {
+        while self.step(&mut machine, &mut classifier).await {}
+        let unanswered = |index, node: &NodeRef| {
             let was_called = self.deadlines.is_open(index);
             if was_called {
                 self.unanswered_log(node, Outcome::Cancelled)
@@ -159,7 +160,7 @@ impl FanoutCall {
                 AttemptLog::default()
             }
         };
-        result(machine, self.started.elapsed(), &silent)
+        result(machine, self.started.elapsed(), &unanswered)
     }
 
     /// Waits for the next batch of results: one reply, or all attempts that expire at a deadline,
@@ -178,17 +179,17 @@ impl FanoutCall {
             timer.as_mut().reset(due);
         }
         let next = poll_fn(|task| match attempts.poll_next_unpin(task) {
-            Poll::Ready(ended) => Poll::Ready(Ok(ended)),
+            Poll::Ready(result) => Poll::Ready(Ok(result)),
             // A local handler may have exhausted the task's coop budget.
             Poll::Pending => unconstrained(timer.as_mut()).poll_unpin(task).map(Err),
         });
         match next.await {
             Ok(None) => return false,
-            Ok(Some(ended @ (_, Err(CallError::Deadline(_))))) => {
-                self.accept(ended);
+            Ok(Some(result @ (_, Err(CallError::Deadline(_))))) => {
+                self.accept(result);
                 self.expire().await;
             }
-            Ok(Some(ended)) => self.accept(ended),
+            Ok(Some(result)) => self.accept(result),
             Err(()) => self.expire().await,
         }
         true
@@ -198,10 +199,10 @@ impl FanoutCall {
     /// passed.
     async fn expire(&mut self) {
         while let Some(attempts) = &mut self.attempts
-            && let Poll::Ready(Some(ended)) =
+            && let Poll::Ready(Some(result)) =
                 unconstrained(poll_fn(|task| Poll::Ready(attempts.poll_next_unpin(task)))).await
         {
-            self.accept(ended);
+            self.accept(result);
         }
         for index in self.deadlines.take_expired(Instant::now()) {
             let log = self.unanswered_log(&self.targets.nodes[index], Outcome::TimedOut);
@@ -224,14 +225,14 @@ impl FanoutCall {
 
     /// Returns the attempt log for a target that has not replied, with the given outcome.
     fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
-        let how = (Phase::Run, outcome, Executed::Unknown);
-        Attempt::ended(target, self.path_to(target), self.started.elapsed(), how).into()
+        let details = (Phase::Run, outcome, Executed::Unknown);
+        Attempt::finished(target, self.path_to(target), self.started.elapsed(), details).into()
     }
 
     fn path_to(&self, target: &NodeRef) -> Path {
-        let is_local = target
-            .node()
-            .is_none_or(|id| self.own_node.as_ref().is_some_and(|own_node| own_node.id() == id));
+        let is_local = target.node().is_none_or(|id| {
+            self.local_node.as_ref().is_some_and(|local_node| local_node.id() == id)
+        });
         if is_local { Path::Local } else { Path::Direct }
     }
 }
@@ -248,37 +249,37 @@ pub(super) fn decode_typed<M: Method>(
 ) -> Result<Value<M>, CallError<Error<M>>> {
     let payload: Box<dyn Any> = payload;
     match payload.downcast::<CallValues<M>>() {
-        Ok(mut values) => values.answer(Ok(())),
+        Ok(mut values) => values.take_result(Ok(())),
         Err(_) => Err(CallError::Disconnected(AttemptLog::default())),
     }
 }
 
 /// Converts results into typed replies, and decides which of them count as successes.
-struct Judge<'a, T, E> {
+struct ReplyClassifier<'a, T, E> {
     decode: ReplyDecoder<T, E>,
     success: Option<SuccessPredicate<'a, T>>,
 }
 
-impl<T, E> Judge<'_, T, E> {
+impl<T, E> ReplyClassifier<'_, T, E> {
     /// Takes results from `arrived` as they are read, so those after the decision stay there.
-    fn votes(
+    fn classify_all(
         &self,
         arrived: &mut VecDeque<ErasedResult>,
     ) -> impl Iterator<Item = (TargetResult<T, E>, bool)> {
         let arrived = std::iter::from_fn(|| arrived.pop_front());
         arrived.map(|TargetResult { index, result, elapsed, headers }| {
-            let (result, counts) = self.vote(result);
-            (TargetResult { index, result, elapsed, headers }, counts)
+            let (result, is_success) = self.classify(result);
+            (TargetResult { index, result, elapsed, headers }, is_success)
         })
     }
 
-    fn vote(
+    fn classify(
         &self,
         result: Result<Box<dyn CallPayload>, CallError>,
     ) -> (Result<T, CallError<E>>, bool) {
         let result = result.map_err(CallError::widen).and_then(self.decode);
-        let counts = result.as_ref().is_ok_and(|value| self.accepts(value));
-        (result, counts)
+        let is_success = result.as_ref().is_ok_and(|value| self.accepts(value));
+        (result, is_success)
     }
 
     /// Whether the value counts as a success. If the predicate panics, it does not.

@@ -13,8 +13,8 @@ use super::agreed::Agreed;
 use super::all::{outcome_of_all, stream_all};
 use super::prepared::PreparedCall;
 use super::rolling::Rolling;
-use super::targets::Goal;
-use super::{FanoutCall, Judge, ReplyDecoder, SuccessPredicate};
+use super::targets::FanoutKind;
+use super::{FanoutCall, ReplyClassifier, ReplyDecoder, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::client::error::candidate_report::NoTarget;
@@ -28,7 +28,7 @@ use crate::payload::method::{Error, Method, Value};
 use crate::payload::values::CallValues;
 
 /// Finds the targets of a call.
-type Prepare<'a> = Box<dyn FnOnce(Goal) -> BoxFuture<'a, PreparedCall> + Send + 'a>;
+type Prepare<'a> = Box<dyn FnOnce(FanoutKind) -> BoxFuture<'a, PreparedCall> + Send + 'a>;
 
 /// An unsent call to many nodes, from [`scatter`](crate::call::scatter) or from a call by name. `T`
 /// is the value of a reply, and `E` the method's error.
@@ -37,18 +37,22 @@ type Prepare<'a> = Box<dyn FnOnce(Goal) -> BoxFuture<'a, PreparedCall> + Send + 
 #[must_use = "a call does nothing until it is awaited; add `.all()`, `.first()`, `.quorum(..)`, \
  `.agreed(..)` or `.rolling(..)`"]
 pub struct Multicast<'a, T, E> {
-    own_node: Option<Arc<CallingNode>>,
+    local_node: Option<Arc<CallingNode>>,
     prepare: Prepare<'a>,
-    judge: Judge<'a, T, E>,
+    classifier: ReplyClassifier<'a, T, E>,
 }
 
 impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     pub(crate) fn new(
-        own_node: Option<Arc<CallingNode>>,
+        local_node: Option<Arc<CallingNode>>,
         decode: ReplyDecoder<T, E>,
-        prepare: impl FnOnce(Goal) -> BoxFuture<'a, PreparedCall> + Send + 'a,
+        prepare: impl FnOnce(FanoutKind) -> BoxFuture<'a, PreparedCall> + Send + 'a,
     ) -> Self {
-        Self { own_node, prepare: Box::new(prepare), judge: Judge { decode, success: None } }
+        Self {
+            local_node,
+            prepare: Box::new(prepare),
+            classifier: ReplyClassifier { decode, success: None },
+        }
     }
 
     /// Counts only values for which `success` returns true. Failures never count, and neither does
@@ -58,7 +62,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     }
 
     pub(super) fn with_success(mut self, success: Option<SuccessPredicate<'a, T>>) -> Self {
-        self.judge.success = success;
+        self.classifier.success = success;
         self
     }
 
@@ -72,9 +76,11 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
-        self.run(Goal::All, outcome_of_all, |mut call, judge| async move {
+        self.run(FanoutKind::All, outcome_of_all, |mut call, classifier| async move {
             let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.why())?;
-            Ok(call.run(machine, judge, |all, elapsed, log| all.into_replies(elapsed, log)).await)
+            Ok(call
+                .run(machine, classifier, |all, elapsed, log| all.into_replies(elapsed, log))
+                .await)
         })
     }
 
@@ -98,11 +104,11 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
-        self.run(Goal::First, success, |mut call, judge| async move {
+        self.run(FanoutKind::First, success, |mut call, classifier| async move {
             let machine = FanoutMachine::first(call.targets.nodes.to_vec(), || call.why())?;
             let first =
-                call.run(machine, judge, |it, elapsed, log| it.into_first(elapsed, log)).await;
-            call.decided(false);
+                call.run(machine, classifier, |it, elapsed, log| it.into_first(elapsed, log)).await;
+            call.finish_stragglers(false);
             first
         })
     }
@@ -121,21 +127,26 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         self,
         successes: impl Threshold<Configured>,
     ) -> BoxFuture<'a, QuorumResult<T, E>> {
-        self.quorum_of(Arc::new(successes))
+        self.quorum_with(Arc::new(successes))
     }
 
-    pub(super) fn quorum_of(
+    pub(super) fn quorum_with(
         self,
         threshold: Arc<dyn Required + Send + Sync>,
     ) -> BoxFuture<'a, QuorumResult<T, E>> {
-        self.run(Goal::Quorum(Arc::clone(&threshold)), success, move |mut call, judge| async move {
-            let machine = call.quorum_machine(&*threshold)?;
-            let decode = judge.decode;
-            let votes =
-                call.run(machine, judge, |it, elapsed, log| it.into_votes(elapsed, log)).await;
-            let late = call.decided(votes.is_ok()).map(|late| (late, decode));
-            Ok(Votes { late, ..votes? })
-        })
+        self.run(
+            FanoutKind::Quorum(Arc::clone(&threshold)),
+            success,
+            move |mut call, classifier| async move {
+                let machine = call.quorum_machine(&*threshold)?;
+                let decode = classifier.decode;
+                let votes = call
+                    .run(machine, classifier, |it, elapsed, log| it.into_votes(elapsed, log))
+                    .await;
+                let late = call.finish_stragglers(votes.is_ok()).map(|late| (late, decode));
+                Ok(Votes { late, ..votes? })
+            },
+        )
     }
 
     /// Needs a quorum of equal values: see [`Call::agreed`](crate::Call::agreed).
@@ -161,28 +172,31 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     }
 
     /// Finds the targets, without sending anything.
-    pub(super) fn prepare(self, goal: Goal) -> BoxFuture<'a, (PreparedCall, Judge<'a, T, E>)> {
-        let Self { own_node, prepare, judge } = self;
-        in_runtime(own_node, async move { (prepare(goal).await, judge) }).boxed()
+    pub(super) fn prepare(
+        self,
+        kind: FanoutKind,
+    ) -> BoxFuture<'a, (PreparedCall, ReplyClassifier<'a, T, E>)> {
+        let Self { local_node, prepare, classifier } = self;
+        in_runtime(local_node, async move { (prepare(kind).await, classifier) }).boxed()
     }
 
     /// Makes a call inside its span: finds the targets, and lets `run` call them.
     pub(super) fn run<R: 'a, F: Future<Output = R> + Send + 'a>(
         self,
-        goal: Goal,
+        kind: FanoutKind,
         outcome: fn(&R) -> &'static str,
-        run: impl FnOnce(FanoutCall, Judge<'a, T, E>) -> F + Send + 'a,
+        run: impl FnOnce(FanoutCall, ReplyClassifier<'a, T, E>) -> F + Send + 'a,
     ) -> BoxFuture<'a, R> {
-        let Self { own_node, prepare, judge } = self;
-        let made = async move {
-            let mut prepared = prepare(goal).await;
+        let Self { local_node, prepare, classifier } = self;
+        let future = async move {
+            let mut prepared = prepare(kind).await;
             let mut spans = Spans(std::mem::take(&mut prepared.spans));
-            let call = async move { run(prepared.start(), judge).await };
-            let ended = within(spans.only(), pin!(call)).await;
-            spans.end(outcome(&ended));
-            ended
+            let call = async move { run(prepared.start(), classifier).await };
+            let result = within(spans.only(), pin!(call)).await;
+            spans.end(outcome(&result));
+            result
         };
-        in_runtime(own_node, made).boxed()
+        in_runtime(local_node, future).boxed()
     }
 }
 
@@ -193,8 +207,8 @@ impl<'a, M: Method> UnsentCall<'a, M> {
     pub(crate) fn multicast(self) -> Multicast<'a, Value<M>, Error<M>> {
         let Self { spec, args, input } = self;
         let payload = Box::new(CallValues::<M>::new(args, input));
-        Multicast::new(spec.node(), super::decode_typed::<M>, move |goal| {
-            PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), goal).boxed()
+        Multicast::new(spec.node(), super::decode_typed::<M>, move |kind| {
+            PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind).boxed()
         })
     }
 }
@@ -218,6 +232,6 @@ impl Spans {
     }
 
     pub(super) fn end(&mut self, outcome: &'static str) {
-        self.0.iter_mut().for_each(|span| span.ends(outcome));
+        self.0.iter_mut().for_each(|span| span.finish(outcome));
     }
 }

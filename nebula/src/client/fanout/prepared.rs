@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::deadlines::AttemptDeadline;
 use super::hedging::Spares;
-use super::targets::{Goal, Targets};
+use super::targets::{FanoutKind, Targets};
 use super::{FanoutAttemptResult, FanoutCall};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::remote::AttemptOptions;
@@ -24,7 +24,7 @@ use crate::client::error::attempt::Outcome;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::margin::DeadlineMargin;
 use crate::client::method::CalledMethod;
-use crate::client::observe::{CallObservers, span_of, within};
+use crate::client::observe::{CallObservers, observe_call, within};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
@@ -41,7 +41,7 @@ pub(crate) struct PreparedCall {
 
 /// What is sent to a target.
 pub(super) struct Request {
-    pub(super) own_node: Option<Arc<CallingNode>>,
+    pub(super) local_node: Option<Arc<CallingNode>>,
     pub(super) plan: Arc<CallPlan>,
     margin: Option<Box<DeadlineMargin>>,
     payload: Box<dyn CallPayload>,
@@ -74,37 +74,38 @@ impl PreparedCall {
         mut spec: CallSpec<'_>,
         mut payload: Box<dyn CallPayload>,
         empty: fn() -> Box<dyn CallPayload>,
-        goal: Goal,
+        kind: FanoutKind,
     ) -> Self {
-        let mut span = span_of(&mut spec, &mut *payload, goal.name());
+        let mut span = observe_call(&mut spec, &mut *payload, kind.name());
         let prepare = async move {
-            let (start, mut may_begin) = CallStart::now(&spec);
+            let (start, mut precheck) = CallStart::now(&spec);
             let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
             let margin = DeadlineMargin::new(&spec);
-            plan.term = margin.as_ref().map_or(plan.term, |margin| margin.apply(plan.term));
-            let targets = match &spec.shared.place {
-                ClientHome::Alone(served) => {
+            plan.time_budget =
+                margin.as_ref().map_or(plan.time_budget, |margin| margin.apply(plan.time_budget));
+            let targets = match &spec.shared.home {
+                ClientHome::InProcess(served) => {
                     plan.local = Some(Arc::clone(served));
                     Targets::exactly([NodeRef::in_process()].into())
                 }
-                ClientHome::Node { own_node, local } => {
+                ClientHome::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
                     let pick = spec.take_pick();
-                    Targets::find(own_node, &mut plan, &goal, pick, may_begin.is_ok()).await
+                    Targets::find(local_node, &mut plan, &kind, pick, precheck.is_ok()).await
                 }
             };
-            if may_begin.is_ok() && Instant::now() >= plan.term.deadline() {
-                may_begin = Err(CallError::Deadline(AttemptLog::default()));
+            if precheck.is_ok() && Instant::now() >= plan.time_budget.deadline() {
+                precheck = Err(CallError::Deadline(AttemptLog::default()));
             }
             let call = FanoutCall {
-                latest: plan.term.deadline() + plan.term.room(),
-                stragglers: spec.stragglers(matches!(goal, Goal::Quorum(_))),
+                max_deadline: plan.time_budget.deadline() + plan.time_budget.room(),
+                stragglers: spec.stragglers(matches!(kind, FanoutKind::Quorum(_))),
                 straggler_budget: spec.shared.options.straggler_budget_option(),
-                own_node: spec.node(),
+                local_node: spec.node(),
                 ..FanoutCall::new(spec.method.clone(), targets, plan.started)
             };
-            let request = may_begin.map(|()| Request {
-                own_node: spec.node(),
+            let request = precheck.map(|()| Request {
+                local_node: spec.node(),
                 plan: Arc::new(plan),
                 margin,
                 payload,
@@ -119,7 +120,7 @@ impl PreparedCall {
 
     /// Makes this error, if any, the result of every target.
     #[cfg(feature = "json")]
-    pub(crate) fn unless(mut self, error: Option<CallError>) -> Self {
+    pub(crate) fn with_rejection(mut self, error: Option<CallError>) -> Self {
         self.requests = error.map_or(self.requests, |error| vec![Err(error)]);
         self
     }
@@ -133,24 +134,27 @@ impl PreparedCall {
                 call.stragglers = first.call.stragglers;
                 call.straggler_budget = first.call.straggler_budget;
             }
-            None => call.targets.why = Some(call.why().fault("the list of nodes to call is empty")),
+            None => {
+                call.targets.why =
+                    Some(call.why().with_fatal_error("the list of nodes to call is empty"))
+            }
         }
-        let mut all = Self { call, requests: Vec::new(), spans: Vec::new() };
+        let mut merged = Self { call, requests: Vec::new(), spans: Vec::new() };
         let mut missing = Vec::new();
         for (target, Self { call, requests, spans }) in parts {
             // A client without a node has only its own service, whatever the target.
             if call.targets.nodes.iter().any(|found| found.id == target.id) {
-                all.requests.extend(requests);
+                merged.requests.extend(requests);
             } else {
-                all.requests.push(Err(CallError::NoProvider(call.why())));
+                merged.requests.push(Err(CallError::NoProvider(call.why())));
                 missing.push(target.name.to_string());
             }
-            all.spans.extend(spans);
-            all.call.latest = all.call.latest.max(call.latest);
-            all.call.own_node = all.call.own_node.or(call.own_node);
+            merged.spans.extend(spans);
+            merged.call.max_deadline = merged.call.max_deadline.max(call.max_deadline);
+            merged.call.local_node = merged.call.local_node.or(call.local_node);
         }
-        all.call.targets.coverage.set_missing(missing);
-        all
+        merged.call.targets.coverage.set_missing(missing);
+        merged
     }
 
     /// The plan, if all targets share one.
@@ -186,8 +190,8 @@ impl PreparedCall {
         restarts_clock: bool,
     ) -> StartedAttempt {
         if self.call.targets.is_absent(node) {
-            let fault = format!("{node} is not up, or does not accept calls to this method");
-            return Err(CallError::NoProvider(self.call.empty_report().fault(&fault)));
+            let problem = format!("{node} is not up, or does not accept calls to this method");
+            return Err(CallError::NoProvider(self.call.empty_report().with_fatal_error(&problem)));
         }
         let at = index.min(self.requests.len() - 1);
         let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
@@ -202,38 +206,40 @@ impl Request {
         (index, node): (usize, &NodeRef),
         restarts_clock: bool,
     ) -> StartedAttempt {
-        let Self { own_node, plan, margin, payload, args, empty } = self;
+        let Self { local_node, plan, margin, payload, args, empty } = self;
         let began = Instant::now();
         let mut plan = Arc::clone(plan);
         if let Some(id) = targets.bridged_ids.get(index) {
             Arc::make_mut(&mut plan).bridged_id = Some(*id);
         }
         if restarts_clock {
-            let CallPlan { term, started, .. } = Arc::make_mut(&mut plan);
-            let deadline = began + term.deadline().saturating_duration_since(*started);
-            let full = DeadlineBudget::new(deadline, term.room(), term.extensions());
-            *term = margin.as_ref().map_or(full, |margin| margin.apply(full));
+            let CallPlan { time_budget, started, .. } = Arc::make_mut(&mut plan);
+            let deadline = began + time_budget.deadline().saturating_duration_since(*started);
+            let full = DeadlineBudget::new(deadline, time_budget.room(), time_budget.extensions());
+            *time_budget = margin.as_ref().map_or(full, |margin| margin.apply(full));
             *started = began;
         }
-        if began >= plan.term.deadline() {
+        if began >= plan.time_budget.deadline() {
             return Err(CallError::Deadline(AttemptLog::default()));
         }
-        let moved = DeadlineExtension::default();
+        let extension = DeadlineExtension::default();
         // An unresponsive node remains a target, so the call does not fail over.
         let options = AttemptOptions {
             began,
             keeps_args: true,
             can_fail_over: false,
-            moved: Some(moved.clone()),
+            extension: Some(extension.clone()),
             is_raced: false,
             task: None,
         };
         let values = (&mut *args, &mut **payload);
-        let attempt = RunningAttempt::start(own_node.as_ref(), &plan, node, values, options)
-            .map_err(|reason| CallError::Protocol(plan.unsent(own_node.as_deref(), reason)))?;
+        let attempt = RunningAttempt::start(local_node.as_ref(), &plan, node, values, options)
+            .map_err(|reason| CallError::Protocol(plan.unsent(local_node.as_deref(), reason)))?;
         let deadline = match &attempt {
             RunningAttempt::Local(attempt) => AttemptDeadline::Local(attempt.control.clone()),
-            RunningAttempt::Remote(_) => AttemptDeadline::Remote(plan.term.deadline(), moved),
+            RunningAttempt::Remote(_) => {
+                AttemptDeadline::Remote(plan.time_budget.deadline(), extension)
+            }
         };
         let result = run_attempt(index, attempt, empty(), plan).boxed();
         Ok((TargetAttempt { index, bytes: args.kept_bytes(), result }, deadline))

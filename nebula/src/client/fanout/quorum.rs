@@ -100,7 +100,7 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.call.multicast().with_success(self.success).quorum_of(self.threshold)
+        self.call.multicast().with_success(self.success).quorum_with(self.threshold)
     }
 }
 
@@ -136,7 +136,7 @@ impl FanoutCall {
 
     /// Checks that other callers would count a majority of the same nodes.
     fn check_total(&self) -> Result<(), TopologyMismatch> {
-        let Some((roster, own_node)) = self.targets.roster.as_ref().zip(self.own_node.as_ref())
+        let Some((roster, local_node)) = self.targets.roster.as_ref().zip(self.local_node.as_ref())
         else {
             return Ok(());
         };
@@ -156,7 +156,7 @@ impl FanoutCall {
         } else if !roster.nodes.is_defined
             // Only served methods are remembered, since a call by name can invent any number.
             && !self.targets.nodes.is_empty()
-            && own_node.warned_of_total.lock().insert(self.method.wire_id())
+            && local_node.undefined_total_warnings.lock().insert(self.method.wire_id())
         {
             tracing::warn!(
                 target: "nebula::client::fanout::quorum",

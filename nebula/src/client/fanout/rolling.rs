@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use super::multicast::{Multicast, Spans};
 use super::prepared::PreparedCall;
 use super::successors::Successors;
-use super::targets::Goal;
-use super::{FanoutAttemptResult, Judge};
+use super::targets::FanoutKind;
+use super::{FanoutAttemptResult, ReplyClassifier};
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
@@ -107,13 +107,13 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
         if batch == 0 {
             return Err(RollingError::EmptyBatch);
         }
-        let (mut prepared, judge) = call.prepare(Goal::Rolling).await;
+        let (mut prepared, classifier) = call.prepare(FanoutKind::Rolling).await;
         let mut spans = Spans(std::mem::take(&mut prepared.spans));
         if prepared.call.targets.nodes.is_empty() {
             spans.end("failed");
             return Err(RollingError::NoTarget(prepared.call.why()));
         }
-        let turns = Turns {
+        let scheduler = RollingScheduler {
             nodes: prepared.call.targets.nodes.to_vec(),
             successors: Successors::new(&prepared),
             prepared,
@@ -123,7 +123,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
             in_flight: FuturesUnordered::new(),
             next: 0,
         };
-        Ok(RollingCall { turns, judge, spans, max_failures, successes: 0, failures: 0 })
+        Ok(RollingCall { scheduler, classifier, spans, max_failures, successes: 0, failures: 0 })
     }
 }
 
@@ -148,13 +148,13 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Rolling<'a, T, E> {
             let mut replies =
                 Replies::new(entries.into_iter().map(|it| it.1).collect(), Some(tally));
             replies.reply_headers = reply_headers;
-            replies.coverage = call.turns.prepared.call.targets.coverage.clone();
-            if call.turns.prepared.call.targets.replicas.is_some() {
+            replies.coverage = call.scheduler.prepared.call.targets.coverage.clone();
+            if call.scheduler.prepared.call.targets.replicas.is_some() {
                 // An absent member may have returned before its turn.
-                let absent = call.turns.nodes.iter().filter(|node| node.node().is_none());
+                let absent = call.scheduler.nodes.iter().filter(|node| node.node().is_none());
                 replies.coverage.set_missing(absent.map(|node| node.name.to_string()).collect());
             }
-            if call.turns.stop.is_none() {
+            if call.scheduler.stop.is_none() {
                 Err(RollingError::Stopped(replies))
             } else {
                 Ok(replies)
@@ -172,7 +172,7 @@ impl<T, E> fmt::Debug for Rolling<'_, T, E> {
 }
 
 /// The type-erased part of a rolling call, which decides when each target is called.
-struct Turns<'a> {
+struct RollingScheduler<'a> {
     prepared: PreparedCall,
     /// The targets, or the nodes that have replaced them.
     nodes: Vec<NodeRef>,
@@ -186,13 +186,13 @@ struct Turns<'a> {
     next: usize,
 }
 
-impl Turns<'_> {
+impl RollingScheduler<'_> {
     /// Starts the attempts that are due, and returns the next result.
     async fn next_result(&mut self) -> Option<FanoutAttemptResult> {
         let Self { prepared, nodes, successors, batch, pause, stop, in_flight, next } = self;
         // A ready result may stop the call, so check for one before starting new attempts.
-        if let Some(Some(ended)) = in_flight.next().now_or_never() {
-            return Some(ended);
+        if let Some(Some(result)) = in_flight.next().now_or_never() {
+            return Some(result);
         }
         while let Some((signal, node)) = stop.as_mut().zip(nodes.get_mut(*next)) {
             let index = *next;
@@ -200,7 +200,7 @@ impl Turns<'_> {
             if in_flight.len() >= if pause.is_some() { 1 } else { *batch } {
                 break;
             }
-            let turn = async {
+            let due = async {
                 if let Some(pause) = pause {
                     sleep(pause).await;
                 }
@@ -214,8 +214,8 @@ impl Turns<'_> {
                     *stop = None;
                     break;
                 }
-                () = turn => {}
-                Some(ended) = in_flight.next() => return Some(ended),
+                () = due => {}
+                Some(result) = in_flight.next() => return Some(result),
             }
             in_flight.push(match prepared.start_on(index, node, true) {
                 Ok((attempt, _)) => attempt.result,
@@ -228,8 +228,8 @@ impl Turns<'_> {
 }
 
 struct RollingCall<'a, T, E> {
-    turns: Turns<'a>,
-    judge: Judge<'a, T, E>,
+    scheduler: RollingScheduler<'a>,
+    classifier: ReplyClassifier<'a, T, E>,
     spans: Spans,
     max_failures: usize,
     successes: usize,
@@ -239,28 +239,28 @@ struct RollingCall<'a, T, E> {
 impl<T, E> RollingCall<'_, T, E> {
     /// Returns the next entry with the index of its target, and its reply headers.
     async fn next(&mut self) -> Option<(usize, Entry<T, E>, Headers)> {
-        let own_node = self.turns.prepared.call.own_node.clone();
-        let ended = within(self.spans.only(), self.turns.next_result().boxed());
-        let (index, result, headers) = match in_runtime(own_node, ended).await {
-            Some((index, ended)) => {
-                let (result, headers) = super::split_headers(ended);
-                let (result, counts) = self.judge.vote(result);
-                *if counts { &mut self.successes } else { &mut self.failures } += 1;
+        let local_node = self.scheduler.prepared.call.local_node.clone();
+        let outcome = within(self.spans.only(), self.scheduler.next_result().boxed());
+        let (index, result, headers) = match in_runtime(local_node, outcome).await {
+            Some((index, outcome)) => {
+                let (result, headers) = super::split_headers(outcome);
+                let (result, is_success) = self.classifier.classify(result);
+                *if is_success { &mut self.successes } else { &mut self.failures } += 1;
                 if self.failures > self.max_failures {
-                    self.turns.stop = None;
+                    self.scheduler.stop = None;
                 }
                 (index, result, headers)
             }
             None => {
-                let index = self.turns.next;
-                self.turns.next += 1;
+                let index = self.scheduler.next;
+                self.scheduler.next += 1;
                 (index, Err(CallError::Cancelled(AttemptLog::default())), Headers::new())
             }
         };
-        let call = &self.turns.prepared.call;
-        let Some(node) = self.turns.nodes.get(index).cloned() else {
+        let call = &self.scheduler.prepared.call;
+        let Some(node) = self.scheduler.nodes.get(index).cloned() else {
             self.spans.end(match (self.successes, self.failures) {
-                (_, 0) if self.turns.stop.is_some() => "ok",
+                (_, 0) if self.scheduler.stop.is_some() => "ok",
                 (0, _) => "failed",
                 _ => "partial",
             });

@@ -30,7 +30,7 @@ struct Straggler {
     node: NodeRef,
     path: Path,
     started: Instant,
-    latest: Instant,
+    max_deadline: Instant,
     late: Weak<LateResults>,
     permit: Option<StragglerPermit>,
     is_over_budget: bool,
@@ -49,13 +49,13 @@ impl Drop for Straggler {
         let Some(late) = self.late.upgrade() else { return };
         let elapsed = self.started.elapsed();
         let log = |outcome| {
-            let how = (Phase::Run, outcome, Executed::Unknown);
-            Attempt::ended(&self.node, self.path, elapsed, how).into()
+            let details = (Phase::Run, outcome, Executed::Unknown);
+            Attempt::finished(&self.node, self.path, elapsed, details).into()
         };
         let result = match self.result.take() {
             Some(result) => result,
             None if self.is_over_budget => Err(CallError::Cancelled(log(Outcome::OverBudget))),
-            None if Instant::now() >= self.latest => {
+            None if Instant::now() >= self.max_deadline => {
                 Err(CallError::Deadline(log(Outcome::TimedOut)))
             }
             None => Err(CallError::Cancelled(log(Outcome::Cancelled))),
@@ -67,7 +67,7 @@ impl Drop for Straggler {
 impl FanoutCall {
     /// Ends a call that is decided: cancels the attempts in flight, or lets them finish in the
     /// background. Returns their results if there are any and the caller `reads_results`.
-    pub(super) fn decided(mut self, reads_results: bool) -> Option<Arc<LateResults>> {
+    pub(super) fn finish_stragglers(mut self, reads_results: bool) -> Option<Arc<LateResults>> {
         let count = self.arrived.len() + self.deadlines.len();
         let cancels = self.stragglers == Stragglers::Cancel;
         if count == 0 || (cancels && !reads_results) {
@@ -84,13 +84,13 @@ impl FanoutCall {
         let running = FuturesUnordered::new();
         for attempt in attempts.filter(|attempt| self.deadlines.is_open(attempt.index)) {
             let node = &self.targets.nodes[attempt.index];
-            let budget = self.own_node.as_ref().filter(|_| !cancels).map(|it| &it.stragglers);
+            let budget = self.local_node.as_ref().filter(|_| !cancels).map(|it| &it.stragglers);
             let permit = budget.and_then(|budget| budget.admit(node, attempt.bytes, limit));
             let straggler = Straggler {
                 node: node.clone(),
                 path: self.path_to(node),
                 started: self.started,
-                latest: self.latest,
+                max_deadline: self.max_deadline,
                 late: late.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 is_over_budget: budget.is_some() && permit.is_none(),
                 permit,
@@ -102,9 +102,9 @@ impl FanoutCall {
         }
         if !running.is_empty() {
             // Each attempt expires at its own deadline, so this timeout is only a backstop.
-            let rest = timeout_at(self.latest, running.for_each(ready)).map(drop);
-            match &self.own_node {
-                Some(own_node) => own_node.background.run(rest),
+            let rest = timeout_at(self.max_deadline, running.for_each(ready)).map(drop);
+            match &self.local_node {
+                Some(local_node) => local_node.background.run(rest),
                 None => spawn(rest.boxed()),
             }
         }

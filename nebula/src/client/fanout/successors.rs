@@ -22,7 +22,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Successors {
-    own_node: Arc<CallingNode>,
+    local_node: Arc<CallingNode>,
     plan: Arc<CallPlan>,
     /// The eligible nodes in `view`, sorted by name.
     eligible: Vec<NodeRef>,
@@ -37,7 +37,7 @@ impl Successors {
         let targets = &prepared.call.targets;
         let has_names = targets.roster.is_some() || targets.replicas.is_some();
         Some(Self {
-            own_node: prepared.call.own_node.clone().filter(|_| has_names)?,
+            local_node: prepared.call.local_node.clone().filter(|_| has_names)?,
             plan: Arc::clone(prepared.plan()?),
             eligible: Vec::new(),
             view: Weak::new(),
@@ -47,25 +47,25 @@ impl Successors {
 
     /// Returns the node that has replaced `target`, or else `target`. Cancel safe.
     pub(super) async fn resolve(&mut self, target: &NodeRef) -> NodeRef {
-        let Self { own_node, plan, eligible, view, taken } = self;
-        let mesh = &own_node.mesh;
-        let timeout = plan.term.deadline().saturating_duration_since(plan.started);
-        let patience = match plan.wait {
+        let Self { local_node, plan, eligible, view, taken } = self;
+        let mesh = &local_node.mesh;
+        let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
+        let max_wait = match plan.wait {
             ProviderWaitLimit::ToDeadline => timeout,
             ProviderWaitLimit::Briefly if target.node().is_some() => timeout.min(RESTART_TIMEOUT),
             ProviderWaitLimit::Briefly | ProviderWaitLimit::No => Duration::ZERO,
         };
-        let until = Instant::now() + patience;
+        let until = Instant::now() + max_wait;
         loop {
-            let revision = own_node.live.revision();
+            let revision = local_node.live.revision();
             let current = mesh.view();
             if view.as_ptr() != Arc::as_ptr(&current) {
-                *eligible = ProviderQuery { own_node, plan }.find(&current).nodes;
+                *eligible = ProviderQuery { local_node, plan }.find(&current).nodes;
                 *view = Arc::downgrade(&current);
             }
-            let namesakes = with_name(eligible, &target.name);
-            let is_eligible = namesakes.binary_search(target).is_ok();
-            if let Some(new) = newest(mesh, namesakes.iter().filter(|it| !taken.contains(&it.id)))
+            let same_name = with_name(eligible, &target.name);
+            let is_eligible = same_name.binary_search(target).is_ok();
+            if let Some(new) = newest(mesh, same_name.iter().filter(|it| !taken.contains(&it.id)))
                 && (!is_eligible || mesh.answering(&[target.id], PING_TIMEOUT).await.is_empty())
             {
                 taken.insert(new.id);
@@ -73,7 +73,7 @@ impl Successors {
             }
             if is_eligible
                 || Instant::now() >= until
-                || changed(own_node, plan, revision, until).await.is_err()
+                || changed(local_node, plan, revision, until).await.is_err()
             {
                 return target.clone();
             }

@@ -29,14 +29,14 @@ const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The kind of a multicast call.
 #[derive(Clone)]
-pub(crate) enum Goal {
+pub(crate) enum FanoutKind {
     All,
     Rolling,
     First,
     Quorum(Arc<dyn Required + Send + Sync>),
 }
 
-impl Goal {
+impl FanoutKind {
     /// The name in spans and for interceptors.
     pub(super) fn name(&self) -> &'static str {
         match self {
@@ -76,55 +76,65 @@ impl Targets {
 
     /// Finds the targets. A call that must not begin passes false for `may_wait`.
     pub(crate) async fn find(
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &mut CallPlan,
-        goal: &Goal,
+        kind: &FanoutKind,
         pick: Option<NodePicker<'_>>,
         may_wait: bool,
     ) -> Self {
         // A bridge is not a replica, so only a call that names clusters leaves this cluster.
         plan.is_near_only |= !plan.method.names().0.contains('@');
         // The selector check, the targets and the total must all use the same topology.
-        plan.topology = plan.topology.take().or_else(|| own_node.declared());
+        plan.topology = plan.topology.take().or_else(|| local_node.declared());
         loop {
-            let revision = own_node.live.revision();
+            let revision = local_node.live.revision();
             let found = if may_wait {
-                Candidates::find(own_node, plan).await
+                Candidates::find(local_node, plan).await
             } else {
-                Candidates::now(own_node, plan)
+                Candidates::now(local_node, plan)
             };
             let candidates = match found {
                 Ok(found) if found.bridged_id.is_none() => found,
-                Ok(bridges) => return Self::clusters(own_node, plan, &bridges),
-                Err(none) => return Self::none(own_node, plan, goal, none),
+                Ok(bridges) => return Self::clusters(local_node, plan, &bridges),
+                Err(no_candidates) => return Self::none(local_node, plan, kind, no_candidates),
             };
-            let targets = Self::new(own_node, plan, goal, &candidates.nodes);
-            let until = targets.wait_until(own_node, plan, goal).filter(|_| may_wait);
+            let targets = Self::new(local_node, plan, kind, &candidates.nodes);
+            let until = targets.wait_until(local_node, plan, kind).filter(|_| may_wait);
             let Some(until) = until.filter(|until| *until > Instant::now()) else {
                 if pick.is_none() {
                     return targets;
                 }
-                return match Candidates::pick_targets(Ok(candidates), own_node, plan, pick) {
+                return match Candidates::pick_targets(Ok(candidates), local_node, plan, pick) {
                     Ok(picked) => Self::exactly(picked.nodes),
-                    Err(none) => Self::none(own_node, plan, goal, none),
+                    Err(no_candidates) => Self::none(local_node, plan, kind, no_candidates),
                 };
             };
-            if let Err(none) = Box::pin(changed(own_node, plan, revision, until)).await {
-                return Self::none(own_node, plan, goal, none);
+            if let Err(no_candidates) = Box::pin(changed(local_node, plan, revision, until)).await {
+                return Self::none(local_node, plan, kind, no_candidates);
             }
-            plan.local = own_node.serving(&plan.method);
+            plan.local = local_node.serving(&plan.method);
         }
     }
 
-    fn none(own_node: &CallingNode, plan: &CallPlan, goal: &Goal, none: NoCandidates) -> Self {
-        let why = none.into_why(plan);
+    fn none(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        kind: &FanoutKind,
+        no_candidates: NoCandidates,
+    ) -> Self {
+        let why = no_candidates.into_report(plan);
         if why.is_final() {
             return Self { why: Some(why), ..Self::default() };
         }
-        Self { why: Some(why), ..Self::new(own_node, plan, goal, &Arc::default()) }
+        Self { why: Some(why), ..Self::new(local_node, plan, kind, &Arc::default()) }
     }
 
-    fn new(own_node: &CallingNode, plan: &CallPlan, goal: &Goal, found: &Arc<[NodeRef]>) -> Self {
+    fn new(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        kind: &FanoutKind,
+        found: &Arc<[NodeRef]>,
+    ) -> Self {
         let selector = match &plan.targets {
             TargetFilter::AnyNode => None,
             TargetFilter::Selector(selector) => Some(selector),
@@ -133,24 +143,26 @@ impl Targets {
                 return Self::exactly(Arc::clone(found));
             }
         };
-        let mesh = &own_node.mesh;
-        let roster = CallRoster::get(own_node, plan, selector, found);
-        let nodes = match goal {
-            Goal::Quorum(_) if plan.topology.is_some() || goal.is_majority() => {
+        let mesh = &local_node.mesh;
+        let roster = CallRoster::get(local_node, plan, selector, found);
+        let nodes = match kind {
+            FanoutKind::Quorum(_) if plan.topology.is_some() || kind.is_majority() => {
                 one_per_name(mesh, &roster.nodes.voters)
             }
-            Goal::Quorum(_) => one_per_name(mesh, found),
-            Goal::Rolling => without_predecessors(mesh, found, |it| roster.declares(&it.name)),
-            Goal::All | Goal::First => without_predecessors(mesh, found, |it| {
+            FanoutKind::Quorum(_) => one_per_name(mesh, found),
+            FanoutKind::Rolling => {
+                without_predecessors(mesh, found, |it| roster.declares(&it.name))
+            }
+            FanoutKind::All | FanoutKind::First => without_predecessors(mesh, found, |it| {
                 roster.declares(&it.name) && mesh.peer(&it.id).suspect
             }),
         };
         let missing = Arc::clone(&roster.nodes.missing);
         let mut total = nodes.len() + missing.len();
         let mut is_total_unknown = false;
-        if goal.is_majority() {
+        if kind.is_majority() {
             total = roster.nodes.total;
-            if !roster.nodes.is_defined && !own_node.live.has_synced(mesh) {
+            if !roster.nodes.is_defined && !local_node.live.has_synced(mesh) {
                 // Any member whose record has never arrived may be a provider.
                 total += mesh.view().nodes().iter().filter(|it| it.record.is_none()).count();
                 is_total_unknown = !mesh.has_joined();
@@ -178,12 +190,12 @@ impl Targets {
     }
 
     /// One target per remote cluster. A majority is one of all clusters that the bridges know.
-    fn clusters(own_node: &CallingNode, plan: &mut CallPlan, bridges: &Candidates) -> Self {
+    fn clusters(local_node: &CallingNode, plan: &mut CallPlan, bridges: &Candidates) -> Self {
         plan.bridged_id = bridges.bridged_id;
         if let TargetFilter::Node(_) = plan.targets {
             return Self::exactly(Arc::clone(&bridges.nodes));
         }
-        let clusters = bridges.per_cluster(own_node, plan, &own_node.mesh.view());
+        let clusters = bridges.per_cluster(local_node, plan, &local_node.mesh.view());
         // The history is kept per node, and would mix up the clusters behind one bridge.
         plan.history = None;
         Self {
@@ -209,15 +221,20 @@ impl Targets {
     }
 
     /// The time until which better targets are worth waiting for.
-    fn wait_until(&self, own_node: &CallingNode, plan: &CallPlan, goal: &Goal) -> Option<Instant> {
-        let deadline = plan.term.deadline();
+    fn wait_until(
+        &self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        kind: &FanoutKind,
+    ) -> Option<Instant> {
+        let deadline = plan.time_budget.deadline();
         let roster = self.roster.as_deref();
         let fetching_since = roster.and_then(|roster| roster.fetching_since);
-        match (goal, plan.wait) {
-            _ if goal.is_majority() && fetching_since.is_some() => return Some(deadline),
+        match (kind, plan.wait) {
+            _ if kind.is_majority() && fetching_since.is_some() => return Some(deadline),
             (_, ProviderWaitLimit::No) => return None,
             _ if matches!(plan.targets, TargetFilter::Node(_)) => return None,
-            (Goal::Quorum(threshold), ProviderWaitLimit::ToDeadline)
+            (FanoutKind::Quorum(threshold), ProviderWaitLimit::ToDeadline)
                 if self.is_total_unknown
                     || self.quorums(&**threshold).any(|(live, required)| live < required) =>
             {
@@ -227,12 +244,12 @@ impl Targets {
         }
         let lacks_topology = roster.is_some_and(|roster| roster.topology.is_none());
         let topology = fetching_since.filter(|_| lacks_topology).map(|at| at + TOPOLOGY_TIMEOUT);
-        let join = (!own_node.live.has_synced(&own_node.mesh)).then(|| {
+        let join = (!local_node.live.has_synced(&local_node.mesh)).then(|| {
             let is_defined =
                 self.replicas.is_some() || roster.is_some_and(|it| it.nodes.is_defined);
-            let is_whole = is_defined && self.coverage.missing.is_empty();
-            let timeout = if is_whole { SHORT_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
-            own_node.live.joined_at().unwrap_or(plan.started) + timeout
+            let is_complete = is_defined && self.coverage.missing.is_empty();
+            let timeout = if is_complete { SHORT_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
+            local_node.live.joined_at().unwrap_or(plan.started) + timeout
         });
         // The call can do without either, so it keeps half of its time.
         let until = topology.max(join)?;
@@ -242,16 +259,16 @@ impl Targets {
 
 /// Waits until the cluster has changed since `revision`, but not beyond `until`.
 pub(super) async fn changed(
-    own_node: &CallingNode,
+    local_node: &CallingNode,
     plan: &CallPlan,
     revision: u64,
     until: Instant,
 ) -> Result<(), NoCandidates> {
-    let mut joining = own_node.mesh.joining();
+    let mut joining = local_node.mesh.joining();
     tokio::select! {
         biased;
         () = cancelled(plan.cancellation.as_ref()) => return Err(NoCandidates::Cancelled),
-        () = own_node.live.changed_since(revision) => {}
+        () = local_node.live.changed_since(revision) => {}
         Ok(()) = joining.changed() => {}
         () = sleep_until(until) => {}
     }

@@ -37,7 +37,7 @@ fn call(
 ) -> FanoutCall {
     let targets = Targets::exactly([node(1), node(2)].into());
     let mut call = FanoutCall::new(CalledMethod::typed::<Next>(None), targets, Instant::now());
-    call.latest = deadlines[1];
+    call.max_deadline = deadlines[1];
     for (index, result) in results.into_iter().enumerate() {
         let deadline = AttemptDeadline::Remote(deadlines[index], DeadlineExtension::default());
         call.add(index, Ok((TargetAttempt { index, bytes: 0, result }, deadline)));
@@ -68,10 +68,11 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
     assert!(call.receive().await);
-    let arrived: Vec<_> =
-        Judge { decode: decode_typed::<Next>, success: None }.votes(&mut call.arrived).collect();
+    let arrived: Vec<_> = ReplyClassifier { decode: decode_typed::<Next>, success: None }
+        .classify_all(&mut call.arrived)
+        .collect();
     assert!(matches!(arrived[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
-    call.decided(false);
+    call.finish_stragglers(false);
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)
 }

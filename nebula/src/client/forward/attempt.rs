@@ -26,7 +26,7 @@ pub(super) struct ForwardedAttempt<'a> {
     /// The outcome if the attempt is dropped in time.
     outcome: Mutex<Outcome>,
     /// When the caller times out, once streams have lifted the deadline, and the length of that wait.
-    expected: Mutex<Option<(Instant, Duration)>>,
+    caller_timeout: Mutex<Option<(Instant, Duration)>>,
     pub(super) has_reply_stream: AtomicBool,
     has_ended: bool,
 }
@@ -40,7 +40,7 @@ impl ForwardedCall<'_> {
         sent: Option<SentFlag>,
     ) -> Result<(Answer, Outcome), RpcError> {
         let Self { incoming, hints, .. } = self;
-        let term = incoming.lease.budget();
+        let time_budget = incoming.lease.budget();
         let is_comparable =
             self.forwarder.is_last_hop && !self.policy.is_keyed() && self.hop.targets().len() > 1;
         let ticket = Ticket::remote(began, is_comparable, is_comparable && !hints.has_streams);
@@ -48,9 +48,9 @@ impl ForwardedCall<'_> {
             call: self,
             target,
             ticket: self.router.begin(&target.node, ticket),
-            timeout: term.deadline().saturating_duration_since(began),
+            timeout: time_budget.deadline().saturating_duration_since(began),
             outcome: Mutex::new(Outcome::Inconclusive),
-            expected: Mutex::default(),
+            caller_timeout: Mutex::default(),
             has_reply_stream: AtomicBool::new(false),
             has_ended: false,
         };
@@ -60,8 +60,8 @@ impl ForwardedCall<'_> {
             key: self.key,
             body: incoming.body.clone(),
             headers: incoming.headers.clone(),
-            term,
-            moved: (term.extensions() > 0).then(extension),
+            term: time_budget,
+            moved: (time_budget.extensions() > 0).then(extension),
             sent,
             leave_if_silent: (can_fail_over && hints.is_idempotent) || hints.leaves_if_silent,
         };
@@ -110,8 +110,9 @@ impl ForwardedAttempt<'_> {
     }
 
     /// Records for how long the caller will wait for the node from now on, if that is limited.
-    pub(super) fn expect_within(&self, timeout: Option<Duration>) {
-        *self.expected.lock() = timeout.and_then(|it| Some((Instant::now().checked_add(it)?, it)));
+    pub(super) fn set_caller_timeout(&self, timeout: Option<Duration>) {
+        *self.caller_timeout.lock() =
+            timeout.and_then(|it| Some((Instant::now().checked_add(it)?, it)));
     }
 }
 
@@ -119,7 +120,7 @@ impl Drop for ForwardedAttempt<'_> {
     fn drop(&mut self) {
         let Self { call, target, ticket, .. } = *self;
         let (deadline, wait) =
-            self.expected.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
+            self.caller_timeout.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
         let is_late = !self.has_ended && has_timed_out(deadline, wait);
         let outcome = if is_late { Outcome::TimedOut } else { *self.outcome.lock() };
         if let Some(change) = call.router.end(&target.node, ticket, deadline, outcome, Instant::now)

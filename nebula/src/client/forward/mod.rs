@@ -72,7 +72,7 @@ pub trait Hop: Send + Sync {
 /// Forwards the calls of one service.
 #[derive(Debug)]
 pub struct Forwarder {
-    own_node: Arc<CallingNode>,
+    local_node: Arc<CallingNode>,
     /// The name and the router of each method, by its index in incoming calls.
     methods: Vec<(String, Arc<Router>)>,
     /// Whether the targets run the calls, and do not forward them again.
@@ -83,15 +83,15 @@ pub struct Forwarder {
 
 impl Forwarder {
     pub(crate) fn new(
-        own_node: &Arc<CallingNode>,
+        local_node: &Arc<CallingNode>,
         service: &str,
         methods: &[&str],
         is_last_hop: bool,
     ) -> Self {
         let method =
-            |name: &&str| (name.to_string(), own_node.histories.routers.get(service, name));
+            |name: &&str| (name.to_string(), local_node.histories.routers.get(service, name));
         Self {
-            own_node: Arc::clone(own_node),
+            local_node: Arc::clone(local_node),
             methods: methods.iter().map(method).collect(),
             is_last_hop,
             types: NodeTypes::default(),
@@ -125,7 +125,7 @@ impl Forwarder {
         }
         let actor = call.headers.get(KEY_HEADER).map(StickyKey::of).zip(hop.targets().first());
         let policy = actor.map_or(Policy::LeastLoaded, |(key, Target { node, method, .. })| {
-            Policy::Keyed(peers::placement_key(&self.own_node.mesh, node, *method, key))
+            Policy::Keyed(peers::placement_key(&self.local_node.mesh, node, *method, key))
         });
         let call = ForwardedCall {
             forwarder: self,
@@ -163,7 +163,7 @@ struct ForwardedCall<'a> {
 
 impl ForwardedCall<'_> {
     fn mesh(&self) -> &macula::Mesh {
-        &self.forwarder.own_node.mesh
+        &self.forwarder.local_node.mesh
     }
 
     async fn run(&self) -> Result<Answer, RpcError> {
@@ -171,11 +171,12 @@ impl ForwardedCall<'_> {
         let mut began = Instant::now();
         let mut route = Route::new(self.hints.is_idempotent);
         route.begin_round(self, began);
-        let mut confirms = !self.policy.is_keyed() && Route::must_confirm_first(self.router, began);
+        let mut must_confirm =
+            !self.policy.is_keyed() && Route::must_confirm_first(self.router, began);
         let mut errors = Errors::default();
         let mut attempts = 0;
         for step in 0..MAX_ATTEMPTS + MAX_SKIPPED {
-            if std::mem::take(&mut confirms) {
+            if std::mem::take(&mut must_confirm) {
                 Box::pin(peers::confirm(self.mesh(), &mut route, self, control.deadline())).await;
             }
             let Some(target) = route.next(self).map(|at| &self.hop.targets()[at]) else { break };
@@ -198,7 +199,7 @@ impl ForwardedCall<'_> {
             let race = peers::race_dial(self.mesh(), &route, control.deadline());
             let race = race.filter(|_| !self.policy.is_keyed()).map(|it| (it, SentFlag::default()));
             let sent = race.as_ref().map(|(_, sent)| sent.clone());
-            let rival = async {
+            let race_winner = async {
                 let (mut race, sent) = race?;
                 let poll = |task: &mut std::task::Context<'_>| {
                     if sent.yet() { None.into() } else { race.as_mut().poll(task) }
@@ -216,19 +217,19 @@ impl ForwardedCall<'_> {
                     }
                     Err(error) => error,
                 },
-                Some(index) = rival => {
+                Some(index) = race_winner => {
                     route.switch_to(index);
                     continue;
                 }
             };
             attempts += 1;
             let failed = RetryFacts::from_error(&error, error.executed(), false);
-            let failed = RetryFacts { again: false, ..failed };
-            if !self.note(error, target, load, &mut errors)? || is_last {
+            let failed = RetryFacts { may_retry_node: false, ..failed };
+            if !self.record_error(error, target, load, &mut errors)? || is_last {
                 break;
             }
             match route.after_failure(self, failed, began.elapsed(), control.deadline(), false) {
-                Some(RetryDecision::TryNext) => confirms = failed.lost,
+                Some(RetryDecision::TryNext) => must_confirm = failed.lost,
                 _ => break,
             }
         }
@@ -237,7 +238,7 @@ impl ForwardedCall<'_> {
 
     /// Records the error of an attempt, and returns whether it is this hop's to fail over. Fails
     /// with an error that the caller must see unchanged.
-    fn note(
+    fn record_error(
         &self,
         error: RpcError,
         target: &Target,

@@ -25,7 +25,7 @@ enum Interrupted<E> {
     /// The source stream failed.
     Source(E),
     /// The receiver stopped reading.
-    Unread,
+    ReceiverClosed,
 }
 
 impl ForwardedAttempt<'_> {
@@ -33,7 +33,7 @@ impl ForwardedAttempt<'_> {
     pub(super) async fn run_with_streams(&self, request: Request) -> Result<Answer, RpcError> {
         let (sender, input) = oneshot::channel();
         let start = Box::new(move |input: CallInput| drop(sender.send(input)));
-        let mut calling = self.call.mesh().open_to(self.target.node, request, Some(start));
+        let mut response_future = self.call.mesh().open_to(self.target.node, request, Some(start));
         let upload = async {
             if let Ok(input) = input.await {
                 self.forward_input(input).await;
@@ -41,8 +41,8 @@ impl ForwardedAttempt<'_> {
             pending::<Infallible>().await
         };
         let reply = async {
-            let response = (&mut calling).await;
-            match calling.take_items() {
+            let response = (&mut response_future).await;
+            match response_future.take_items() {
                 Some(items) => self.forward_result(items, &response.headers).await,
                 None => Ok(Answer { body: response.result?, headers: response.headers }),
             }
@@ -66,22 +66,22 @@ impl ForwardedAttempt<'_> {
         self.call.incoming.lease.lift_deadline();
         input.begin();
         let next = |writer: &mut ItemWriter, task: &mut Context<'_>| match items.poll_next(task) {
-            Poll::Pending => writer.poll_done(task).map(|_| Err(Interrupted::Unread)),
+            Poll::Pending => writer.poll_done(task).map(|_| Err(Interrupted::ReceiverClosed)),
             ready => ready.map_err(Interrupted::Source),
         };
-        let passed = self.forward_items(next, &mut input.writer, &AtomicBool::default()).await;
+        let forwarded = self.forward_items(next, &mut input.writer, &AtomicBool::default()).await;
         drop(items);
-        match passed {
+        match forwarded {
             Ok(()) => {
                 // The reply reports a failure.
                 let _ = poll_fn(|task| input.writer.poll_done(task)).await;
                 if !self.has_reply_stream.load(Ordering::Relaxed) {
-                    self.expect_within(Some(self.timeout));
+                    self.set_caller_timeout(Some(self.timeout));
                 }
             }
             // The handler must not mistake a truncated input for a complete one.
             Err(Interrupted::Source(error)) => input.fail(RpcError::Input(error.to_string())),
-            Err(Interrupted::Unread) => {}
+            Err(Interrupted::ReceiverClosed) => {}
         }
     }
 
@@ -92,17 +92,17 @@ impl ForwardedAttempt<'_> {
     ) -> Result<Answer, RpcError> {
         self.call.has_items.store(true, Ordering::Relaxed);
         self.has_reply_stream.store(true, Ordering::Relaxed);
-        self.expect_within(None);
+        self.set_caller_timeout(None);
         for (key, value) in headers.iter() {
             let set = self.call.incoming.lease.reply_header(key, value);
             set.map_err(|error| RpcError::ReplyUnwritable(error.to_string()))?;
         }
         let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
-        let has_moved = AtomicBool::new(false);
-        let quiet_at_stop = async {
+        let has_progressed = AtomicBool::new(false);
+        let idle_at_shutdown = async {
             self.call.hop.stopping().cancelled().await;
             sleep(SHUTDOWN_IDLE_TIMEOUT).await;
-            while has_moved.swap(false, Ordering::Relaxed) {
+            while has_progressed.swap(false, Ordering::Relaxed) {
                 sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             }
         };
@@ -115,19 +115,19 @@ impl ForwardedAttempt<'_> {
             }
             if idle.is_some() && is_waiting != polled.is_pending() {
                 is_waiting = !is_waiting;
-                self.expect_within(idle.filter(|_| is_waiting));
+                self.set_caller_timeout(idle.filter(|_| is_waiting));
             }
             polled.map_err(Interrupted::Source)
         };
-        let passed = tokio::select! {
+        let forwarded = tokio::select! {
             biased;
-            passed = self.forward_items(next, &mut writer, &has_moved) => passed,
-            () = quiet_at_stop => Err(Interrupted::Unread),
+            forwarded = self.forward_items(next, &mut writer, &has_progressed) => forwarded,
+            () = idle_at_shutdown => Err(Interrupted::ReceiverClosed),
         };
-        match passed {
+        match forwarded {
             Ok(()) if writer.finish().await.is_ok() => Ok(Answer::default()),
             Err(Interrupted::Source(error)) => Err(error),
-            Ok(()) | Err(Interrupted::Unread) => Err(RpcError::Aborted),
+            Ok(()) | Err(Interrupted::ReceiverClosed) => Err(RpcError::Aborted),
         }
     }
 
@@ -139,7 +139,7 @@ impl ForwardedAttempt<'_> {
             &mut Context<'_>,
         ) -> Poll<Result<Option<Bytes>, Interrupted<E>>>,
         writer: &mut ItemWriter,
-        has_moved: &AtomicBool,
+        has_progressed: &AtomicBool,
     ) -> Result<(), Interrupted<E>> {
         // The first write starts the result stream, even if it carries no item yet.
         let mut buffer = ItemBuffer::default();
@@ -168,8 +168,8 @@ impl ForwardedAttempt<'_> {
                 buffer.push_end();
             }
             let flushed = poll_fn(|task| writer.poll_flush(&mut buffer, task)).await;
-            flushed.map_err(|_| Interrupted::Unread)?;
-            has_moved.store(true, Ordering::Relaxed);
+            flushed.map_err(|_| Interrupted::ReceiverClosed)?;
+            has_progressed.store(true, Ordering::Relaxed);
             let delay = self.call.hop.pace(bytes);
             if !delay.is_zero() {
                 sleep(delay).await;

@@ -63,19 +63,19 @@ impl ClientMetrics {
     }
 
     /// Returns the histogram of a call, if it is registered.
-    fn known(&self, call: &FinishedCall<'_>) -> Option<Histogram> {
+    fn registered(&self, call: &FinishedCall<'_>) -> Option<Histogram> {
         let methods = self.methods.read();
         let all = match methods.series(call.service(), call.method()) {
             Some(all) => all,
-            None if methods.may_name(call) => return None,
+            None if methods.may_add_method(call) => return None,
             None => &methods.unnamed,
         };
-        Some(all.iter().find(|series| series.is_of(call))?.seconds.clone())
+        Some(all.iter().find(|series| series.matches(call))?.seconds.clone())
     }
 
     /// Registers the histogram of a call, labelled with its service and method if allowed.
     fn register(&self, call: &FinishedCall<'_>) -> Histogram {
-        let is_named = self.methods.write().name(call);
+        let is_named = self.methods.write().add_method(call);
         let names = if is_named { (call.service(), call.method()) } else { ("", "") };
         // This calls into the recorder, so no lock may be held, even if the histogram turns out to
         // be registered already.
@@ -87,7 +87,7 @@ impl ClientMetrics {
         } else {
             &mut methods.unnamed
         };
-        if !all.iter().any(|series| series.is_of(call)) {
+        if !all.iter().any(|series| series.matches(call)) {
             all.push(series);
         }
         drop(methods);
@@ -101,24 +101,24 @@ impl SeriesByMethod {
     }
 
     /// Whether a call may create the first series of its method.
-    fn may_name(&self, call: &FinishedCall<'_>) -> bool {
+    fn may_add_method(&self, call: &FinishedCall<'_>) -> bool {
         let is_known = call.kind() != "raw" || matches!(call.outcome(), "ok" | "error");
         is_known && self.count < MAX_METHODS
     }
 
     /// Adds the method of a call, if it is missing. Returns false if it may not be added.
-    fn name(&mut self, call: &FinishedCall<'_>) -> bool {
+    fn add_method(&mut self, call: &FinishedCall<'_>) -> bool {
         let service = call.service();
         let method = call.method();
         if self.series(service, method).is_some() {
             return true;
         }
-        let may = self.may_name(call);
-        if may {
+        let may_add = self.may_add_method(call);
+        if may_add {
             self.named.entry(service.into()).or_default().insert(method.into(), Vec::new());
             self.count += 1;
         }
-        may
+        may_add
     }
 }
 
@@ -130,7 +130,7 @@ impl Default for ClientMetrics {
 
 impl Interceptor for ClientMetrics {
     fn after(&self, call: &FinishedCall<'_>) {
-        let seconds = self.known(call).unwrap_or_else(|| self.register(call));
+        let seconds = self.registered(call).unwrap_or_else(|| self.register(call));
         seconds.record(call.elapsed().as_secs_f64());
     }
 }
@@ -149,7 +149,7 @@ impl DurationSeries {
         Self { kind: kind.into(), outcome: outcome.into(), seconds }
     }
 
-    fn is_of(&self, call: &FinishedCall<'_>) -> bool {
+    fn matches(&self, call: &FinishedCall<'_>) -> bool {
         *self.kind == *call.kind() && *self.outcome == *call.outcome()
     }
 }
@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    fn made(metrics: &ClientMetrics, method: &str, kind: &str, outcome: &str) {
+    fn record_call(metrics: &ClientMetrics, method: &str, kind: &str, outcome: &str) {
         let elapsed = Duration::from_secs(1);
         metrics.after(&FinishedCall {
             names: ("S", method),
@@ -193,15 +193,15 @@ mod tests {
     fn raw_call_names_become_labels_only_once_the_method_is_known() {
         let metrics = ClientMetrics::new();
         for method in ["a", "b", "c"] {
-            made(&metrics, method, "raw", "no_provider");
-            made(&metrics, method, "raw", "dropped");
+            record_call(&metrics, method, "raw", "no_provider");
+            record_call(&metrics, method, "raw", "dropped");
         }
         assert_eq!(labelled(&metrics), rows(&[("", 2)]));
-        made(&metrics, "a", "raw", "ok");
-        made(&metrics, "a", "raw", "no_provider");
-        made(&metrics, "b", "one", "no_provider");
-        made(&metrics, "b", "raw", "no_provider");
-        made(&metrics, "c", "raw", "no_provider");
+        record_call(&metrics, "a", "raw", "ok");
+        record_call(&metrics, "a", "raw", "no_provider");
+        record_call(&metrics, "b", "one", "no_provider");
+        record_call(&metrics, "b", "raw", "no_provider");
+        record_call(&metrics, "c", "raw", "no_provider");
         assert_eq!(labelled(&metrics), rows(&[("", 2), ("a", 2), ("b", 2)]));
     }
 
@@ -209,11 +209,11 @@ mod tests {
     fn method_labels_are_limited_to_the_first_1024_methods() {
         let metrics = ClientMetrics::new();
         // Unlabelled calls do not count towards the limit.
-        made(&metrics, "unknown", "raw", "no_provider");
+        record_call(&metrics, "unknown", "raw", "no_provider");
         for method in 0..MAX_METHODS + 9 {
-            made(&metrics, &method.to_string(), "raw", "ok");
+            record_call(&metrics, &method.to_string(), "raw", "ok");
         }
-        made(&metrics, "0", "raw", "error");
+        record_call(&metrics, "0", "raw", "error");
         let all = labelled(&metrics);
         assert_eq!(all.len(), MAX_METHODS + 1);
         assert_eq!(all[..2], rows(&[("", 2), ("0", 2)]));
@@ -224,16 +224,16 @@ mod tests {
     #[test]
     fn registered_series_need_no_write_lock() {
         let metrics = &ClientMetrics::new();
-        made(metrics, "nobody", "raw", "no_provider");
+        record_call(metrics, "nobody", "raw", "no_provider");
         for method in 0..=MAX_METHODS {
-            made(metrics, &method.to_string(), "one", "ok");
+            record_call(metrics, &method.to_string(), "one", "ok");
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             let read = metrics.methods.read();
             scope.spawn(move || {
-                made(metrics, "anybody", "raw", "no_provider");
-                made(metrics, "beyond", "one", "ok");
+                record_call(metrics, "anybody", "raw", "no_provider");
+                record_call(metrics, "beyond", "one", "ok");
                 sender.send(())
             });
             // The timeout is reached only if the test fails.
@@ -272,9 +272,9 @@ mod tests {
         let recorder = LockCheckingRecorder(&metrics, AtomicUsize::new(0));
         with_local_recorder(&recorder, || {
             for _ in 0..2 {
-                made(&metrics, "a", "one", "ok");
-                made(&metrics, "a", "one", "error");
-                made(&metrics, "b", "raw", "no_provider");
+                record_call(&metrics, "a", "one", "ok");
+                record_call(&metrics, "a", "one", "error");
+                record_call(&metrics, "b", "raw", "no_provider");
             }
         });
         assert_eq!(recorder.1.load(SeqCst), 3);

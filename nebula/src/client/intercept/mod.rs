@@ -106,8 +106,8 @@ impl InterceptorChain {
     /// Returns a copy of the chain with `interceptor` appended.
     pub(crate) fn with(&self, interceptor: impl Interceptor) -> Self {
         ANY_INTERCEPTOR.store(true, Relaxed);
-        let more: Arc<dyn Interceptor> = Arc::new(interceptor);
-        Self(self.0.iter().cloned().chain([more]).collect())
+        let added: Arc<dyn Interceptor> = Arc::new(interceptor);
+        Self(self.0.iter().cloned().chain([added]).collect())
     }
 
     /// Runs all interceptors, if any, on a call. If an interceptor rejects the call, the rejection
@@ -117,30 +117,30 @@ impl InterceptorChain {
             return None;
         }
         let began = Instant::now();
-        let (passed, refused) = self.before(&mut call);
-        if let Some(refused) = refused {
-            call.options.refuse(refused);
+        let (allowed_by, refusal) = self.before(&mut call);
+        if let Some(refusal) = refusal {
+            call.options.refuse(refusal);
         }
         let names = (call.names.0.into(), call.names.1.into());
         let kind = call.kind;
         let interceptors = self.clone();
         let metadata = call.options.request_metadata();
-        Some(Box::new(InterceptedCall { interceptors, passed, names, kind, began, metadata }))
+        Some(Box::new(InterceptedCall { interceptors, allowed_by, names, kind, began, metadata }))
     }
 
     /// Returns how many interceptors allowed the call, and the next interceptor's rejection, if
     /// any.
     fn before(&self, call: &mut Outgoing<'_>) -> (usize, Option<Refusal>) {
-        for (passed, interceptor) in self.0.iter().enumerate() {
-            let seen = catch_unwind(AssertUnwindSafe(|| interceptor.before(call)));
-            let refused = match seen {
+        for (allowed_by, interceptor) in self.0.iter().enumerate() {
+            let result = catch_unwind(AssertUnwindSafe(|| interceptor.before(call)));
+            let refusal = match result {
                 Ok(Ok(())) => continue,
-                Ok(Err(refused)) => refused,
+                Ok(Err(refusal)) => refusal,
                 Err(panic) => {
                     Refusal::Failed(format!("an interceptor panicked: {}", panic_message(panic)))
                 }
             };
-            return (passed, Some(refused));
+            return (allowed_by, Some(refusal));
         }
         (self.0.len(), None)
     }
@@ -156,7 +156,7 @@ impl fmt::Debug for InterceptorChain {
 pub(crate) struct InterceptedCall {
     interceptors: InterceptorChain,
     /// The number of interceptors that allowed the call.
-    passed: usize,
+    allowed_by: usize,
     names: (Box<str>, Box<str>),
     kind: &'static str,
     began: Instant,
@@ -170,10 +170,10 @@ impl InterceptedCall {
         let Self { names, kind, metadata, .. } = self;
         let names = (&*names.0, &*names.1);
         let elapsed = self.began.elapsed();
-        let made = FinishedCall { names, kind, outcome, elapsed, metadata: Some(metadata) };
-        for interceptor in self.interceptors.0.iter().take(self.passed).rev() {
-            let shown = catch_unwind(AssertUnwindSafe(|| interceptor.after(&made)));
-            if let Err(panic) = shown {
+        let finished = FinishedCall { names, kind, outcome, elapsed, metadata: Some(metadata) };
+        for interceptor in self.interceptors.0.iter().take(self.allowed_by).rev() {
+            let result = catch_unwind(AssertUnwindSafe(|| interceptor.after(&finished)));
+            if let Err(panic) = result {
                 let message = panic_message(panic);
                 tracing::error!(
                     target: "nebula::client::intercept",

@@ -57,24 +57,24 @@ use crate::status::Status;
 /// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct RawCall<'a, V: Wire = Value> {
-    own_node: &'a Arc<CallingNode>,
+    local_node: &'a Arc<CallingNode>,
     method: CalledMethod,
     args: V,
     /// Whether the arguments are a JSON array or object.
-    is_complete: bool,
+    has_valid_args: bool,
     options: Options,
     to: RawTarget,
 }
 
 impl<'a> RawCall<'a> {
     pub(crate) fn new(
-        own_node: &'a Arc<CallingNode>,
+        local_node: &'a Arc<CallingNode>,
         service: &str,
         method: &str,
         args: Value,
     ) -> Self {
-        let is_complete = args.is_array() || args.is_object();
-        Self::with(own_node, (service, method), args, is_complete)
+        let has_valid_args = args.is_array() || args.is_object();
+        Self::from_parts(local_node, (service, method), args, has_valid_args)
     }
 
     /// Returns the status that replaced a method's own error, if any: see
@@ -88,39 +88,40 @@ impl<'a> RawCall<'a> {
     pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
         // No method accepts a string in place of its arguments, so no method can run.
         self.args = Value::from(DESCRIBE);
-        let without = self.unsent("the node replied without a service description");
-        let (mut payload, _) = self.make(RawRequest::Describe).await?;
-        payload.description.take().ok_or(without)
+        let no_description = self.unsent("the node replied without a service description");
+        let (mut payload, _) = self.send(RawRequest::Describe).await?;
+        payload.description.take().ok_or(no_description)
     }
 }
 
 impl<'a> RawCall<'a, Box<RawValue>> {
     pub(crate) fn text(
-        own_node: &'a Arc<CallingNode>,
+        local_node: &'a Arc<CallingNode>,
         service: &str,
         method: &str,
         args: Box<RawValue>,
     ) -> Self {
-        let is_complete = args.get().starts_with(['[', '{']);
-        Self::with(own_node, (service, method), args, is_complete)
+        let has_valid_args = args.get().starts_with(['[', '{']);
+        Self::from_parts(local_node, (service, method), args, has_valid_args)
     }
 }
 
 impl<'a, V: Wire> RawCall<'a, V> {
-    fn with(
-        own_node: &'a Arc<CallingNode>,
+    fn from_parts(
+        local_node: &'a Arc<CallingNode>,
         (service, method): (&str, &str),
         args: V,
-        is_complete: bool,
+        has_valid_args: bool,
     ) -> Self {
-        let method = CalledMethod::named(service, method, own_node.contracts.find(service, method));
+        let method =
+            CalledMethod::named(service, method, local_node.contracts.find(service, method));
         Self {
-            own_node,
+            local_node,
             method,
             args,
-            is_complete,
+            has_valid_args,
             options: Options::default(),
-            to: RawTarget::Unsaid,
+            to: RawTarget::Unset,
         }
     }
 
@@ -204,7 +205,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
     pub async fn reply(self) -> Result<FullReply<V>, CallError<V>> {
         let began = Instant::now();
         self.check(RawRequest::Call)?;
-        let (payload, metadata) = self.make(RawRequest::Call).await.map_err(CallError::widen)?;
+        let (payload, metadata) = self.send(RawRequest::Call).await.map_err(CallError::widen)?;
         let value = payload.into_reply()?;
         Ok(metadata.reply(value, began.elapsed()))
     }
@@ -230,7 +231,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn stream(self) -> Result<Streaming<V, V>, CallError<V>> {
         self.check(RawRequest::Stream)?;
-        let (mut payload, _) = self.make(RawRequest::Stream).await.map_err(CallError::widen)?;
+        let (mut payload, _) = self.send(RawRequest::Stream).await.map_err(CallError::widen)?;
         match payload.stream.take() {
             Some(stream) => Ok(Streaming::open_json(stream)),
             None => Ok(Streaming::once(payload.into_reply()?)),
@@ -239,7 +240,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
 
     /// Checks that the arguments are well-formed and that the method can be called by name.
     fn check(&self, request: RawRequest) -> Result<(), CallError<V>> {
-        if !self.is_complete {
+        if !self.has_valid_args {
             let advice = "the arguments must be a JSON array with one value per argument, as in \
              `json!([1])`, or an object with their names, as in `json!({\"id\": 1})`";
             return Err(self.unsent(advice).widen());
@@ -255,15 +256,15 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// Creates the error of a call that is rejected, for `reason`, before it is sent.
     fn unsent(&self, reason: &str) -> CallError {
         let outcome = Outcome::Unwritable(reason.into());
-        let unsent = Attempt::unsent(Some(&self.own_node.node_ref()), Duration::ZERO, outcome);
+        let unsent = Attempt::unsent(Some(&self.local_node.node_ref()), Duration::ZERO, outcome);
         CallError::Protocol(unsent.into())
     }
 
-    async fn make(
+    async fn send(
         self,
         request: RawRequest,
     ) -> Result<(JsonPayload<V>, ReplyMetadataSlot), CallError> {
-        let Self { own_node, method, args, options, to, .. } = self;
+        let Self { local_node, method, args, options, to, .. } = self;
         let wants_stream = request == RawRequest::Stream;
         let mut options = match request {
             RawRequest::Describe => options.header(HEADER, DESCRIBE),
@@ -273,7 +274,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
             options = options.header(STREAM_HEADER, "items");
         }
         let metadata = options.request_metadata();
-        let shared = ClientState::by_name(own_node, &method);
+        let shared = ClientState::by_name(local_node, &method);
         let target = multicast::target(to);
         let spec =
             CallSpec { options, target, wants_stream, ..CallSpec::new(&shared, method.clone()) };
@@ -283,7 +284,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
             Ok(()) => Ok((payload, metadata)),
             Err(CallError::NoProvider(why)) => {
                 let (service, method) = method.names();
-                let suggestion = nearest(own_node, service, method).into_iter();
+                let suggestion = nearest(local_node, service, method).into_iter();
                 Err(CallError::NoProvider(suggestion.fold(why, |why, name| why.suggestion(&name))))
             }
             Err(error) => Err(error),
@@ -409,12 +410,12 @@ mod tests {
         let (network, at) = (macula::MemoryNetwork::new(1), "10.0.0.1:1".parse().unwrap());
         let node = Node::builder("tool").cookie("of a test").memory(network, at);
         let node = node.start().await.unwrap();
-        let term = DeadlineBudget::fixed(Instant::now() + Duration::from_secs(1));
-        let lease = CallControl::new(term);
+        let time_budget = DeadlineBudget::fixed(Instant::now() + Duration::from_secs(1));
+        let lease = CallControl::new(time_budget);
         lease.cancel();
-        let mut scope = HandlerScope::new(term, Some(lease), Headers::new());
+        let mut scope = HandlerScope::new(time_budget, Some(lease), Headers::new());
         let call = node.call_raw("Users", "find", json!([]));
-        let made = scope.enter(|| call.into_future().now_or_never()).unwrap();
-        assert_eq!(made, Some(Err(CallError::Cancelled(AttemptLog::default()))));
+        let result = scope.enter(|| call.into_future().now_or_never()).unwrap();
+        assert_eq!(result, Some(Err(CallError::Cancelled(AttemptLog::default()))));
     }
 }

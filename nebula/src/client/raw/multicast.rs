@@ -36,16 +36,16 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// ```
     pub fn multicast(self) -> Multicast<'a, V, V> {
         let rejection = self.check(RawRequest::Call).err().and_then(|error| error.split().err());
-        let Self { own_node, method, args, options, to, .. } = self;
-        Multicast::new(Some(own_node.clone()), decode::<V>, move |goal| {
+        let Self { local_node, method, args, options, to, .. } = self;
+        Multicast::new(Some(local_node.clone()), decode::<V>, move |kind| {
             let prepare = async move {
-                let shared = ClientState::by_name(own_node, &method);
+                let shared = ClientState::by_name(local_node, &method);
                 let options = options.header(HEADER, JSON);
                 let target = target(to);
                 let spec = CallSpec { options, target, ..CallSpec::new(&shared, method) };
                 let empty = || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
                 let payload = Box::new(JsonPayload::new(Some(args)));
-                PreparedCall::new(spec, payload, empty, goal).await.unless(rejection)
+                PreparedCall::new(spec, payload, empty, kind).await.with_rejection(rejection)
             };
             prepare.boxed()
         })
@@ -71,7 +71,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
     }
 
     fn inspect<R>(&self, query: fn(&CallSpec<'_>) -> R) -> R {
-        let shared = ClientState::by_name(self.own_node, &self.method);
+        let shared = ClientState::by_name(self.local_node, &self.method);
         let options = self.options.clone();
         let target = target(self.to.clone());
         query(&CallSpec { options, target, ..CallSpec::new(&shared, self.method.clone()) })
@@ -81,14 +81,14 @@ impl<'a, V: Wire> RawCall<'a, V> {
 /// A [`CallTarget`] without closures, which would keep a call from being `Sync`.
 #[derive(Clone, Debug)]
 pub(super) enum RawTarget {
-    Unsaid,
+    Unset,
     Node(NodeId),
     Among(Arc<ReplicaSet>),
 }
 
 pub(super) fn target<'a>(to: RawTarget) -> CallTarget<'a> {
     match to {
-        RawTarget::Unsaid => CallTarget::Unsaid,
+        RawTarget::Unset => CallTarget::Unset,
         RawTarget::Node(id) => CallTarget::Node(id),
         RawTarget::Among(replicas) => CallTarget::Among(replicas),
     }

@@ -14,32 +14,32 @@ type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the closest known name within edit distance 2: a method name, or a service name if the
 /// service is unknown.
-pub(super) fn nearest(own_node: &CallingNode, service: &str, method: &str) -> Option<String> {
+pub(super) fn nearest(local_node: &CallingNode, service: &str, method: &str) -> Option<String> {
     let mut known = KnownMethodNames::new();
-    for info in own_node.contracts.all() {
+    for info in local_node.contracts.all() {
         let names = info.methods().iter().map(|method| method.method_name().to_owned());
         known.entry(info.service_name().to_owned()).or_default().extend(names);
     }
-    let view = own_node.mesh.view();
+    let view = local_node.mesh.view();
     for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
         for service in &record.services {
             let names = service.methods.iter().map(|method| method.name.clone());
             known.entry(service.name.clone()).or_default().extend(names);
         }
     }
-    among(&known, service, method)
+    nearest_among(&known, service, method)
 }
 
-fn among(known: &KnownMethodNames, service: &str, method: &str) -> Option<String> {
+fn nearest_among(known: &KnownMethodNames, service: &str, method: &str) -> Option<String> {
     if let Some(methods) = known.get(service) {
         let known = methods.contains(method);
-        let near = closest(method, methods.iter().map(String::as_str)).filter(|_| !known)?;
-        return Some(format!("{service}.{near}"));
+        let suggestion = closest(method, methods.iter().map(String::as_str)).filter(|_| !known)?;
+        return Some(format!("{service}.{suggestion}"));
     }
     let service = closest(service, known.keys().map(String::as_str))?;
     let methods = known.get(&service)?;
-    let near = closest(method, methods.iter().map(String::as_str));
-    Some(near.map_or(service.clone(), |method| format!("{service}.{method}")))
+    let suggestion = closest(method, methods.iter().map(String::as_str));
+    Some(suggestion.map_or(service.clone(), |method| format!("{service}.{method}")))
 }
 
 #[cfg(test)]
@@ -53,7 +53,7 @@ mod tests {
             ("Orders".to_owned(), methods(&["get", "put"])),
             ("Users".to_owned(), methods(&["find"])),
         ]);
-        for (service, method, meant) in [
+        for (service, method, expected) in [
             ("Orders", "gett", Some("Orders.get")),
             ("Order", "get", Some("Orders.get")),
             ("order", "pt", Some("Orders.put")),
@@ -64,7 +64,11 @@ mod tests {
             ("Invoices", "get", None),
             ("", "", None),
         ] {
-            assert_eq!(among(&known, service, method).as_deref(), meant, "{service}.{method}");
+            assert_eq!(
+                nearest_among(&known, service, method).as_deref(),
+                expected,
+                "{service}.{method}"
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::cluster::TopologyHash;
 use crate::error::Error;
 
 /// The maximum number of nodes listed in the one-line message.
-const MAX_NAMED: usize = 3;
+const MAX_NAMES_IN_MESSAGE: usize = 3;
 
 /// The reason why a quorum was not reached.
 #[derive(Clone)]
@@ -183,7 +183,7 @@ pub(crate) fn write_mismatch(
     }
     let mut named: Vec<&(NodeRef, TopologyHash)> = Vec::new();
     for other in theirs {
-        if named.len() < MAX_NAMED && named.iter().all(|(_, hash)| *hash != other.1) {
+        if named.len() < MAX_NAMES_IN_MESSAGE && named.iter().all(|(_, hash)| *hash != other.1) {
             named.push(other);
         }
     }
@@ -206,7 +206,7 @@ pub(crate) fn write_mismatch(
 
 /// Shows replies without their values.
 pub(crate) fn without_values<T, E: fmt::Debug>(replies: &Replies<T, E>) -> impl fmt::Debug {
-    let results = || replies.iter().map(|one| (&*one.node.name, one.result.as_ref().map(|_| ())));
+    let results = || replies.iter().map(|it| (&*it.node.name, it.result.as_ref().map(|_| ())));
     fmt::from_fn(move |f| f.debug_map().entries(results()).finish())
 }
 
@@ -220,15 +220,15 @@ pub(crate) fn write_outcome<T, E: fmt::Display>(
     let succeeded = replies.tally.map_or_else(answered, |tally| tally.successes);
     write!(f, "{succeeded} of {} nodes succeeded", replies.len())?;
     let failed = replies.failures().count();
-    for (index, (node, error)) in replies.failures().take(MAX_NAMED).enumerate() {
-        let mark = if index == 0 { "; " } else { ", " };
-        write!(f, "{mark}{node} ({})", brief(error))?;
+    for (index, (node, error)) in replies.failures().take(MAX_NAMES_IN_MESSAGE).enumerate() {
+        let separator = if index == 0 { "; " } else { ", " };
+        write!(f, "{separator}{node} ({})", brief(error))?;
     }
-    if let more @ 1.. = failed.saturating_sub(MAX_NAMED) {
+    if let more @ 1.. = failed.saturating_sub(MAX_NAMES_IN_MESSAGE) {
         write!(f, " and {more} more")?;
     }
-    if let turned_down @ 1.. = answered().saturating_sub(succeeded) {
-        write!(f, "; {turned_down} replied, but did not count as a success")?;
+    if let rejected @ 1.. = answered().saturating_sub(succeeded) {
+        write!(f, "; {rejected} replied, but did not count as a success")?;
     }
     if f.alternate() { write_lines(replies, f) } else { Ok(()) }
 }

@@ -24,8 +24,8 @@ impl TopologyMismatch {
     ) -> Option<Self> {
         let mut theirs: Vec<_> = others.collect();
         let (_, first) = theirs.first()?;
-        let one = ours.unwrap_or(*first);
-        if theirs.iter().all(|(_, hash)| *hash == one) {
+        let expected = ours.unwrap_or(*first);
+        if theirs.iter().all(|(_, hash)| *hash == expected) {
             return None;
         }
         // If the local node has no topology to compare with, all targets are listed.
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::client::reply::tests::node;
 
-    fn of(ours: Option<u8>, theirs: &[u8]) -> Option<TopologyMismatch> {
+    fn mismatch(ours: Option<u8>, theirs: &[u8]) -> Option<TopologyMismatch> {
         let hash = |byte| TopologyHash::from_bytes([byte; 8]);
         let others = theirs.iter().zip(1..).map(|(byte, number)| (node(number), hash(*byte)));
         TopologyMismatch::compare(ours.map(hash), others)
@@ -62,20 +62,20 @@ mod tests {
         for (ours, theirs) in
             [(None, &[][..]), (None, &[1]), (None, &[1, 1]), (Some(1), &[]), (Some(1), &[1, 1])]
         {
-            assert_eq!(of(ours, theirs), None, "{ours:?} {theirs:?}");
+            assert_eq!(mismatch(ours, theirs), None, "{ours:?} {theirs:?}");
         }
         let nodes = |found: Option<TopologyMismatch>| {
             let theirs = found.unwrap().theirs.into_iter();
             theirs.map(|(node, _)| node.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(nodes(of(Some(1), &[1, 2, 1, 3])), ["n2@h", "n4@h"]);
-        assert_eq!(nodes(of(None, &[1, 2])), ["n1@h", "n2@h"]);
+        assert_eq!(nodes(mismatch(Some(1), &[1, 2, 1, 3])), ["n2@h", "n4@h"]);
+        assert_eq!(nodes(mismatch(None, &[1, 2])), ["n1@h", "n2@h"]);
     }
 
     #[test]
     fn topology_mismatch_names_up_to_three_other_topologies_and_the_remedy() {
         let end = "; give all nodes the same topology, at startup or with `Node::reload_topology`";
-        let found = of(Some(1), &[2]).unwrap();
+        let found = mismatch(Some(1), &[2]).unwrap();
         let sentence = format!(
             "majority rejected before any call was sent: this node has topology \
              0101010101010101, but n1@h has 0202020202020202{end}"
@@ -85,7 +85,7 @@ mod tests {
         let error = QuorumError::<()>::from(found);
         assert_eq!(error.to_string(), sentence);
 
-        let sentence = of(None, &[2, 2, 3, 4, 5, 5]).unwrap().to_string();
+        let sentence = mismatch(None, &[2, 2, 3, 4, 5, 5]).unwrap().to_string();
         assert_eq!(
             sentence,
             format!(

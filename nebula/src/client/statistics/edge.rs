@@ -20,7 +20,7 @@ const MAX_MESSAGE_BYTES: usize = 512;
 
 /// How a call or an attempt ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum CallEnding {
+pub(super) enum CallOutcome {
     Succeeded,
     /// The method returned `Err`.
     MethodError,
@@ -31,22 +31,22 @@ pub(super) enum CallEnding {
 
 /// One or more calls that ended alike.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct EndedCalls {
-    pub(super) ending: CallEnding,
+pub(super) struct FinishedCalls {
+    pub(super) outcome: CallOutcome,
     pub(super) count: u64,
-    pub(super) took: Duration,
+    pub(super) elapsed: Duration,
     pub(super) at: Instant,
 }
 
-impl EndedCalls {
+impl FinishedCalls {
     /// Adds the calls to `counts`. An unanswered attempt counts as failed.
     #[inline]
     pub(super) fn add_to(&self, counts: &mut CallCounts) {
-        counts.record(self.took, self.count);
-        match self.ending {
-            CallEnding::Succeeded => {}
-            CallEnding::MethodError => counts.errors += self.count,
-            CallEnding::Failed(_) | CallEnding::Unanswered(_) => counts.failed += self.count,
+        counts.record(self.elapsed, self.count);
+        match self.outcome {
+            CallOutcome::Succeeded => {}
+            CallOutcome::MethodError => counts.errors += self.count,
+            CallOutcome::Failed(_) | CallOutcome::Unanswered(_) => counts.failed += self.count,
         }
     }
 }
@@ -86,24 +86,24 @@ impl CallEdge {
     }
 
     #[inline]
-    pub(super) fn record(&mut self, calls: EndedCalls, message: &mut dyn FnMut() -> String) {
+    pub(super) fn record(&mut self, calls: FinishedCalls, message: &mut dyn FnMut() -> String) {
         let interrupt = |episode: &mut Option<Box<Episode>>| {
             episode.iter_mut().for_each(|episode| episode.consecutive = 0);
         };
-        match calls.ending {
-            CallEnding::Unanswered(_) => self.current.unanswered += calls.count,
+        match calls.outcome {
+            CallOutcome::Unanswered(_) => self.current.unanswered += calls.count,
             _ => calls.add_to(&mut self.current.counts),
         }
-        match calls.ending {
-            CallEnding::Succeeded => {
+        match calls.outcome {
+            CallOutcome::Succeeded => {
                 interrupt(&mut self.failures);
                 interrupt(&mut self.errors);
             }
-            CallEnding::MethodError => {
+            CallOutcome::MethodError => {
                 interrupt(&mut self.failures);
                 extend(&mut self.errors, calls, FailureCause::MethodError, message);
             }
-            CallEnding::Failed(cause) | CallEnding::Unanswered(cause) => {
+            CallOutcome::Failed(cause) | CallOutcome::Unanswered(cause) => {
                 extend(&mut self.failures, calls, cause, message);
             }
         }
@@ -147,12 +147,12 @@ impl CallEdge {
 #[cold]
 fn extend(
     episode: &mut Option<Box<Episode>>,
-    calls: EndedCalls,
+    calls: FinishedCalls,
     cause: FailureCause,
     message: &mut dyn FnMut() -> String,
 ) {
     let now = calls.at;
-    let start = calls.at.checked_sub(calls.took).unwrap_or(calls.at);
+    let start = calls.at.checked_sub(calls.elapsed).unwrap_or(calls.at);
     let mut message = || {
         let mut text = message();
         text.truncate(text.floor_char_boundary(MAX_MESSAGE_BYTES));

@@ -28,7 +28,7 @@ use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
 use tokio::time::Instant;
 
-use self::edge::{CallEdge, CallEnding, EndedCalls};
+use self::edge::{CallEdge, CallOutcome, FinishedCalls};
 pub(crate) use self::record::CallRecorder;
 pub use self::report::{FailureCause, OutgoingCalls, Symptom};
 use crate::contract::is_internal_service;
@@ -54,8 +54,8 @@ pub(crate) struct CallStatistics {
 
 #[derive(Debug)]
 struct SharedState {
-    own_id: NodeId,
-    own_name: Arc<str>,
+    local_id: NodeId,
+    local_name: Arc<str>,
     edges: AtomicUsize,
 }
 
@@ -90,8 +90,9 @@ pub(crate) struct FlushedCalls {
 }
 
 impl CallStatistics {
-    pub(crate) fn new(own_id: NodeId, own_name: &str) -> Arc<Self> {
-        let shared = SharedState { own_id, own_name: own_name.into(), edges: AtomicUsize::new(0) };
+    pub(crate) fn new(local_id: NodeId, local_name: &str) -> Arc<Self> {
+        let shared =
+            SharedState { local_id, local_name: local_name.into(), edges: AtomicUsize::new(0) };
         let methods = Mutex::default();
         let now = Instant::now();
         Arc::new(Self { methods, shared: Arc::new(shared), windows: Mutex::new((now, now)) })
@@ -106,8 +107,8 @@ impl CallStatistics {
     ) -> Option<Arc<MethodStatistics>> {
         let id = method_id(service, method);
         let mut methods = self.methods.lock();
-        let fits = is_typed || methods.len() < MAX_METHODS || methods.contains_key(&id);
-        if is_internal_service(service) || !fits {
+        let has_capacity = is_typed || methods.len() < MAX_METHODS || methods.contains_key(&id);
+        if is_internal_service(service) || !has_capacity {
             return None;
         }
         let name = |name: &str| name[..name.floor_char_boundary(MAX_NAME_BYTES)].into();
@@ -121,12 +122,12 @@ impl CallStatistics {
         Some(Arc::clone(methods.entry(id).or_insert_with(|| Arc::new(new()))))
     }
 
-    /// Call once a second. Passes each method's calls since the last flush to `take`, and starts a
-    /// new window when it is due.
+    /// Call once a second. Passes each method's calls since the last flush to `consume`, and starts
+    /// a new window when it is due.
     pub(crate) fn flush(
         &self,
         now: Instant,
-        mut take: impl FnMut(&MethodStatistics, FlushedCalls),
+        mut consume: impl FnMut(&MethodStatistics, FlushedCalls),
     ) {
         let is_due = {
             let mut windows = self.windows.lock();
@@ -147,7 +148,7 @@ impl CallStatistics {
             }
             drop(state);
             if calls.local.ended > 0 || calls.outcomes != [0; 3] {
-                take(&method, calls);
+                consume(&method, calls);
             }
         }
         if is_due {
@@ -204,12 +205,12 @@ impl MethodStatistics {
             return;
         }
         let samples = std::mem::take(&mut state.local_samples);
-        let mut left = self.local_successes.swap(0, Relaxed);
-        let target = Some((self.shared.own_id, &self.shared.own_name));
-        for (remaining, (origin, took)) in (1..=samples.len() as u64).rev().zip(samples) {
-            let count = left / remaining;
-            left -= count;
-            let calls = EndedCalls { ending: CallEnding::Succeeded, count, took, at };
+        let mut unassigned = self.local_successes.swap(0, Relaxed);
+        let target = Some((self.shared.local_id, &self.shared.local_name));
+        for (remaining, (origin, elapsed)) in (1..=samples.len() as u64).rev().zip(samples) {
+            let count = unassigned / remaining;
+            unassigned -= count;
+            let calls = FinishedCalls { outcome: CallOutcome::Succeeded, count, elapsed, at };
             self.record_in(state, origin, target, calls, &mut String::new);
         }
     }
@@ -220,25 +221,27 @@ impl MethodStatistics {
         state: &mut MethodState,
         origin: Origin,
         target: Option<(NodeId, &Arc<str>)>,
-        calls: EndedCalls,
+        calls: FinishedCalls,
         message: &mut dyn FnMut() -> String,
     ) {
         let (node, name) = target.unzip();
         // As for remote callers, an early cancellation is not a failure of the method.
-        let is_cancelled = calls.ending == CallEnding::Unanswered(FailureCause::Cancelled);
-        if node == Some(self.shared.own_id) && !is_cancelled {
+        let is_cancelled = calls.outcome == CallOutcome::Unanswered(FailureCause::Cancelled);
+        if node == Some(self.shared.local_id) && !is_cancelled {
             calls.add_to(&mut state.unflushed.local);
         }
         let [succeeded, errors, failed] = &mut state.unflushed.outcomes;
-        match calls.ending {
-            CallEnding::Succeeded => *succeeded += calls.count,
-            CallEnding::MethodError => *errors += calls.count,
-            CallEnding::Failed(_) => *failed += calls.count,
-            CallEnding::Unanswered(_) => {}
+        match calls.outcome {
+            CallOutcome::Succeeded => *succeeded += calls.count,
+            CallOutcome::MethodError => *errors += calls.count,
+            CallOutcome::Failed(_) => *failed += calls.count,
+            CallOutcome::Unanswered(_) => {}
         }
         match state.edges.get_mut(&(node, origin)) {
             Some(edge) => edge.record(calls, message),
-            None => self.add_edge(state, (node, origin), name, calls.ending).record(calls, message),
+            None => {
+                self.add_edge(state, (node, origin), name, calls.outcome).record(calls, message)
+            }
         }
     }
 
@@ -248,14 +251,14 @@ impl MethodStatistics {
         state: &'s mut MethodState,
         key: (Option<NodeId>, Origin),
         name: Option<&Arc<str>>,
-        ending: CallEnding,
+        outcome: CallOutcome,
     ) -> &'s mut CallEdge {
-        let limit = match ending {
-            CallEnding::Succeeded | CallEnding::MethodError => MAX_EDGES,
-            CallEnding::Failed(_) | CallEnding::Unanswered(_) => MAX_FAILING_EDGES,
+        let limit = match outcome {
+            CallOutcome::Succeeded | CallOutcome::MethodError => MAX_EDGES,
+            CallOutcome::Failed(_) | CallOutcome::Unanswered(_) => MAX_FAILING_EDGES,
         };
-        let fits = self.shared.edges.load(Relaxed) < limit;
-        let (key, name) = if fits { (key, name) } else { ((None, None), None) };
+        let has_capacity = self.shared.edges.load(Relaxed) < limit;
+        let (key, name) = if has_capacity { (key, name) } else { ((None, None), None) };
         state.edges.entry(key).or_insert_with(|| {
             self.shared.edges.fetch_add(1, Relaxed);
             CallEdge::new(name.cloned())

@@ -11,7 +11,7 @@ use nebula_codec::wire::split_result;
 use nebula_util::panics::catch_panic;
 use tokio::time::Instant;
 
-use super::edge::{CallEnding, EndedCalls};
+use super::edge::{CallOutcome, FinishedCalls};
 use super::report::FailureCause;
 use super::{MethodStatistics, Origin};
 use crate::client::error::CallError;
@@ -40,14 +40,15 @@ impl CallRecorder<'_> {
     pub(crate) fn replied(
         self,
         node: &NodeRef,
-        (took, at): (Duration, Instant),
+        (elapsed, at): (Duration, Instant),
         mut error: Option<&mut dyn CallPayload>,
     ) {
-        let ending = if error.is_some() { CallEnding::MethodError } else { CallEnding::Succeeded };
+        let outcome =
+            if error.is_some() { CallOutcome::MethodError } else { CallOutcome::Succeeded };
         let message = &mut || error.take().and_then(error_text).unwrap_or_default();
         self.record(
             Some((node.id, &node.name)),
-            EndedCalls { ending, count: 1, took, at },
+            FinishedCalls { outcome, count: 1, elapsed, at },
             message,
         );
     }
@@ -60,10 +61,14 @@ impl CallRecorder<'_> {
 
     /// Records the method error in `payload`, which the local service has returned.
     #[cold]
-    pub(crate) fn erred_locally(self, payload: &mut dyn CallPayload) {
+    pub(crate) fn failed_locally(self, payload: &mut dyn CallPayload) {
         let shared = &self.statistics.shared;
         let message = &mut || error_text(payload).unwrap_or_default();
-        self.ended(Some((shared.own_id, &shared.own_name)), CallEnding::MethodError, message);
+        self.record_finished(
+            Some((shared.local_id, &shared.local_name)),
+            CallOutcome::MethodError,
+            message,
+        );
     }
 
     /// Records a failed attempt that does not fail the call.
@@ -74,9 +79,9 @@ impl CallRecorder<'_> {
         if !matches!(cause, FailureCause::NoProvider | FailureCause::Cancelled)
             && attempt.outcome != Outcome::Declined
         {
-            let ending = CallEnding::Unanswered(cause);
+            let outcome = CallOutcome::Unanswered(cause);
             let at = Instant::now();
-            let calls = EndedCalls { ending, count: 1, took: attempt.elapsed, at };
+            let calls = FinishedCalls { outcome, count: 1, elapsed: attempt.elapsed, at };
             self.record(target_of(attempt), calls, &mut || attempt.to_string());
         }
     }
@@ -87,10 +92,12 @@ impl CallRecorder<'_> {
         match FailureCause::from_error(error) {
             FailureCause::Cancelled => self.cancelled(target),
             FailureCause::NoProvider => {
-                let ending = CallEnding::Failed(FailureCause::NoProvider);
-                self.ended(None, ending, &mut || error.to_string());
+                let outcome = CallOutcome::Failed(FailureCause::NoProvider);
+                self.record_finished(None, outcome, &mut || error.to_string());
             }
-            cause => self.ended(target, CallEnding::Failed(cause), &mut || error.to_string()),
+            cause => {
+                self.record_finished(target, CallOutcome::Failed(cause), &mut || error.to_string())
+            }
         }
     }
 
@@ -100,22 +107,27 @@ impl CallRecorder<'_> {
     pub(crate) fn cancelled(self, target: Target<'_>) {
         let waited = self.started.elapsed();
         if is_nearly_expired(self.started, self.deadline, self.started + waited) {
-            let ending = CallEnding::Failed(FailureCause::Timeout);
-            self.ended(target, ending, &mut || format!("timed out after {waited:.1?}"));
+            let outcome = CallOutcome::Failed(FailureCause::Timeout);
+            self.record_finished(target, outcome, &mut || format!("timed out after {waited:.1?}"));
         } else if waited >= MIN_CANCELLED_WAIT {
-            let ending = CallEnding::Unanswered(FailureCause::Cancelled);
-            self.ended(target, ending, &mut || format!("cancelled after {waited:.1?}"));
+            let outcome = CallOutcome::Unanswered(FailureCause::Cancelled);
+            self.record_finished(target, outcome, &mut || format!("cancelled after {waited:.1?}"));
         }
     }
 
-    fn ended(self, target: Target<'_>, ending: CallEnding, message: &mut dyn FnMut() -> String) {
+    fn record_finished(
+        self,
+        target: Target<'_>,
+        outcome: CallOutcome,
+        message: &mut dyn FnMut() -> String,
+    ) {
         let at = Instant::now();
-        let took = at.saturating_duration_since(self.started);
-        self.record(target, EndedCalls { ending, count: 1, took, at }, message);
+        let elapsed = at.saturating_duration_since(self.started);
+        self.record(target, FinishedCalls { outcome, count: 1, elapsed, at }, message);
     }
 
     #[inline]
-    fn record(self, target: Target<'_>, calls: EndedCalls, message: &mut dyn FnMut() -> String) {
+    fn record(self, target: Target<'_>, calls: FinishedCalls, message: &mut dyn FnMut() -> String) {
         let state = &mut self.statistics.state.lock();
         self.statistics.record_in(state, self.origin, target, calls, message);
     }

@@ -1,15 +1,21 @@
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
-const TIMEOUT: CallEnding = CallEnding::Failed(FailureCause::Timeout);
+const TIMEOUT: CallOutcome = CallOutcome::Failed(FailureCause::Timeout);
 
 fn statistics() -> Arc<CallStatistics> {
     CallStatistics::new(NodeId::from_bytes([255; 32]), "own")
 }
 
-fn record(method: &MethodStatistics, node: u8, ending: CallEnding, took: Duration, at: Instant) {
+fn record(
+    method: &MethodStatistics,
+    node: u8,
+    outcome: CallOutcome,
+    elapsed: Duration,
+    at: Instant,
+) {
     let (id, name) = (NodeId::from_bytes([node; 32]), Arc::from(format!("n{node}")));
-    let calls = EndedCalls { ending, count: 1, took, at };
+    let calls = FinishedCalls { outcome, count: 1, elapsed, at };
     let message = &mut || "é".repeat(1000);
     method.record_in(&mut method.state.lock(), None, Some((id, &name)), calls, message);
 }
@@ -20,7 +26,7 @@ fn table_is_bounded_with_1000_methods_on_200_nodes_and_keeps_failing_edges() {
     let method = |n: usize| all.get(("Users", &format!("m{n}")), false).unwrap();
     for n in 0..1000 {
         let method = method(n);
-        (0..200).for_each(|node| record(&method, node, CallEnding::Succeeded, SECOND, now));
+        (0..200).for_each(|node| record(&method, node, CallOutcome::Succeeded, SECOND, now));
     }
     record(&method(999), 7, TIMEOUT, SECOND, now);
     assert!(all.shared.edges.load(Relaxed) <= MAX_EDGES + 1001);
@@ -59,7 +65,7 @@ fn span_of_a_series_is_measured_between_call_starts() {
     // Without a success, the series continues across any gap.
     record(&method, 1, TIMEOUT, SECOND, now + 21 * SECOND);
     assert_eq!(symptom(now + 21 * SECOND).span, 20 * SECOND);
-    record(&method, 1, CallEnding::Succeeded, SECOND, now + 22 * SECOND);
+    record(&method, 1, CallOutcome::Succeeded, SECOND, now + 22 * SECOND);
     record(&method, 1, TIMEOUT, SECOND, now + 40 * SECOND);
     let next = symptom(now + 40 * SECOND);
     assert_eq!((next.span, next.consecutive), (Duration::ZERO, 1));
@@ -84,7 +90,7 @@ fn cancelled_local_call_is_not_a_failure_of_the_method() {
     let method = all.get(("Users", "find"), true).unwrap();
     for cause in [FailureCause::Cancelled, FailureCause::Timeout] {
         // Node 255 is the local node.
-        record(&method, 255, CallEnding::Unanswered(cause), SECOND, now);
+        record(&method, 255, CallOutcome::Unanswered(cause), SECOND, now);
     }
     let mut flushed = FlushedCalls::default();
     all.flush(now, |_, calls| flushed = calls);

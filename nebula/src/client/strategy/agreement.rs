@@ -16,7 +16,7 @@ use crate::client::reply::{Coverage, Entry, NodeRef, Reply};
 use crate::error::Error;
 
 /// The maximum number of groups, and of nodes per group, in a one-line message.
-const MAX_NAMED: usize = 3;
+const MAX_NAMES_IN_MESSAGE: usize = 3;
 
 /// Each node's answer in a call that needs [equal values](crate::Call::agreed).
 #[derive(Clone, Debug)]
@@ -114,18 +114,18 @@ impl<T, E: fmt::Display> fmt::Display for AgreementError<T, E> {
             Self::NotSent(error) => return error.fmt(f),
             Self::NotReached(answers) => answers,
         };
-        let most = if f.alternate() { usize::MAX } else { MAX_NAMED };
-        let more = |count: usize| match count.saturating_sub(most) {
+        let max_listed = if f.alternate() { usize::MAX } else { MAX_NAMES_IN_MESSAGE };
+        let more = |count: usize| match count.saturating_sub(max_listed) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
         write!(f, "no {required} nodes returned the same value")?;
-        for (number, group) in (1..).zip(groups).take(most) {
-            let names = Vec::from_iter(group.iter().take(most).map(|it| it.node.to_string()));
+        for (number, group) in (1..).zip(groups).take(max_listed) {
+            let names = Vec::from_iter(group.iter().take(max_listed).map(|it| it.node.to_string()));
             write!(f, "; value {number}: {}{}", names.join(", "), more(group.len()))?;
         }
         f.write_str(&more(groups.len()))?;
-        for Entry { node, result, .. } in failures.iter().take(most) {
+        for Entry { node, result, .. } in failures.iter().take(max_listed) {
             match result {
                 Ok(_) => write!(f, "; {node} (not a success)")?,
                 Err(error) => write!(f, "; {node} ({})", brief(error))?,
@@ -162,7 +162,7 @@ impl<T, E: fmt::Display> From<AgreementError<T, E>> for Error {
 pub(crate) struct AgreementMachine<T, E> {
     /// The targets without a result, by index.
     pending: Vec<Option<NodeRef>>,
-    open: usize,
+    outstanding: usize,
     /// The size of the largest group.
     largest: usize,
     answers: Answers<T, E>,
@@ -174,7 +174,7 @@ impl<T, E> AgreementMachine<T, E> {
         let coverage = Coverage::default();
         let answers = Answers { groups: Vec::new(), failures: Vec::new(), required, coverage };
         Self {
-            open: targets.len(),
+            outstanding: targets.len(),
             pending: targets.into_iter().map(Some).collect(),
             largest: 0,
             answers,
@@ -197,7 +197,7 @@ impl<T, E> AgreementMachine<T, E> {
     ) {
         let Some(node) = self.pending.get_mut(index).and_then(Option::take) else { return };
         let Answers { groups, failures, .. } = &mut self.answers;
-        self.open -= 1;
+        self.outstanding -= 1;
         match result {
             (Ok(value), true) => {
                 let found = groups.iter().position(|group| is_equal(&group[0].value, &value));
@@ -211,7 +211,8 @@ impl<T, E> AgreementMachine<T, E> {
     }
 
     pub(crate) fn is_decided(&self) -> bool {
-        self.largest >= self.answers.required || self.largest + self.open < self.answers.required
+        self.largest >= self.answers.required
+            || self.largest + self.outstanding < self.answers.required
     }
 
     /// Returns the result. `unanswered` creates the entry of a target without a result.
@@ -243,7 +244,7 @@ mod tests {
         for (code, required) in (0..4_usize.pow(5)).flat_map(|code| (1..=5).map(move |n| (code, n)))
         {
             let results = [0, 1, 2, 3, 4].map(|at| (code >> (2 * at)) & 3);
-            let most =
+            let largest_group =
                 |seen: &[usize]| (0..3).map(|it| seen.iter().filter(|v| **v == it).count()).max();
             let mut machine =
                 AgreementMachine::<_, Infallible>::new((1..=5).map(node).collect(), required);
@@ -252,16 +253,23 @@ mod tests {
                     let result = if value == 3 { failed() } else { Ok(value) };
                     machine.add(at, (result, true), Duration::ZERO, usize::eq);
                 }
-                let most = most(&results[..=at]).unwrap();
-                assert_eq!(machine.is_decided(), most >= required || most + 4 - at < required);
+                let largest_group = largest_group(&results[..=at]).unwrap();
+                assert_eq!(
+                    machine.is_decided(),
+                    largest_group >= required || largest_group + 4 - at < required
+                );
                 if machine.is_decided() {
                     break;
                 }
             }
-            let ended =
+            let outcome =
                 machine.finish(|node| Entry { node, result: failed(), elapsed: Duration::ZERO });
-            assert_eq!(ended.is_ok(), most(&results) >= Some(required), "{results:?}, {required}");
-            if let Ok(agreement) = ended {
+            assert_eq!(
+                outcome.is_ok(),
+                largest_group(&results) >= Some(required),
+                "{results:?}, {required}"
+            );
+            if let Ok(agreement) = outcome {
                 assert!(agreement.agreeing().iter().all(|reply| reply.value == *agreement.value()));
                 assert_eq!(agreement.agreeing().len(), required);
                 assert_eq!(agreement.unconfirmed().count(), 5 - required);

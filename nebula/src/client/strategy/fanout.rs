@@ -45,7 +45,7 @@ struct QuorumSet {
     /// The sorted indices of the members.
     members: Vec<usize>,
     /// The successes that are still needed.
-    lacking: usize,
+    needed: usize,
     open: usize,
     timed_out: usize,
 }
@@ -68,7 +68,7 @@ pub(crate) struct FanoutMachine<T, E> {
     others: Vec<(usize, Entry<T, E>)>,
     reply_headers: ReplyHeadersByNode,
     decision: Option<FanoutDecision>,
-    is_late: bool,
+    is_expired: bool,
 }
 
 impl<T, E> FanoutMachine<T, E> {
@@ -91,7 +91,7 @@ impl<T, E> FanoutMachine<T, E> {
             others: Vec::new(),
             reply_headers: ReplyHeadersByNode::default(),
             decision: None,
-            is_late: false,
+            is_expired: false,
         }
     }
 
@@ -134,14 +134,14 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// Also requires this many successes among `members`, which are sorted indices of targets.
     pub(crate) fn require_among(&mut self, members: Vec<usize>, required: usize) {
-        self.sets.push(QuorumSet { open: members.len(), members, lacking: required, timed_out: 0 });
+        self.sets.push(QuorumSet { open: members.len(), members, needed: required, timed_out: 0 });
     }
 
     /// The least number of further results that can complete the call.
-    pub(crate) fn lacking(&self) -> usize {
+    pub(crate) fn needed(&self) -> usize {
         let Some(required) = self.required else { return self.open };
-        let lacking = required.saturating_sub(self.successes.len());
-        self.sets.iter().map(|set| set.lacking).fold(lacking, usize::max)
+        let needed = required.saturating_sub(self.successes.len());
+        self.sets.iter().map(|set| set.needed).fold(needed, usize::max)
     }
 
     /// Processes a batch of simultaneous results, each paired with whether the caller accepts its
@@ -152,15 +152,15 @@ impl<T, E> FanoutMachine<T, E> {
         &mut self,
         results: impl IntoIterator<Item = (TargetResult<T, E>, bool)>,
     ) -> Option<FanoutDecision> {
-        if self.decision.is_some() || self.is_late {
+        if self.decision.is_some() || self.is_expired {
             return None;
         }
         let is_reached = results.into_iter().any(|(arrived, success)| {
             self.accept(arrived, success);
-            self.lacking() == 0
+            self.needed() == 0
         });
         let can_reach =
-            self.open >= self.lacking() && self.sets.iter().all(|set| set.open >= set.lacking);
+            self.open >= self.needed() && self.sets.iter().all(|set| set.open >= set.needed);
         self.decision = if is_reached {
             Some(FanoutDecision::Reached)
         } else {
@@ -180,7 +180,7 @@ impl<T, E> FanoutMachine<T, E> {
         }
         for set in self.sets.iter_mut().filter(|set| set.members.binary_search(&index).is_ok()) {
             set.open -= 1;
-            set.lacking = set.lacking.saturating_sub(usize::from(success && result.is_ok()));
+            set.needed = set.needed.saturating_sub(usize::from(success && result.is_ok()));
             set.timed_out += usize::from(matches!(result, Err(CallError::Deadline(_))));
         }
         let node = node.clone();
@@ -196,7 +196,7 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// The deadline of the whole call has passed. An existing decision stands.
     pub(crate) fn on_deadline(&mut self) {
-        self.is_late = true;
+        self.is_expired = true;
     }
 
     /// Drains the results of `all` so far, in arrival order.
@@ -214,13 +214,13 @@ impl<T, E> FanoutMachine<T, E> {
     ) -> Replies<T, E> {
         let successes = self.successes.len();
         let tally = self.required.map(|required| QuorumTally { required, successes });
-        let silence =
+        let unanswered_error =
             if self.decision.is_some() { CallError::Cancelled } else { CallError::Deadline };
         let mut entries = self.others;
         entries.extend(self.successes.into_iter().map(|(index, reply)| (index, reply.into())));
         for (index, (node, answered)) in self.targets.into_iter().zip(self.answered).enumerate() {
             if !answered {
-                let result = Err(silence(log(index, &node)));
+                let result = Err(unanswered_error(log(index, &node)));
                 entries.push((index, Entry { node, result, elapsed }));
             }
         }
@@ -267,10 +267,11 @@ impl<T, E> FanoutMachine<T, E> {
         }
         // A node whose timer fired before the caller's counts as timed out, not as failed.
         let results = self.others.iter().map(|(_, entry)| &entry.result);
-        let late = results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
-        let could_have = self.successes.len() + self.open + late >= required
-            && self.sets.iter().all(|set| set.open + set.timed_out >= set.lacking);
-        let error = if could_have { QuorumError::Deadline } else { QuorumError::NotReached };
+        let timeouts =
+            results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
+        let was_reachable = self.successes.len() + self.open + timeouts >= required
+            && self.sets.iter().all(|set| set.open + set.timed_out >= set.needed);
+        let error = if was_reachable { QuorumError::Deadline } else { QuorumError::NotReached };
         Err(error(self.into_replies(elapsed, log)))
     }
 }

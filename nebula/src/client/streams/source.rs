@@ -56,7 +56,7 @@ pub(crate) type LocalItemSender = BoxFuture<'static, Result<(), Box<Failure>>>;
 
 /// The call that has opened a stream.
 pub(crate) struct StreamOrigin {
-    pub(crate) own_node: Option<Arc<CallingNode>>,
+    pub(crate) local_node: Option<Arc<CallingNode>>,
     pub(crate) method: CalledMethod,
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
@@ -76,32 +76,34 @@ impl StreamOrigin {
     fn failed(&mut self, failure: Failure) -> CallError {
         let is_idle = matches!(failure, Failure::Rpc(RpcError::Idle));
         self.set_outcome(if is_idle { Outcome::TimedOut } else { outcome_of(&failure) });
-        let asked = FailureContext {
+        let context = FailureContext {
             node: self.node.clone(),
             path: self.path,
             elapsed: self.began.elapsed(),
-            term: DeadlineBudget::fixed(Instant::now()),
+            time_budget: DeadlineBudget::fixed(Instant::now()),
             key: self.method.key().unwrap_or_default(),
             waits: false,
             executed: Some(Executed::Yes),
         };
         let log = AttemptLog::default().take(&self.method);
-        FailedAttempt::new(failure, &asked).into_call_error(&self.method, log)
+        FailedAttempt::new(failure, &context).into_call_error(&self.method, log)
     }
 }
 
 /// The format in which stream items are decoded: typed, or JSON.
 pub(super) trait ItemFormat: 'static {
     /// The items of a handler in this process.
-    type Here: Send;
+    type Local: Send;
     type Value: Send;
     type Error;
 
     /// Takes the items of a local handler; `None` if they belong to another method.
-    fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here>;
+    fn local(items: Box<dyn EncodeItems>) -> Option<Self::Local>;
     /// The next item of a handler.
-    fn poll_here(items: &mut Self::Here, task: &mut Context<'_>)
-    -> Poll<Option<DecodedItem<Self>>>;
+    fn poll_local(
+        items: &mut Self::Local,
+        task: &mut Context<'_>,
+    ) -> Poll<Option<DecodedItem<Self>>>;
     /// Decodes an item received from a remote node.
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }
@@ -119,15 +121,15 @@ pub(super) struct ReplyStream<F: ItemFormat> {
 
 enum ItemSource<F: ItemFormat> {
     /// The handler may have exited before its last items are read.
-    Here {
-        items: F::Here,
+    Local {
+        items: F::Local,
         handler: MaybeDone<LocalItemSender>,
     },
     Remote {
         items: Box<ReplyItems>,
         codec: CallCodec,
     },
-    Over,
+    Finished,
 }
 
 impl<F: ItemFormat> ReplyStream<F> {
@@ -136,9 +138,9 @@ impl<F: ItemFormat> ReplyStream<F> {
         origin.set_outcome(Outcome::Inconclusive);
         let source = match items {
             OpenedItems::Remote { items, codec } => ItemSource::Remote { items, codec },
-            OpenedItems::Local { items, call } => match F::here(items) {
-                Some(items) => ItemSource::Here { items, handler: MaybeDone::Future(call) },
-                None => ItemSource::Over,
+            OpenedItems::Local { items, call } => match F::local(items) {
+                Some(items) => ItemSource::Local { items, handler: MaybeDone::Future(call) },
+                None => ItemSource::Finished,
             },
         };
         Self { source, origin, idle: IdleTimer::new(idle) }
@@ -149,18 +151,18 @@ impl<F: ItemFormat> ReplyStream<F> {
         task: &mut Context<'_>,
     ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
         match &mut self.source {
-            ItemSource::Over => Poll::Ready(Ok(None)),
+            ItemSource::Finished => Poll::Ready(Ok(None)),
             ItemSource::Remote { items, codec } => {
                 let item = ready!(items.poll_next(task))?;
-                let log = self.origin.own_node.as_ref().map(|node| &node.dropped_fields);
+                let log = self.origin.local_node.as_ref().map(|node| &node.dropped_fields);
                 let method = self.origin.method.info();
                 let read = |item| {
                     DroppedFieldLog::check_call(log, method, *codec, || F::read(&item, *codec))
                 };
                 Poll::Ready(Ok(item.map(read)))
             }
-            ItemSource::Here { items, handler } => {
-                let _entered = enter(self.origin.own_node.as_deref());
+            ItemSource::Local { items, handler } => {
+                let _entered = enter(self.origin.local_node.as_deref());
                 poll_handler::<F>(items, handler, task)
             }
         }
@@ -171,7 +173,7 @@ impl<F: ItemFormat> ReplyStream<F> {
         if let Some(tracked) = &mut self.origin.tracked {
             tracked.awaited_until = OuterCall::deadline();
         }
-        let _entered = enter(self.origin.own_node.as_deref());
+        let _entered = enter(self.origin.local_node.as_deref());
         // Each item resets the timer.
         self.idle.poll(0, task).map(|()| RpcError::Idle.into())
     }
@@ -179,23 +181,23 @@ impl<F: ItemFormat> ReplyStream<F> {
 
 /// The next item of a local handler. The handler makes progress only while its items are read.
 fn poll_handler<F: ItemFormat>(
-    items: &mut F::Here,
+    items: &mut F::Local,
     handler: &mut MaybeDone<LocalItemSender>,
     task: &mut Context<'_>,
 ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
     loop {
-        let item = F::poll_here(items, task);
+        let item = F::poll_local(items, task);
         if let Poll::Ready(Some(item)) = item {
             return Poll::Ready(Ok(Some(item)));
         }
-        if let MaybeDone::Done(ended) = handler {
+        if let MaybeDone::Done(result) = handler {
             // Remaining items come before the end of the stream. They may still be `Pending` if the
             // task's coop budget is exhausted.
             ready!(item);
-            return Poll::Ready(std::mem::replace(ended, Ok(())).map(|()| None));
+            return Poll::Ready(std::mem::replace(result, Ok(())).map(|()| None));
         }
         if handler.poll_unpin(task).is_pending() {
-            return match F::poll_here(items, task) {
+            return match F::poll_local(items, task) {
                 Poll::Ready(Some(item)) => Poll::Ready(Ok(Some(item))),
                 _ => Poll::Pending,
             };
@@ -228,7 +230,7 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
             Err(failure) => Some(self.origin.failed(*failure)),
         };
         // The handler is dropped, if it still runs.
-        self.source = ItemSource::Over;
+        self.source = ItemSource::Finished;
         self.origin.tracked = None;
         Poll::Ready(error.map(|error| Err(error.widen())))
     }
@@ -241,17 +243,20 @@ impl<F: ItemFormat> Unpin for ReplyStream<F> {}
 pub(super) struct TypedItems<S, R>(PhantomData<fn() -> (S, R)>);
 
 impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for TypedItems<S, R> {
-    type Here = HandlerItems<S, R>;
+    type Local = HandlerItems<S, R>;
     type Value = S::Value;
     type Error = S::Error;
 
-    fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here> {
+    fn local(items: Box<dyn EncodeItems>) -> Option<Self::Local> {
         let items: Box<dyn Any> = items;
         items.downcast().ok().map(|items| *items)
     }
 
-    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<DecodedItem<Self>>> {
-        here.items.poll_recv(task).map(|item| item.map(|item| Ok(S::split(item))))
+    fn poll_local(
+        local: &mut Self::Local,
+        task: &mut Context<'_>,
+    ) -> Poll<Option<DecodedItem<Self>>> {
+        local.items.poll_recv(task).map(|item| item.map(|item| Ok(S::split(item))))
     }
 
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
@@ -265,17 +270,20 @@ pub(crate) struct JsonItems<V>(PhantomData<fn() -> V>);
 
 #[cfg(feature = "json")]
 impl<V: Wire> ItemFormat for JsonItems<V> {
-    type Here = Box<dyn EncodeItems>;
+    type Local = Box<dyn EncodeItems>;
     type Value = V;
     type Error = V;
 
-    fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here> {
+    fn local(items: Box<dyn EncodeItems>) -> Option<Self::Local> {
         Some(items)
     }
 
-    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<DecodedItem<Self>>> {
+    fn poll_local(
+        local: &mut Self::Local,
+        task: &mut Context<'_>,
+    ) -> Poll<Option<DecodedItem<Self>>> {
         let mut items = ItemBuffer::default();
-        let encoded = here.poll_encode(CallCodec::Json, &mut items, task);
+        let encoded = local.poll_encode(CallCodec::Json, &mut items, task);
         let mut read = || {
             let item = items.take_items().pop().unwrap_or_default();
             Self::read(&item, CallCodec::Json)

@@ -201,8 +201,8 @@ where
 
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
-        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
-        ReplyTypes { value, errors: [None, of_items] }
+        let ReplyTypes { value, errors: [item_error, _] } = S::schema_types::<M>();
+        ReplyTypes { value, errors: [None, item_error] }
     }
 
     fn split(reply: Self::Value) -> Result<Self::Value, Infallible> {
@@ -278,10 +278,10 @@ where
 
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
-        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
+        let ReplyTypes { value, errors: [item_error, _] } = S::schema_types::<M>();
         ReplyTypes {
             value,
-            errors: [C::CAN_FAIL.then_some(read_error::<M, Self::Value, E>), of_items],
+            errors: [C::CAN_FAIL.then_some(read_error::<M, Self::Value, E>), item_error],
         }
     }
 

@@ -7,12 +7,12 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The length of a version 00 header, in characters.
-const LENGTH: usize = 55;
+const HEADER_LEN: usize = 55;
 const SAMPLED: u8 = 1;
 /// The flag that marks the trace id as random.
 const RANDOM: u8 = 2;
 /// Unknown flags are not propagated.
-const FLAGS: u8 = SAMPLED | RANDOM;
+const KNOWN_FLAGS: u8 = SAMPLED | RANDOM;
 
 /// The position of a span in a trace: the trace id, the span id, and whether it is sampled.
 ///
@@ -48,7 +48,7 @@ impl TraceContext {
     pub fn root(mut random: impl FnMut() -> u64) -> Self {
         let trace = (u128::from(random()) << 64 | u128::from(random())).max(1);
         let span = random().max(1);
-        Self { trace: trace.to_be_bytes(), span: span.to_be_bytes(), flags: FLAGS }
+        Self { trace: trace.to_be_bytes(), span: span.to_be_bytes(), flags: KNOWN_FLAGS }
     }
 
     /// A child span with a new span id in the same trace, sampled if this span is.
@@ -85,12 +85,12 @@ impl TraceContext {
 
     /// The id of the trace as 32 hexadecimal digits.
     pub fn trace_hex(&self) -> impl fmt::Display {
-        in_hex(&self.trace)
+        display_hex(&self.trace)
     }
 
     /// The id of the span as 16 hexadecimal digits.
     pub fn span_hex(&self) -> impl fmt::Display {
-        in_hex(&self.span)
+        display_hex(&self.span)
     }
 }
 
@@ -118,32 +118,32 @@ impl FromStr for TraceContext {
 pub struct BadTraceContext;
 
 fn read(text: &[u8]) -> Option<TraceContext> {
-    let (known, more) = text.split_at_checked(LENGTH)?;
-    let [version] = hex(known.get(..2)?)?;
-    let fits = match version {
+    let (known, rest) = text.split_at_checked(HEADER_LEN)?;
+    let [version] = decode_hex(known.get(..2)?)?;
+    let is_valid_length = match version {
         0xff => false,
-        0 => more.is_empty(),
+        0 => rest.is_empty(),
         // Later versions append their extra fields after another dash.
-        _ => more.first().is_none_or(|byte| *byte == b'-'),
+        _ => rest.first().is_none_or(|byte| *byte == b'-'),
     };
     let dashes = [2, 35, 52].into_iter().all(|at| known.get(at) == Some(&b'-'));
-    if !fits || !dashes {
+    if !is_valid_length || !dashes {
         return None;
     }
-    let [flags] = hex(known.get(53..55)?)?;
-    let trace = hex(known.get(3..35)?)?;
-    let span = hex(known.get(36..52)?)?;
+    let [flags] = decode_hex(known.get(53..55)?)?;
+    let trace = decode_hex(known.get(3..35)?)?;
+    let span = decode_hex(known.get(36..52)?)?;
     let read = TraceContext::from_ids(trace, span, false)?;
-    Some(TraceContext { flags: flags & FLAGS, ..read })
+    Some(TraceContext { flags: flags & KNOWN_FLAGS, ..read })
 }
 
 /// Shows bytes as hexadecimal digits.
-fn in_hex(bytes: &[u8]) -> impl fmt::Display {
+fn display_hex(bytes: &[u8]) -> impl fmt::Display {
     fmt::from_fn(move |f| bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}")))
 }
 
 /// Decodes `2 * N` hexadecimal digits in lower case.
-fn hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+fn decode_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),

@@ -17,7 +17,7 @@ pub use headers::{BadTraceContext, TraceContext};
 
 /// Whether a subscriber may record spans. This is one atomic load while there is none.
 #[inline]
-pub(crate) fn wanted() -> bool {
+pub(crate) fn spans_enabled() -> bool {
     LevelFilter::current() >= LevelFilter::DEBUG
 }
 
@@ -46,58 +46,62 @@ pub const KEY_HEADER: &str = "nebula-key";
 pub const TURNS_HEADER: &str = "nebula-turns";
 
 /// The parent span in these headers; `None` if it is absent or invalid.
-pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
+pub(crate) fn parent_span(headers: &Headers) -> Option<TraceContext> {
     headers.get(PARENT)?.parse().ok()
 }
 
-/// Builds the headers of a call: the caller's explicit headers (`said`), and a new child of the
-/// span in `outer`, if any. If `own` is set, the call uses that span.
+/// Builds the headers of a call: the caller's `explicit` headers, and a new child of the
+/// span in `outer`, if any. If `span` is set, the call uses that span.
 ///
 /// An explicit `traceparent` wins. If the trace would exceed the header size limit, the call is
 /// sent without it.
 #[cold]
 #[inline(never)]
-pub(crate) fn propagate(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
+pub(crate) fn propagate(
+    mut explicit: Headers,
+    outer: &Headers,
+    span: Option<TraceContext>,
+) -> Headers {
     // Bridges use `VIA_HEADER` to detect loops, including loops through handlers.
     for key in [VIA_HEADER, PRIORITY_HEADER] {
-        if let Some(value) = outer.get(key).filter(|_| said.get(key).is_none()) {
-            said.insert_optional(key, value);
+        if let Some(value) = outer.get(key).filter(|_| explicit.get(key).is_none()) {
+            explicit.insert_optional(key, value);
         }
     }
-    if said.get(PARENT).is_some() {
-        return said;
+    if explicit.get(PARENT).is_some() {
+        return explicit;
     }
-    let around = named(outer);
-    let own = own.or_else(|| Some(around?.child(random)));
-    if let Some(own) = own
-        && said.insert_optional(PARENT, &own.to_string())
-        && around.is_some()
-        && said.get(STATE).is_none()
+    let parent = parent_span(outer);
+    let span = span.or_else(|| Some(parent?.child(random)));
+    if let Some(span) = span
+        && explicit.insert_optional(PARENT, &span.to_string())
+        && parent.is_some()
+        && explicit.get(STATE).is_none()
         && let Some(state) = valid_state(outer)
     {
-        said.insert_optional(STATE, state);
+        explicit.insert_optional(STATE, state);
     }
-    said
+    explicit
 }
 
-/// Given a call's `headers` and its server span `own`, returns the headers that nested calls
+/// Given a call's `headers` and its server `span`, returns the headers that nested calls
 /// inherit.
 #[cold]
-pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
-    let mut handed = Headers::new();
+pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
+    let mut inherited_headers = Headers::new();
     // These two headers always fit.
-    let _ = handed.insert(PARENT, &own.to_string());
-    if named(headers).is_some()
+    let _ = inherited_headers.insert(PARENT, &span.to_string());
+    if parent_span(headers).is_some()
         && let Some(state) = valid_state(headers)
     {
-        let _ = handed.insert(STATE, state);
+        let _ = inherited_headers.insert(STATE, state);
     }
     for key in [KEY_HEADER, TURNS_HEADER, VIA_HEADER, PRIORITY_HEADER] {
         if let Some(value) = headers.get(key) {
-            handed.insert_optional(key, value);
+            inherited_headers.insert_optional(key, value);
         }
     }
-    handed
+    inherited_headers
 }
 
 fn valid_state(headers: &Headers) -> Option<&str> {
@@ -119,31 +123,34 @@ mod tests {
     #[test]
     fn nested_call_continues_the_outer_trace() {
         let outer = headers(&[(PARENT, TEXT), (STATE, "a=1"), ("tenant", "acme")]);
-        let made = propagate(headers(&[("k", "v")]), &outer, None);
-        let (around, own) = (named(&outer).unwrap(), named(&made).unwrap());
-        assert_eq!(own.trace_id(), around.trace_id());
-        assert_ne!(own.span_id(), around.span_id());
-        assert_eq!((made.get(STATE), made.get("k"), made.len()), (Some("a=1"), Some("v"), 3));
+        let propagated = propagate(headers(&[("k", "v")]), &outer, None);
+        let (parent, span) = (parent_span(&outer).unwrap(), parent_span(&propagated).unwrap());
+        assert_eq!(span.trace_id(), parent.trace_id());
+        assert_ne!(span.span_id(), parent.span_id());
+        assert_eq!(
+            (propagated.get(STATE), propagated.get("k"), propagated.len()),
+            (Some("a=1"), Some("v"), 3)
+        );
         let known = TraceContext::root(|| 7);
-        let made = propagate(Headers::new(), &outer, Some(known));
-        assert_eq!((named(&made), made.get(STATE)), (Some(known), Some("a=1")));
-        assert_eq!(below(&made, &around), headers(&[(PARENT, TEXT), (STATE, "a=1")]));
+        let propagated = propagate(Headers::new(), &outer, Some(known));
+        assert_eq!((parent_span(&propagated), propagated.get(STATE)), (Some(known), Some("a=1")));
+        assert_eq!(inherited(&propagated, &parent), headers(&[(PARENT, TEXT), (STATE, "a=1")]));
     }
 
     #[test]
     fn explicit_trace_headers_win_and_invalid_ones_are_dropped() {
         let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
-        let said = headers(&[(PARENT, "mine")]);
-        assert_eq!(propagate(said.clone(), &outer, Some(TraceContext::root(|| 7))), said);
+        let explicit = headers(&[(PARENT, "mine")]);
+        assert_eq!(propagate(explicit.clone(), &outer, Some(TraceContext::root(|| 7))), explicit);
         // A `tracestate` is not combined with another trace, and an invalid one is dropped.
         let wrong = headers(&[(PARENT, "wrong"), (STATE, "a=1")]);
         assert!(propagate(Headers::new(), &wrong, None).is_empty());
-        let made = propagate(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
-        assert_eq!((made.len(), made.get(STATE)), (1, None));
-        let made = propagate(Headers::new(), &headers(&[(PARENT, TEXT), (STATE, "A")]), None);
-        assert_eq!((made.len(), made.get(STATE)), (1, None));
-        let own = propagate(headers(&[(STATE, "b=2")]), &outer, None);
-        assert_eq!((own.len(), own.get(STATE)), (2, Some("b=2")));
+        let propagated = propagate(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
+        assert_eq!((propagated.len(), propagated.get(STATE)), (1, None));
+        let propagated = propagate(Headers::new(), &headers(&[(PARENT, TEXT), (STATE, "A")]), None);
+        assert_eq!((propagated.len(), propagated.get(STATE)), (1, None));
+        let span = propagate(headers(&[(STATE, "b=2")]), &outer, None);
+        assert_eq!((span.len(), span.get(STATE)), (2, Some("b=2")));
     }
 
     #[test]
@@ -151,10 +158,10 @@ mod tests {
         let keys: Vec<_> = (0..macula::rpc::MAX_HEADERS).map(|at| format!("k{at}")).collect();
         let full: Vec<_> = keys.iter().map(|key| (key.as_str(), "v")).collect();
         let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
-        let said = headers(&full);
-        assert_eq!(propagate(said.clone(), &outer, None), said);
-        let said = headers(&full[1..]);
-        let made = propagate(said, &outer, None);
-        assert!(named(&made).is_some() && made.get(STATE).is_none());
+        let explicit = headers(&full);
+        assert_eq!(propagate(explicit.clone(), &outer, None), explicit);
+        let explicit = headers(&full[1..]);
+        let propagated = propagate(explicit, &outer, None);
+        assert!(parent_span(&propagated).is_some() && propagated.get(STATE).is_none());
     }
 }

@@ -30,10 +30,10 @@ pub(super) fn is_valid(text: &str) -> bool {
 }
 
 fn is_key(key: &str) -> bool {
-    let begins = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let is_valid_start = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     (1..=MAX_KEY_LEN).contains(&key.len())
-        && key.as_bytes().first().is_some_and(begins)
-        && key.bytes().all(|byte| begins(&byte) || b"_-*/@".contains(&byte))
+        && key.as_bytes().first().is_some_and(is_valid_start)
+        && key.bytes().all(|byte| is_valid_start(&byte) || b"_-*/@".contains(&byte))
 }
 
 fn is_value(value: &str) -> bool {
@@ -49,10 +49,10 @@ mod tests {
     fn tracestate_accepts_lists_of_the_specification() {
         let many: Vec<_> = (0..MAX_MEMBERS).map(|at| format!("k{at}=v")).collect();
         let long = format!("{}={}", "k".repeat(MAX_KEY_LEN), "v".repeat(MAX_VALUE_LEN));
-        let right =
+        let valid =
             ["congo=t61rcWkgMzE", "rojo=00f067aa0ba902b7,congo=t61rcWkgMzE", "a=1 ,\tb=2,,c=3"];
-        let right = right.into_iter().map(str::to_owned);
-        for list in right.chain([many.join(","), long, "t@v=a b".into(), "0k=!~".into()]) {
+        let valid = valid.into_iter().map(str::to_owned);
+        for list in valid.chain([many.join(","), long, "t@v=a b".into(), "0k=!~".into()]) {
             assert!(is_valid(&list), "{list}");
         }
     }
@@ -60,13 +60,13 @@ mod tests {
     #[test]
     fn tracestate_rejects_invalid_lists() {
         let many: Vec<_> = (0..=MAX_MEMBERS).map(|at| format!("k{at}=v")).collect();
-        let wrong = ["", ",", "k", "k=", "=v", "K=v", "k=v=w", "k=ä", "k=v,k=w", "_k=v", "k =v"];
+        let invalid = ["", ",", "k", "k=", "=v", "K=v", "k=v=w", "k=ä", "k=v,k=w", "_k=v", "k =v"];
         let long = [
             format!("{}=v", "k".repeat(MAX_KEY_LEN + 1)),
             format!("k={}", "v".repeat(MAX_VALUE_LEN + 1)),
         ];
-        let wrong = wrong.into_iter().map(str::to_owned);
-        for list in wrong.chain(long).chain([many.join(",")]) {
+        let invalid = invalid.into_iter().map(str::to_owned);
+        for list in invalid.chain(long).chain([many.join(",")]) {
             assert!(!is_valid(&list), "{list}");
         }
     }

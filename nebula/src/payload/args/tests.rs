@@ -46,7 +46,7 @@ fn trailing_arguments_are_left_out_only_when_they_are_none() {
         Bytes::from(out)
     };
     let shorter = |missing, args| {
-        let args = leave_out(missing, &written(args))?;
+        let args = omit_trailing_args(missing, &written(args))?;
         Some(<(u64,)>::decode(&args, Format::Cbor, &["id"]).map_err(|error| error.to_string()))
     };
     assert_eq!(shorter(2, (7, None, None)), Some(Ok((7,))));
@@ -55,7 +55,7 @@ fn trailing_arguments_are_left_out_only_when_they_are_none() {
     assert_eq!(shorter(1, (7, None, Some(0))), None);
     let one = shorter(1, (7, Some("x".to_owned()), None)).unwrap().unwrap_err();
     assert!(one.contains("unknown argument `filter`"), "{one}");
-    assert_eq!(leave_out(4, &written((7, None, None))), None);
+    assert_eq!(omit_trailing_args(4, &written((7, None, None))), None);
 }
 
 proptest! {

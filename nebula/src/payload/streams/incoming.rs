@@ -88,9 +88,9 @@ pub struct Incoming<T> {
     /// The number of reads not yet charged to the task's cooperative budget.
     reads: u8,
     /// The final result of the stream, once it has ended.
-    ended: Option<Result<(), String>>,
+    result: Option<Result<(), String>>,
     /// Whether one of `calls` has ended and its handler was dropped.
-    is_call_over: bool,
+    is_call_finished: bool,
 }
 
 /// A call whose handler reads a stream.
@@ -99,22 +99,22 @@ struct ReadingCall {
     progress: Arc<InputProgress>,
     /// Resolves when the call has ended and its handler was dropped. Created when the reader first
     /// waits.
-    over: Option<BoxFuture<'static, ()>>,
+    finished: Option<BoxFuture<'static, ()>>,
 }
 
 impl ReadingCall {
-    fn poll_over(&mut self, task: &mut Task<'_>) -> Poll<()> {
+    fn poll_call_finished(&mut self, task: &mut Task<'_>) -> Poll<()> {
         let control = &self.control;
-        let over = || {
-            let over = control.over().clone();
+        let finished = || {
+            let finished = control.over().clone();
             async move {
-                over.cancelled_owned().await;
+                finished.cancelled_owned().await;
                 if Handle::try_current().is_ok() {
                     sleep(HANDLER_DROP_TIME).await;
                 }
             }
         };
-        self.over.get_or_insert_with(|| over().boxed()).poll_unpin(task)
+        self.finished.get_or_insert_with(|| finished().boxed()).poll_unpin(task)
     }
 }
 
@@ -160,9 +160,9 @@ impl<T: Send + 'static> Incoming<T> {
     /// the call: the caller gets the reason, and the handler is dropped.
     pub fn new(stream: impl InputStream<Item = impl InputItem<T>>) -> Self {
         let mut stream = Some(stream);
-        let same: &mut dyn Any = &mut stream;
-        if let Some(same) = same.downcast_mut::<Option<Self>>().and_then(Option::take) {
-            return same;
+        let incoming: &mut dyn Any = &mut stream;
+        if let Some(incoming) = incoming.downcast_mut::<Option<Self>>().and_then(Option::take) {
+            return incoming;
         }
         Self::from_results(futures_util::stream::iter(stream).flatten().map(InputItem::into_item))
     }
@@ -173,8 +173,8 @@ impl<T: Send + 'static> Incoming<T> {
             calls: Vec::new(),
             has_begun: false,
             reads: 0,
-            ended: None,
-            is_call_over: false,
+            result: None,
+            is_call_finished: false,
         }
     }
 
@@ -232,7 +232,7 @@ impl<T: Send + 'static> Incoming<T> {
     /// Registers the handler of this call as a reader of the stream.
     pub(super) fn read_by(mut self, control: CallControl, progress: Arc<InputProgress>) -> Self {
         self.has_begun = false;
-        self.calls.push(ReadingCall { control, progress, over: None });
+        self.calls.push(ReadingCall { control, progress, finished: None });
         self
     }
 
@@ -247,14 +247,14 @@ impl<T: Send + 'static> Incoming<T> {
     }
 
     fn poll_item(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
-        if let Some(ended) = &self.ended {
-            return Poll::Ready(ended.clone().err().map(Err));
+        if let Some(result) = &self.result {
+            return Poll::Ready(result.clone().err().map(Err));
         }
         let item = match self.poll_items(task) {
             Poll::Ready(item) => item,
             Poll::Pending => {
                 self.calls.iter().for_each(|call| call.progress.note_wait(task));
-                ready!(self.poll_over(task));
+                ready!(self.poll_call_finished(task));
                 Some(Err("the call finished before its input stream".to_owned()))
             }
         };
@@ -281,17 +281,17 @@ impl<T: Send + 'static> Incoming<T> {
 
 impl<T> Incoming<T> {
     /// Resolves when one of the reading calls has ended and its handler was dropped.
-    fn poll_over(&mut self, task: &mut Task<'_>) -> Poll<()> {
-        self.is_call_over =
-            self.is_call_over || self.calls.iter_mut().any(|call| call.poll_over(task).is_ready());
-        if self.is_call_over { Poll::Ready(()) } else { Poll::Pending }
+    fn poll_call_finished(&mut self, task: &mut Task<'_>) -> Poll<()> {
+        self.is_call_finished = self.is_call_finished
+            || self.calls.iter_mut().any(|call| call.poll_call_finished(task).is_ready());
+        if self.is_call_finished { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    fn end(&mut self, ended: Result<(), String>) {
+    fn end(&mut self, result: Result<(), String>) {
         // Later events on the input do not change the outcome of a call that has ended.
         let running = self.calls.iter().filter(|call| !call.control.over().is_cancelled());
-        running.for_each(|call| call.progress.end(ended.clone()));
-        self.ended = Some(ended);
+        running.for_each(|call| call.progress.end(result.clone()));
+        self.result = Some(result);
         let items = self.items.take();
         // A panic in `drop` is ignored: all items of the stream have arrived.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(items)));
@@ -300,7 +300,7 @@ impl<T> Incoming<T> {
 
 impl<T> Drop for Incoming<T> {
     fn drop(&mut self) {
-        if self.ended.is_none() {
+        if self.result.is_none() {
             self.end(Ok(()));
         }
     }
@@ -332,7 +332,7 @@ impl<T: Send + 'static> Stream for Incoming<T> {
         };
         assert!(!self.calls.is_empty(), "input stream failed: {reason}");
         // The call's task has been woken and will drop the handler.
-        ready!(self.poll_over(task));
+        ready!(self.poll_call_finished(task));
         if cfg!(panic = "unwind") {
             // Bypasses the panic hook, because this is not a local fault.
             resume_unwind(Box::new(format!("input stream aborted: {reason}")));
@@ -358,7 +358,7 @@ impl<T: Wire> EncodeItems for Incoming<T> {
 
 impl<T> fmt::Debug for Incoming<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Incoming").field("ended", &self.ended).finish_non_exhaustive()
+        f.debug_struct("Incoming").field("ended", &self.result).finish_non_exhaustive()
     }
 }
 
@@ -366,7 +366,7 @@ impl<T> fmt::Debug for Incoming<T> {
 /// task.
 #[derive(Debug, Default)]
 pub struct InputProgress {
-    ended: OnceLock<(Instant, Result<(), String>)>,
+    result: OnceLock<(Instant, Result<(), String>)>,
     items: AtomicU64,
     is_awaited: AtomicBool,
     reader: AtomicWaker,
@@ -381,7 +381,7 @@ impl InputProgress {
 
     /// When the reader reached end of stream or dropped the stream; `None` until then.
     pub(crate) fn read_at(&self) -> Option<Instant> {
-        self.ended.get().filter(|(_, ended)| ended.is_ok()).map(|(at, _)| *at)
+        self.result.get().filter(|(_, result)| result.is_ok()).map(|(at, _)| *at)
     }
 
     /// The number of items that were read.
@@ -391,7 +391,7 @@ impl InputProgress {
 
     /// The reason why the stream has failed, if it has.
     pub(crate) fn failure(&self) -> Option<&str> {
-        self.ended.get()?.1.as_ref().err().map(String::as_str)
+        self.result.get()?.1.as_ref().err().map(String::as_str)
     }
 
     /// Whether the reader has waited for an item since the last check. A reader that is still
@@ -413,8 +413,8 @@ impl InputProgress {
     }
 
     /// Records the end of the input. Only the first call has an effect.
-    pub(super) fn end(&self, ended: Result<(), String>) {
-        if self.ended.set((Instant::now(), ended)).is_ok() {
+    pub(super) fn end(&self, result: Result<(), String>) {
+        if self.result.set((Instant::now(), result)).is_ok() {
             self.call.wake();
         }
     }

@@ -38,21 +38,21 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
     codec: CallCodec,
     items: &mut ItemBuffer,
 ) -> Result<(), String> {
-    let long = take_long_bytes::<S, R>(&mut item, codec);
+    let long_bytes = take_long_bytes::<S, R>(&mut item, codec);
     let needs_names = Cell::new(false);
-    let mut write = |form, codec: CallCodec| {
+    let mut write = |format_byte, codec: CallCodec| {
         items.push(|out| {
-            out.push(form);
+            out.push(format_byte);
             catch_panic(|| {
                 encode::<S, R>(&item, codec, out)
                     .inspect_err(|error| needs_names.set(error.needs_names()))
             })?;
-            if let Some(long) = &long {
+            if let Some(long_bytes) = &long_bytes {
                 // The length prefix of the empty placeholder takes one byte.
                 out.pop();
-                put_byte_string_head(long.len(), codec.format(), out);
+                put_byte_string_head(long_bytes.len(), codec.format(), out);
             }
-            Ok(long.clone())
+            Ok(long_bytes.clone())
         })
     };
     match write(CALL_ENCODING, codec) {

@@ -25,7 +25,7 @@ impl ItemErrors {
         }
     }
 
-    /// Appends the byte `form`, followed by the item (encoded with `write`) or the status that
+    /// Appends `format_byte`, followed by the item (encoded with `write`) or the status that
     /// replaces it.
     ///
     /// # Errors
@@ -35,13 +35,17 @@ impl ItemErrors {
     pub(super) fn write<R: 'static>(
         self,
         item: R,
-        form: u8,
+        format_byte: u8,
         items: &mut ItemBuffer,
         write: impl FnOnce(R, &mut ItemBuffer) -> Result<(), String>,
     ) -> Result<(), String> {
         let Some((service, write_status)) = self.0 else { return write(item, items) };
         for_service(service, || {
-            if push_status(write_status, &item, form, items)? { Ok(()) } else { write(item, items) }
+            if push_status(write_status, &item, format_byte, items)? {
+                Ok(())
+            } else {
+                write(item, items)
+            }
         })
     }
 }
@@ -49,7 +53,7 @@ impl ItemErrors {
 fn push_status(
     write: WriteStatus,
     item: &dyn Any,
-    form: u8,
+    format_byte: u8,
     items: &mut ItemBuffer,
 ) -> Result<bool, String> {
     let mut status = Vec::new();
@@ -57,7 +61,7 @@ fn push_status(
         return Ok(false);
     }
     let pushed = items.push(|out| {
-        out.push(form);
+        out.push(format_byte);
         out.append(&mut status);
         Ok(None)
     });

@@ -57,14 +57,15 @@ fn any_candidates() -> impl Strategy<Value = Vec<Candidate>> {
     let all = (prop::collection::vec(facts, 0..20), any::<prop::sample::Index>(), any::<bool>());
     all.prop_map(|(facts, itself, serves)| {
         let itself = (serves && !facts.is_empty()).then(|| itself.index(facts.len()));
-        let one = |(at, (load, suspect, trip)): (usize, (u32, bool, Option<u64>))| Candidate {
-            node: id(at as u8),
-            is_local: itself == Some(at),
-            load,
-            trip: trip.map(Duration::from_millis),
-            is_unreachable: suspect && itself != Some(at),
-            ..candidate(0)
-        };
+        let one =
+            |(at, (load, suspect, round_trip)): (usize, (u32, bool, Option<u64>))| Candidate {
+                node: id(at as u8),
+                is_local: itself == Some(at),
+                load,
+                round_trip: round_trip.map(Duration::from_millis),
+                is_unreachable: suspect && itself != Some(at),
+                ..candidate(0)
+            };
         facts.into_iter().enumerate().map(one).collect()
     })
 }
@@ -170,8 +171,8 @@ fn random_spreads_calls_evenly() {
 #[test]
 fn closest_orders_nodes_of_similar_distance_by_load() {
     let mut all = candidates(4);
-    for (candidate, trip) in all.iter_mut().zip([30 * MS, 10 * MS, 11 * MS, 29 * MS]) {
-        candidate.trip = Some(trip);
+    for (candidate, round_trip) in all.iter_mut().zip([30 * MS, 10 * MS, 11 * MS, 29 * MS]) {
+        candidate.round_trip = Some(round_trip);
     }
     all[1].load = 1;
     assert_eq!(firsts(Policy::Closest, &all, 100), [0, 0, 100, 0]);
@@ -184,8 +185,8 @@ fn closest_orders_nodes_of_similar_distance_by_load() {
 #[test]
 fn closest_sometimes_tries_unmeasured_nodes_first() {
     let mut all = candidates(4);
-    all[0].trip = Some(10 * MS);
-    all[1].trip = Some(50 * MS);
+    all[0].round_trip = Some(10 * MS);
+    all[1].round_trip = Some(50 * MS);
     let counts = firsts(Policy::Closest, &all, 16_000);
     assert_eq!(counts[1], 0);
     let explored = counts[2] + counts[3];

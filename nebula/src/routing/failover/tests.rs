@@ -46,16 +46,23 @@ fn rng() -> SmallRng {
 }
 
 fn failed(executed: Executed) -> RetryFacts {
-    RetryFacts { executed, again: true, busy: None, refused: false, waits: false, lost: false }
+    RetryFacts {
+        executed,
+        may_retry_node: true,
+        overload_delay: None,
+        is_rejected: false,
+        waits: false,
+        lost: false,
+    }
 }
 
 /// An attempt on an overloaded node that returned this retry-after delay.
-fn busy(time: Duration) -> RetryFacts {
+fn overloaded(time: Duration) -> RetryFacts {
     RetryFacts {
         executed: Executed::No,
-        again: false,
-        busy: Some(time),
-        refused: false,
+        may_retry_node: false,
+        overload_delay: Some(time),
+        is_rejected: false,
         waits: false,
         lost: false,
     }
@@ -65,9 +72,9 @@ fn busy(time: Duration) -> RetryFacts {
 fn rejected() -> RetryFacts {
     RetryFacts {
         executed: Executed::No,
-        again: false,
-        busy: None,
-        refused: false,
+        may_retry_node: false,
+        overload_delay: None,
+        is_rejected: false,
         waits: false,
         lost: false,
     }
@@ -79,7 +86,7 @@ fn large_budget() -> RetryBudget {
 
 /// Checks that the call starts a new round after the requested delay, plus at most this jitter.
 fn assert_waits(step: RetryDecision, retry_after: Duration, jitter_ms: u64) {
-    let RetryDecision::StartOver { after } = step else { panic!("{step:?}") };
+    let RetryDecision::NewRound { after } = step else { panic!("{step:?}") };
     assert!(
         (retry_after..=retry_after + Duration::from_millis(jitter_ms)).contains(&after),
         "{after:?}"
@@ -118,7 +125,7 @@ fn every_candidate_is_tried_before_a_new_round() {
             (RetryDecision::TryNext, RetryDecision::TryNext),
             "round {round}"
         );
-        assert!(matches!(step(), RetryDecision::StartOver { after } if after <= BACKOFF_CAP));
+        assert!(matches!(step(), RetryDecision::NewRound { after } if after <= BACKOFF_CAP));
     }
 }
 
@@ -132,14 +139,14 @@ fn new_round_starts_only_when_a_node_neither_rejected_the_call_nor_was_overloade
     assert_eq!(after(rejected(), rejected()), RetryDecision::GiveUp);
     let retry_after = Duration::from_secs(2);
     assert_eq!(
-        after(rejected(), busy(retry_after)),
+        after(rejected(), overloaded(retry_after)),
         RetryDecision::GiveUp,
         "the caller must get the error immediately"
     );
     assert_waits(after(failed(Executed::No), rejected()), Duration::ZERO, 10);
     // The retry-after delay also applies if the retry goes to a different node.
-    assert_waits(after(failed(Executed::No), busy(retry_after)), retry_after, 10);
-    assert_waits(after(busy(retry_after), failed(Executed::No)), retry_after, 10);
+    assert_waits(after(failed(Executed::No), overloaded(retry_after)), retry_after, 10);
+    assert_waits(after(overloaded(retry_after), failed(Executed::No)), retry_after, 10);
 }
 
 #[test]
@@ -148,7 +155,7 @@ fn call_waits_for_the_shortest_retry_after_of_the_round() {
     let (mut call, budget, mut rng) = (Call::new(3, false), large_budget(), rng());
     let mut round = |first, second| {
         for retry_after in [first, second] {
-            let step = call.on_failure(busy(seconds(retry_after)), LONG, &budget, &mut rng);
+            let step = call.on_failure(overloaded(seconds(retry_after)), LONG, &budget, &mut rng);
             assert_eq!(step, RetryDecision::TryNext);
         }
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng)
@@ -166,11 +173,11 @@ fn calls_with_the_same_retry_after_retry_at_different_times() {
         .map(|_| {
             let mut call = Call::new(2, false);
             assert_eq!(
-                call.on_failure(busy(retry_after), LONG, &budget, &mut rng),
+                call.on_failure(overloaded(retry_after), LONG, &budget, &mut rng),
                 RetryDecision::TryNext
             );
             let step = call.on_failure(failed(Executed::No), LONG, &budget, &mut rng);
-            let RetryDecision::StartOver { after } = step else { panic!("{step:?}") };
+            let RetryDecision::NewRound { after } = step else { panic!("{step:?}") };
             after
         })
         .collect();
@@ -200,7 +207,7 @@ fn no_attempt_starts_after_the_deadline() {
     };
     let second = Duration::from_secs(1);
     assert_eq!(on_failure(2, failed(Executed::No), Duration::ZERO), RetryDecision::GiveUp);
-    let both = RetryFacts { busy: Some(second), ..failed(Executed::No) };
+    let both = RetryFacts { overload_delay: Some(second), ..failed(Executed::No) };
     assert_eq!(on_failure(1, both, second), RetryDecision::GiveUp);
     assert_waits(on_failure(1, both, 2 * second), second, 10);
 }
@@ -235,14 +242,14 @@ fn an_empty_budget_stops_retries_and_traffic_refills_it() {
 #[test]
 fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     let (budget, mut rng) = (RetryBudget::new(0, 1), rng());
-    let refused = RetryFacts { refused: true, ..failed(Executed::No) };
+    let rejection = RetryFacts { is_rejected: true, ..failed(Executed::No) };
     let mut call = Call::new(4, false);
     for _ in 0..3 {
-        assert_eq!(call.on_failure(refused, LONG, &budget, &mut rng), RetryDecision::TryNext);
+        assert_eq!(call.on_failure(rejection, LONG, &budget, &mut rng), RetryDecision::TryNext);
     }
     // Trying the same nodes again counts as a retry, whatever the reason.
-    let step = call.on_failure(refused, LONG, &budget, &mut rng);
-    assert!(matches!(step, RetryDecision::StartOver { .. }), "{step:?}");
+    let step = call.on_failure(rejection, LONG, &budget, &mut rng);
+    assert!(matches!(step, RetryDecision::NewRound { .. }), "{step:?}");
     assert!(!call.machine.lacks_budget());
     assert_eq!(
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng),
@@ -254,10 +261,10 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
 #[test]
 fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     let budget = RetryBudget::new(0, 1);
-    let refused = RetryFacts { refused: true, waits: true, ..failed(Executed::No) };
+    let rejection = RetryFacts { is_rejected: true, waits: true, ..failed(Executed::No) };
     // A node that aborts the call is no longer processing it.
-    let stopped = RetryFacts { executed: Executed::Unknown, ..refused };
-    for (failure, candidates) in [(refused, 1), (stopped, 1), (stopped, 3)] {
+    let stopped = RetryFacts { executed: Executed::Unknown, ..rejection };
+    for (failure, candidates) in [(rejection, 1), (stopped, 1), (stopped, 3)] {
         let (mut call, mut rng) = (Call::new(candidates, true), rng());
         for _ in 0..9 {
             let step = call.on_failure(failure, LONG, &budget, &mut rng);
@@ -299,15 +306,17 @@ fn backoff_spreads_over_its_whole_range() {
 
 fn any_failure() -> impl Strategy<Value = RetryFacts> {
     let executed = prop_oneof![Just(Executed::No), Just(Executed::Yes), Just(Executed::Unknown)];
-    let busy = proptest::option::of((0_u64..2000).prop_map(Duration::from_millis));
-    (executed, any::<bool>(), busy).prop_map(|(executed, again, busy)| RetryFacts {
-        executed,
-        again,
-        busy,
-        refused: false,
-        waits: false,
-        lost: false,
-    })
+    let overload_delay = proptest::option::of((0_u64..2000).prop_map(Duration::from_millis));
+    (executed, any::<bool>(), overload_delay).prop_map(
+        |(executed, may_retry_node, overload_delay)| RetryFacts {
+            executed,
+            may_retry_node,
+            overload_delay,
+            is_rejected: false,
+            waits: false,
+            lost: false,
+        },
+    )
 }
 
 proptest! {
@@ -334,7 +343,7 @@ proptest! {
             match step {
                 RetryDecision::GiveUp => break,
                 RetryDecision::TryNext => prop_assert!(candidates > 1 && !remaining.is_zero()),
-                RetryDecision::StartOver { after } => prop_assert!(after < remaining),
+                RetryDecision::NewRound { after } => prop_assert!(after < remaining),
             }
             prop_assert!(failure.executed != Executed::Yes);
             prop_assert!(idempotent || failure.executed == Executed::No);
@@ -394,9 +403,9 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
             };
             let failure = RetryFacts {
                 executed,
-                again: rng.random_range(0..4) > 0,
-                busy: None,
-                refused: false,
+                may_retry_node: rng.random_range(0..4) > 0,
+                overload_delay: None,
+                is_rejected: false,
                 waits: false,
                 lost: false,
             };
@@ -404,7 +413,7 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
             match step {
                 RetryDecision::GiveUp => over = true,
                 RetryDecision::TryNext => asked += 1,
-                RetryDecision::StartOver { after } => {
+                RetryDecision::NewRound { after } => {
                     assert!(after <= BACKOFF_CAP && asked == candidates);
                     asked = 1;
                 }

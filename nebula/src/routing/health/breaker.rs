@@ -28,7 +28,7 @@ pub(crate) enum Cause {
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     /// The time of the last failure, unless a call has succeeded since.
-    failed: Option<Instant>,
+    last_failure: Option<Instant>,
     pub(super) ejection: Option<Box<Ejection>>,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Breaker {
 pub(super) struct Ejection {
     pub(super) cause: Cause,
     /// The number of ejections in a row before this one.
-    pub(super) repeats: u32,
+    pub(super) prior_ejections: u32,
     at: Instant,
     pub(super) until: Instant,
     /// The start time of the probe in flight.
@@ -46,15 +46,15 @@ pub(super) struct Ejection {
 impl Ejection {
     pub(super) fn is_active(&self, now: Instant) -> bool {
         // A probe may be a long poll or a stream. Only a node that hangs is worth a long wait.
-        let patience =
+        let probe_timeout =
             if self.cause == Cause::Timeouts { MAX_EJECTION } else { self.until - self.at };
-        now < self.until || self.probe.is_some_and(|began| now < began + patience)
+        now < self.until || self.probe.is_some_and(|began| now < began + probe_timeout)
     }
 }
 
 impl Breaker {
     pub(super) fn has_failed(&self) -> bool {
-        self.failed.is_some()
+        self.last_failure.is_some()
     }
 
     /// Records the start of a call, and returns whether it is the probe.
@@ -88,22 +88,24 @@ impl Breaker {
         now: Instant,
         rng: &mut impl Rng,
     ) -> Option<Duration> {
-        let is_first = self.failed.replace(now).is_none() && cause != Cause::ErrorRate;
+        let is_first = self.last_failure.replace(now).is_none() && cause != Cause::ErrorRate;
         if is_first || self.ejection.as_ref().is_some_and(|it| began < it.at || now < it.until) {
             return None;
         }
-        let repeats = self.ejection.as_ref().map_or(0, |last| last.repeats.saturating_add(1));
-        let time = Backoff::new(MIN_EJECTION, MAX_EJECTION).delay(repeats);
+        let prior_ejections =
+            self.ejection.as_ref().map_or(0, |last| last.prior_ejections.saturating_add(1));
+        let duration = Backoff::new(MIN_EJECTION, MAX_EJECTION).delay(prior_ejections);
         // Jitter keeps callers from returning simultaneously.
-        let time = time * rng.random_range(900..=1100) / 1000;
-        let ejection = Ejection { cause, repeats, at: now, until: now + time, probe: None };
+        let duration = duration * rng.random_range(900..=1100) / 1000;
+        let ejection =
+            Ejection { cause, prior_ejections, at: now, until: now + duration, probe: None };
         self.ejection = Some(Box::new(ejection));
-        Some(time)
+        Some(duration)
     }
 
     /// Forgets old failures, and returns whether any remain.
     pub(super) fn expire(&mut self, now: Instant) -> bool {
-        if self.failed.is_some_and(|at| now >= at + FAILURE_TTL) {
+        if self.last_failure.is_some_and(|at| now >= at + FAILURE_TTL) {
             *self = Self::default();
         }
         self.has_failed()

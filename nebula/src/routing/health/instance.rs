@@ -71,7 +71,7 @@ pub(in crate::routing) struct MethodState {
     pub(super) in_flight: u32,
     pub(super) timeouts: Breaker,
     pub(super) busy_until: Option<Instant>,
-    asked: Option<Instant>,
+    report_requested_at: Option<Instant>,
     /// The last report, without this caller's calls, and its time.
     report: Option<(LoadReport, Instant)>,
     /// Half the load at which the method last became congested, and when that was.
@@ -128,10 +128,10 @@ impl Instance {
         method.in_flight += 1;
         ticket.is_counted = true;
         ticket.is_probe |= method.timeouts.begin(now);
-        ticket.asks_for_load =
-            ticket.asks_for_load && method.asked.is_none_or(|at| now >= at + REPORT_INTERVAL);
+        ticket.asks_for_load = ticket.asks_for_load
+            && method.report_requested_at.is_none_or(|at| now >= at + REPORT_INTERVAL);
         if ticket.asks_for_load {
-            method.asked = Some(now);
+            method.report_requested_at = Some(now);
         }
     }
 

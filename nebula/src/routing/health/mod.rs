@@ -118,11 +118,11 @@ impl HealthTable {
     /// Whether the instance's error rate exceeds its peers' by a large and significant margin. Peers
     /// that mostly fail are no standard, or the nodes of a broken zone would excuse each other.
     fn is_error_outlier(&self, node: &NodeId, now: Instant) -> bool {
-        let own = self.errors(node, now);
+        let rate = self.errors(node, now);
         let peers = self.instances.iter().filter(|(peer, _)| *peer != node);
         let peers = peers.filter_map(|(_, peer)| peer.errors.recent(now));
         let peers = peers.filter(|peer| !peer.is_mostly_errors()).take(MAX_PEERS);
-        own.may_be_outlier() && own.is_far_above(peers.sum())
+        rate.may_be_outlier() && rate.is_far_above(peers.sum())
     }
 
     pub(super) fn status(&self, node: &NodeId, method: u64, now: Instant) -> InstanceStatus {
@@ -138,7 +138,7 @@ impl HealthTable {
     }
 
     /// Whether the outcomes of calls may make the instance less than good.
-    pub(super) fn is_in_doubt(&self, node: &NodeId, method: u64, now: Instant) -> bool {
+    pub(super) fn is_suspect(&self, node: &NodeId, method: u64, now: Instant) -> bool {
         let status = self.status(node, method, now);
         status.has_failed || status.is_shedding || self.needs_exploration(node, now)
     }
@@ -160,7 +160,7 @@ impl HealthTable {
             let Some(instance) = self.instances.get(&candidate.node) else { continue };
             let active = instance.ejections(method).filter(|it| it.is_active(now));
             let active = active.filter(|it| with_errors || it.cause != Cause::ErrorRate);
-            if let Some(severity) = active.map(|it| (it.repeats, it.until)).max() {
+            if let Some(severity) = active.map(|it| (it.prior_ejections, it.until)).max() {
                 candidate.health = Health::Ejected;
                 ejected.extend(candidate.is_contender().then_some((Reverse(severity), at)));
             }

@@ -1,6 +1,6 @@
 //! The built-in statuses and custom ones.
 
-use super::super::value::ROWS;
+use super::super::value::BUILTIN_STATUSES;
 use super::*;
 
 /// ST-1, ST-2: the rows of the specification.
@@ -31,7 +31,7 @@ fn st_01_02_builtin_statuses_have_the_specified_codes_and_messages() {
         ("method_not_allowed", 405, "Method not allowed"),
         ("service_not_found", 409, "Service not found"),
     ];
-    assert_eq!(ROWS, rows);
+    assert_eq!(BUILTIN_STATUSES, rows);
     for (code, http, text) in rows {
         let status = Status::builtin(code).unwrap();
         assert_eq!((status.code(), status.http(), status.message()), (code, http, text));
@@ -62,7 +62,7 @@ fn st_01_constructors_without_a_message_give_the_builtin_statuses() {
         Status::not_implemented(""),
         Status::service_not_available(""),
     ];
-    for (status, (code, ..)) in made.into_iter().zip(ROWS) {
+    for (status, (code, ..)) in made.into_iter().zip(BUILTIN_STATUSES) {
         assert_eq!(Some(status), Status::builtin(code));
     }
     assert_eq!(Status::conflict("In use").message(), "In use");

@@ -45,7 +45,7 @@ impl RemoteAttempt {
                     Err(why) => {
                         if !is_bridged {
                             // The next call requests samples first.
-                            self.keep_encoding(plan);
+                            self.cache_encoding(plan);
                         }
                         self.report_outcome(Outcome::Inconclusive);
                         let theirs = theirs.unwrap_or(NO_KEY);
@@ -58,11 +58,11 @@ impl RemoteAttempt {
                 Err(RpcError::Incompatible { theirs }),
                 NegotiatedEncoding::Names(Some(sampled))
                 | NegotiatedEncoding::Samples(Some(sampled)),
-            ) if is_bridged && *theirs != sampled && self.repeats < MAX_RESENDS => {
+            ) if is_bridged && *theirs != sampled && self.resends < MAX_RESENDS => {
                 Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
             }
-            (Err(failure), encoding) if self.repeats < MAX_RESENDS => {
-                Ok(encoding.after(failure, self.request.key, plan.types))
+            (Err(failure), encoding) if self.resends < MAX_RESENDS => {
+                Ok(encoding.fallback_after(failure, self.request.key, plan.types))
             }
             _ => Ok(None),
         }
@@ -76,21 +76,21 @@ impl RemoteAttempt {
         payload: &mut dyn CallPayload,
         task: &Context<'_>,
     ) -> Result<(), String> {
-        self.repeats += 1;
+        self.resends += 1;
         if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
-            self.keep_encoding(plan);
+            self.cache_encoding(plan);
         }
         let args = self.args.get_or_insert_default();
         let now = (Instant::now(), task.waker());
-        self.calling = self.request.send(plan, (args, payload), false, Some(now))?;
-        self.is_registered = self.calling.is_sent();
+        self.response_future = self.request.send(plan, (args, payload), false, Some(now))?;
+        self.is_registered = self.response_future.is_sent();
         Ok(())
     }
 
-    fn keep_encoding(&self, plan: &CallPlan) {
-        let RemoteRequest { own_node, target, encoding, .. } = &self.request;
+    fn cache_encoding(&self, plan: &CallPlan) {
+        let RemoteRequest { local_node, target, encoding, .. } = &self.request;
         if let Some(history) = &self.history {
-            history.set_encoding(&own_node.mesh, target.id, plan.types, *encoding);
+            history.set_encoding(&local_node.mesh, target.id, plan.types, *encoding);
         }
     }
 }

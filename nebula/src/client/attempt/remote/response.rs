@@ -22,15 +22,15 @@ use crate::service::plugin::Refusal;
 
 impl RemoteAttempt {
     #[inline]
-    pub(super) fn ended(
+    pub(super) fn finish(
         &mut self,
         response: Response,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
-        self.request.term = term;
-        if let Some(items) = self.calling.take_items() {
+        self.request.time_budget = term;
+        if let Some(items) = self.response_future.take_items() {
             self.count_reply(plan, false, payload);
             self.open_stream(items, plan, payload);
             return Ok(headers);
@@ -71,13 +71,15 @@ impl RemoteAttempt {
             (RpcError::Malformed(why), _) if !has_replied => Failure::Unwritable(why),
             // A node drops a queued call when at most half of the call's time is left.
             (RpcError::Deadline { phase: Phase::Queue }, _)
-                if self.began + 2 * self.began.elapsed() >= self.request.term.deadline() =>
+                if self.began + 2 * self.began.elapsed() >= self.request.time_budget.deadline() =>
             {
                 Failure::Late(Phase::Queue, rpc::Executed::No)
             }
             // A bridge times out at the same deadline, and its reply may arrive before the local
             // timer fires.
-            (RpcError::OutcomeUnknown(_), _) if Instant::now() >= self.request.term.deadline() => {
+            (RpcError::OutcomeUnknown(_), _)
+                if Instant::now() >= self.request.time_budget.deadline() =>
+            {
                 Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
             }
             (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
@@ -101,7 +103,7 @@ impl RemoteAttempt {
             |(router, ticket)| TrackedAttempt::new(router, self.request.target.clone(), ticket);
         let origin = StreamOrigin {
             tracked: plan.router().zip(self.ticket.take()).map(track),
-            own_node: Some(Arc::clone(&self.request.own_node)),
+            local_node: Some(Arc::clone(&self.request.local_node)),
             method: plan.method.clone(),
             node: self.request.target.clone(),
             path: self.path(),
@@ -134,7 +136,7 @@ impl RemoteAttempt {
                 take_load_report(&history.router, &self.request.target.id, headers);
             }
         }
-        let log = Some(&self.request.own_node.dropped_fields);
+        let log = Some(&self.request.local_node.dropped_fields);
         DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
             codec.read_reply(body, payload)
         })
@@ -145,11 +147,11 @@ impl RemoteAttempt {
     fn count_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
         let Some(history) = &self.history else { return };
         // The clock was read when the reply arrived.
-        let at = self.calling.replied().unwrap_or_else(Instant::now);
-        let took = at.saturating_duration_since(self.began);
-        history.latency.observe(took);
+        let at = self.response_future.replied().unwrap_or_else(Instant::now);
+        let elapsed = at.saturating_duration_since(self.began);
+        history.latency.observe(elapsed);
         if let Some(recorder) = plan.recorder() {
-            recorder.replied(&self.request.target, (took, at), is_error.then_some(payload));
+            recorder.replied(&self.request.target, (elapsed, at), is_error.then_some(payload));
         }
     }
 }

@@ -147,7 +147,7 @@ impl<M: Model> Walk<M> {
         self.seen.open += 1;
         let mut over = machine.clone();
         over.deadline();
-        self.ends(over);
+        self.check_results(over);
         let step = self.arrived.len() as u32 + 1;
         for index in 0..self.nodes {
             if self.arrived.iter().any(|(arrived, _)| *arrived == index) {
@@ -174,7 +174,7 @@ impl<M: Model> Walk<M> {
                     if self.seen.decided.is_multiple_of(2) {
                         next.deadline();
                     }
-                    self.ends(next);
+                    self.check_results(next);
                 }
                 self.arrived.pop();
             }
@@ -182,7 +182,7 @@ impl<M: Model> Walk<M> {
     }
 
     /// Checks that later results are ignored, and that the outcome is as expected.
-    fn ends(&self, mut over: Strategy) {
+    fn check_results(&self, mut over: Strategy) {
         for index in 0..self.nodes {
             assert_eq!(over.on_result(index, ReplyKind::Success, 50), None, "{self:?}");
         }

@@ -2,7 +2,7 @@
 
 use super::CallDriver;
 use crate::client::candidates::Candidates;
-use crate::client::candidates::far::has_bridges;
+use crate::client::candidates::bridges::has_bridges;
 use crate::routing::candidate::Candidate;
 use crate::routing::failover::RetryFacts;
 
@@ -12,7 +12,7 @@ impl CallDriver {
     /// denied call stays in the cluster. The retry rule then decides whether the call continues at
     /// all.
     pub(super) fn fail_over_to_bridges_after(&mut self, failed: RetryFacts) {
-        if (failed.again || failed.refused || failed.busy.is_some())
+        if (failed.may_retry_node || failed.is_rejected || failed.overload_delay.is_some())
             && self.is_local_cluster_exhausted()
         {
             self.switch_to_bridges();
@@ -22,23 +22,25 @@ impl CallDriver {
     /// Whether the cluster has bridges and every untried node is unresponsive. If only some are
     /// unresponsive, moves those to the back.
     fn is_local_cluster_exhausted(&mut self) -> bool {
-        let Self { own_node: Some(own_node), plan, candidates, route, .. } = self else {
+        let Self { local_node: Some(local_node), plan, candidates, route, .. } = self else {
             return false;
         };
-        let providers = candidates.providers(Some(own_node), plan).filter(|_| route.has_begun());
-        let Some(providers) = providers.filter(|_| has_bridges(&own_node.mesh.view())) else {
+        let providers = candidates.providers(Some(local_node), plan).filter(|_| route.has_begun());
+        let Some(providers) = providers.filter(|_| has_bridges(&local_node.mesh.view())) else {
             return false;
         };
-        let is_silent = |candidate: &Candidate| own_node.mesh.peer(&candidate.node).suspect;
-        let is_exhausted = route.untried(&providers).iter().all(is_silent);
-        route.demote(is_silent);
+        let is_unresponsive = |candidate: &Candidate| local_node.mesh.peer(&candidate.node).suspect;
+        let is_exhausted = route.untried(&providers).iter().all(is_unresponsive);
+        route.demote(is_unresponsive);
         is_exhausted
     }
 
     /// Replaces the candidates of this cluster by bridges, if there are any.
     pub(super) fn switch_to_bridges(&mut self) {
-        if let Some(own_node) = self.own_node.as_ref().filter(|_| self.plan.bridged_id.is_none())
-            && let Some(bridges) = Candidates::far(own_node, &self.plan, &own_node.mesh.view())
+        if let Some(local_node) =
+            self.local_node.as_ref().filter(|_| self.plan.bridged_id.is_none())
+            && let Some(bridges) =
+                Candidates::bridges(local_node, &self.plan, &local_node.mesh.view())
         {
             self.begin_round(bridges);
         }

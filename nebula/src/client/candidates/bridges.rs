@@ -57,11 +57,12 @@ pub(super) fn missing_import(record: &NodeRecord, service: &str) -> Option<Strin
     let marker = record.services.iter().find(|it| it.name == BRIDGE_METHOD.0)?;
     let missing = || marker.metadata.iter().filter(|(import, _)| import.contains('@'));
     let name = service.split('@').next();
-    let own = missing().find(|(import, _)| *import == service);
-    let own = own.or_else(|| missing().find(|(import, _)| import.split('@').next() == name));
+    let matching = missing().find(|(import, _)| *import == service);
+    let matching =
+        matching.or_else(|| missing().find(|(import, _)| import.split('@').next() == name));
     // Another import may be a misspelling of this service.
-    let (import, why) = own.or_else(|| missing().next())?;
-    Some(match own {
+    let (import, why) = matching.or_else(|| missing().next())?;
+    Some(match matching {
         Some(_) => format!("cannot import `{import}`: {why}"),
         None => {
             format!("does not offer `{}`, and cannot import `{import}`", without_wildcard(service))
@@ -71,22 +72,26 @@ pub(super) fn missing_import(record: &NodeRecord, service: &str) -> Option<Strin
 
 impl Candidates {
     /// Finds the bridges that accept the call. `None` if there are none.
-    pub(crate) fn far(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Option<Self> {
+    pub(crate) fn bridges(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Option<Self> {
         if !has_bridges(view) || plan.is_near_only {
             return None;
         }
-        let query = ProviderQuery { own_node, plan };
+        let query = ProviderQuery { local_node, plan };
         let (service, method) = plan.method.names();
         let id = bridged_method_id(service, method);
         let is_plain = plan.version.is_none() && matches!(plan.targets, TargetFilter::AnyNode);
-        let key = plan.key.filter(|_| is_plain && plan.method.is_global()).map(|shape| (id, shape));
-        let nodes = key.and_then(|key| own_node.far_routes.get(view, &key)).unwrap_or_else(|| {
-            let nodes = query.find_bridges(view, id);
-            key.inspect(|key| own_node.far_routes.put(view, *key, &nodes));
-            nodes
-        });
+        let key = plan
+            .key
+            .filter(|_| is_plain && plan.method.is_global())
+            .map(|signature| (id, signature));
+        let nodes =
+            key.and_then(|key| local_node.bridged_routes.get(view, &key)).unwrap_or_else(|| {
+                let nodes = query.find_bridges(view, id);
+                key.inspect(|key| local_node.bridged_routes.put(view, *key, &nodes));
+                nodes
+            });
         let bridged_id = Some(id);
-        (!nodes.is_empty()).then_some(Self { nodes, itself: None, bridged_id })
+        (!nodes.is_empty()).then_some(Self { nodes, local_index: None, bridged_id })
     }
 
     /// Returns bridges instead of these nodes if all the nodes are unresponsive and a bridge is
@@ -94,31 +99,31 @@ impl Candidates {
     #[inline]
     pub(super) fn or_bridges_if_unresponsive(
         self,
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
     ) -> Self {
-        if !has_bridges(view) || !self.are_unresponsive(own_node) {
+        if !has_bridges(view) || !self.are_unresponsive(local_node) {
             return self;
         }
-        Self::far(own_node, plan, view)
-            .filter(|far| !far.are_unresponsive(own_node))
+        Self::bridges(local_node, plan, view)
+            .filter(|bridges| !bridges.are_unresponsive(local_node))
             .unwrap_or(self)
     }
 
     /// Chooses one of these bridges for each cluster that a multicast call is sent to.
     pub(crate) fn per_cluster(
         &self,
-        own_node: &CallingNode,
+        local_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
     ) -> ClusterTargets {
-        let query = ProviderQuery { own_node, plan };
+        let query = ProviderQuery { local_node, plan };
         let (name, method) = plan.method.names();
         let prefix = name.strip_suffix('*');
         let is_called =
             |offered: &str| prefix.map_or(offered == name, |it| offered.starts_with(it));
-        let bridges = self.providers(Some(own_node), plan).map(|it| Route::preview(&it));
+        let bridges = self.providers(Some(local_node), plan).map(|it| Route::preview(&it));
         let mut targets = BTreeMap::new();
         let mut known = 0;
         for record in
@@ -131,7 +136,7 @@ impl Candidates {
                     known = known.max(count.and_then(|count| count.parse().ok()).unwrap_or(0));
                 } else if is_called(&service.name)
                     && service.methods.iter().any(|it| it.id == id)
-                    && query.offer_rejects(service, id).is_none()
+                    && query.offer_exclusion_reason(service, id).is_none()
                     && let Some(cluster) = service.metadata.get(CLUSTERS_METADATA)
                 {
                     let name = NodeRef::bridged_name(&record.name, cluster).into();
@@ -143,8 +148,8 @@ impl Candidates {
         ClusterTargets { known: known.max(nodes.len()), nodes, method_ids }
     }
 
-    fn are_unresponsive(&self, own_node: &CallingNode) -> bool {
-        self.nodes.iter().all(|node| own_node.mesh.peer(&node.id).suspect)
+    fn are_unresponsive(&self, local_node: &CallingNode) -> bool {
+        self.nodes.iter().all(|node| local_node.mesh.peer(&node.id).suspect)
     }
 }
 
@@ -153,8 +158,8 @@ impl ProviderQuery<'_> {
     fn find_bridges(&self, view: &View, id: u64) -> Arc<[NodeRef]> {
         let bridge = |provider: &Provider| {
             let record = view.node(&provider.node)?.record.as_deref()?;
-            let (name, obstacle) = self.bridge(record)?;
-            obstacle.is_none().then(|| NodeRef { id: record.node, name: name.into() })
+            let (name, exclusion) = self.bridge(record)?;
+            exclusion.is_none().then(|| NodeRef { id: record.node, name: name.into() })
         };
         let mut nodes: Vec<_> = view.providers(id).iter().filter_map(bridge).collect();
         nodes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
@@ -169,48 +174,50 @@ impl ProviderQuery<'_> {
         view: &View,
         record: &NodeRecord,
     ) -> Option<(String, Option<String>)> {
-        let (name, obstacle) = self.bridge(record)?;
-        let near = || {
-            let near = Candidates::from_nodes(self.own_node, self.find(view).nodes);
+        let (name, exclusion) = self.bridge(record)?;
+        let local = || {
+            let local = Candidates::from_nodes(self.local_node, self.find(view).nodes);
             let reason =
                 "is a bridge to a remote cluster, used only if no node in this cluster is left";
-            (!near.are_unresponsive(self.own_node)).then(|| reason.to_owned())
+            (!local.are_unresponsive(self.local_node)).then(|| reason.to_owned())
         };
-        Some((name, obstacle.or_else(near)))
+        Some((name, exclusion.or_else(local)))
     }
 
     /// The name of a bridge that offers the method, and the reason if the bridge is ineligible.
     fn bridge(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
-        let Self { own_node, plan } = self;
+        let Self { local_node, plan } = self;
         let (name, method) = plan.method.names();
         let id = bridged_method_id(name, method);
         // The remote cluster chooses the method names of a bridged service, so a method id could
         // collide with that of another service.
         let (service, clusters) =
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
-        let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
+        let selects_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
-        let obstacle = if plan.is_near_only || names_nodes || picks || !plan.method.is_global() {
+        let exclusion = if plan.is_near_only || selects_nodes || picks || !plan.method.is_global() {
             Some(
                 "is a bridge to a remote cluster, but this call stays in the local cluster"
                     .to_owned(),
             )
-        } else if record.node == own_node.id() {
+        } else if record.node == local_node.id() {
             Some("is the local node, which cannot use itself as a bridge".to_owned())
         } else if record.status != NodeStatus::Serving {
             Some("is shutting down".to_owned())
         } else {
-            plan.targets.rejects(record).or_else(|| self.offer_rejects(service, id))
+            plan.targets
+                .exclusion_reason(record)
+                .or_else(|| self.offer_exclusion_reason(service, id))
         };
-        Some((NodeRef::bridged_name(&record.name, clusters), obstacle))
+        Some((NodeRef::bridged_name(&record.name, clusters), exclusion))
     }
 
     /// Why no instance behind a bridged service accepts the call, if none does.
-    fn offer_rejects(&self, service: &ServiceRecord, method: u64) -> Option<String> {
-        let shapes = service.methods.iter().filter(|it| it.id == method).map(|it| it.key);
-        signature_mismatch(|key| self.plan.accepts_signature(key), shapes).or_else(|| {
-            let wanted = self.plan.version.as_ref()?;
-            let reasons = versions_of(service).map(|version| wanted.rejection_reason(version));
+    fn offer_exclusion_reason(&self, service: &ServiceRecord, method: u64) -> Option<String> {
+        let signatures = service.methods.iter().filter(|it| it.id == method).map(|it| it.key);
+        signature_mismatch(|key| self.plan.accepts_signature(key), signatures).or_else(|| {
+            let requirement = self.plan.version.as_ref()?;
+            let reasons = versions_of(service).map(|version| requirement.rejection_reason(version));
             reasons.collect::<Option<Vec<_>>>()?.pop()
         })
     }

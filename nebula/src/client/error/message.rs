@@ -17,17 +17,17 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
 
 impl<E> CallError<E> {
     /// Formats the message of a call failure. Writes nothing for an application error.
-    pub(crate) fn sentence(&self) -> impl fmt::Display {
+    pub(crate) fn failure_message(&self) -> impl fmt::Display {
         fmt::from_fn(|f| self.write(f, |_, _| Ok(())))
     }
 
     fn write(
         &self,
         f: &mut fmt::Formatter<'_>,
-        own: impl FnOnce(&E, &mut fmt::Formatter<'_>) -> fmt::Result,
+        write_app_error: impl FnOnce(&E, &mut fmt::Formatter<'_>) -> fmt::Result,
     ) -> fmt::Result {
         let log = match self {
-            Self::App(error) => return own(error, f),
+            Self::App(error) => return write_app_error(error, f),
             Self::NoProvider(why) => return fmt::Display::fmt(why, f),
             _ => self.log(),
         };
@@ -38,46 +38,46 @@ impl<E> CallError<E> {
             write!(f, "`{}`: ", Safe(method))?;
         }
         let node = Safe(log.and_then(AttemptLog::last_name).unwrap_or("the target node"));
-        let ran = self.executed();
+        let executed = self.executed();
         match self {
             Self::App(_) | Self::NoProvider(_) => {}
             Self::Deadline(log) if log.ends_with(&Outcome::Overran) => write!(
                 f,
                 "the method exceeded the service's time limit on {node} and was aborted{}",
-                retry_advice(ran)
+                retry_advice(executed)
             )?,
             Self::Deadline(log) if log.ends_with(&Outcome::Idle) => write!(
                 f,
                 "the stream to or from {node} timed out: it made no progress within its `idle` \
                  timeout (or the default){}",
-                retry_advice(ran)
+                retry_advice(executed)
             )?,
             Self::Deadline(log)
                 if log.is_keyed() && log.attempts().last().is_some_and(Attempt::was_queued) =>
             {
                 write!(
                     f,
-                    "the call timed out waiting for its actor on {node}, and the method {ran}; \
+                    "the call timed out waiting for its actor on {node}, and the method {executed}; \
                      the actor is slow to activate, is busy with other calls, or is itself \
                      waiting for this call{}",
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?
             }
             Self::Deadline(log) if log.attempts().last().is_some_and(Attempt::was_queued) => {
                 write!(
                     f,
-                    "the call timed out while queued on {node}, and the method {ran}; if all \
+                    "the call timed out while queued on {node}, and the method {executed}; if all \
                      concurrency slots there are in use, possibly by calls that wait for this \
                      call, raise `max_concurrent` or add nodes{}",
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?
             }
             Self::Deadline(_) => match log.and_then(AttemptLog::last_name) {
                 Some(_) => write!(
                     f,
-                    "timed out waiting for a reply from {node}, and the method {ran}; allow \
+                    "timed out waiting for a reply from {node}, and the method {executed}; allow \
                      more time with `.timeout(..)`{}",
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?,
                 None => f.write_str(
                     "the call timed out before it was sent, so the method did not run; \
@@ -86,14 +86,14 @@ impl<E> CallError<E> {
             },
             Self::Cancelled(_) => write!(
                 f,
-                "the call was cancelled before a reply arrived, and the method {ran}{}",
-                retry_advice(ran)
+                "the call was cancelled before a reply arrived, and the method {executed}{}",
+                retry_advice(executed)
             )?,
             Self::Disconnected(log) if log.ends_with(&Outcome::Stopped) => write!(
                 f,
                 "the method was aborted on {node} before it returned, because its service \
                  stopped or moved to another node{}",
-                retry_advice(ran)
+                retry_advice(executed)
             )?,
             Self::Disconnected(log) if log.ends_with(&Outcome::Declined) => write!(
                 f,
@@ -103,63 +103,63 @@ impl<E> CallError<E> {
             Self::Disconnected(log) => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::LostBeyond(why), .. }) => write!(
                     f,
-                    "{node} forwarded the call but got no reply ({}), and the method {ran}{}",
+                    "{node} forwarded the call but got no reply ({}), and the method {executed}{}",
                     Safe(why),
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?,
                 _ => write!(
                     f,
-                    "the connection to {node} failed, and the method {ran}{}",
-                    retry_advice(ran)
+                    "the connection to {node} failed, and the method {executed}{}",
+                    retry_advice(executed)
                 )?,
             },
             Self::Overloaded { log, .. } if log.ends_with(&Outcome::TooManyStreams) => write!(
                 f,
                 "this node has reached the limit of {STREAMING_CALLS} streaming calls to {node}, \
-                 and the method {ran}; close some streams, or add providers{}",
-                retry_advice(ran)
+                 and the method {executed}; close some streams, or add providers{}",
+                retry_advice(executed)
             )?,
             Self::Overloaded { retry_after, .. } => write!(
                 f,
-                "{node} is overloaded, and the method {ran}; retry after {retry_after:?}{}",
-                retry_advice(ran)
+                "{node} is overloaded, and the method {executed}; retry after {retry_after:?}{}",
+                retry_advice(executed)
             )?,
             Self::Incompatible { ours, theirs, log } => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::Unreadable(why), .. }) => write!(
                     f,
-                    "{node} has incompatible argument types, and the method {ran}: {}{}",
+                    "{node} has incompatible argument types, and the method {executed}: {}{}",
                     Safe(why),
                     type_advice(why)
                 )?,
                 Some(Attempt { outcome: Outcome::UnreadableReply(why), .. }) => write!(
                     f,
-                    "{node} has an incompatible reply type, and the method {ran}: {}{}",
+                    "{node} has an incompatible reply type, and the method {executed}: {}{}",
                     Safe(why),
                     type_advice(why)
                 )?,
                 _ => write!(
                     f,
                     "{node} serves a different signature (local {ours}, remote {theirs}), and \
-                     the method {ran}; build both sides from the same contract"
+                     the method {executed}; build both sides from the same contract"
                 )?,
             },
             Self::Denied(log) => match self.denial() {
                 Some(status) if log.last_name() == Some("") => write!(
                     f,
-                    "the call was rejected before it was sent, and the method {ran}: {status}"
+                    "the call was rejected before it was sent, and the method {executed}: {status}"
                 )?,
                 Some(status) => {
-                    write!(f, "{node} rejected the call, and the method {ran}: {status}")?
+                    write!(f, "{node} rejected the call, and the method {executed}: {status}")?
                 }
                 None => write!(
                     f,
-                    "{node} denied access to this caller, and the method {ran}; ask the \
+                    "{node} denied access to this caller, and the method {executed}; ask the \
                      node's operator for permission"
                 )?,
             },
             Self::TooLarge { limit, .. } => write!(
                 f,
-                "the {} larger than the limit of {limit} bytes, and the method {ran}; split the \
+                "the {} larger than the limit of {limit} bytes, and the method {executed}; split the \
                  data, or raise the limit on both sides",
                 if self.reply_is_too_large() { "reply is" } else { "arguments are" },
             )?,
@@ -171,43 +171,43 @@ impl<E> CallError<E> {
             )?,
             Self::Protocol(log) => match log.attempts().last().map(|attempt| &attempt.outcome) {
                 Some(Outcome::Unwritable(why)) => {
-                    write!(f, "cannot send the call, and the method {ran}: {}", Safe(why))?
+                    write!(f, "cannot send the call, and the method {executed}: {}", Safe(why))?
                 }
                 Some(Outcome::InputFailed(why)) => write!(
                     f,
-                    "the input stream failed, and the method {ran} in part: {}",
+                    "the input stream failed, and the method {executed} in part: {}",
                     Safe(why)
                 )?,
                 Some(Outcome::Unreadable(why)) => write!(
                     f,
-                    "{node} cannot decode the arguments, and the method {ran}: {}; run the \
+                    "{node} cannot decode the arguments, and the method {executed}: {}; run the \
                      same release on both sides{}",
                     Safe(why),
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?,
                 Some(Outcome::Untaken(why)) => write!(
                     f,
-                    "{node} rejected the arguments as invalid, and the method {ran}: {}",
+                    "{node} rejected the arguments as invalid, and the method {executed}: {}",
                     Safe(why)
                 )?,
                 Some(Outcome::ReplyUnwritable(why)) => write!(
                     f,
-                    "{node} cannot encode the reply, and the method {ran}: {}; fix the \
+                    "{node} cannot encode the reply, and the method {executed}: {}; fix the \
                      reply's `Serialize` impl or its headers{}",
                     Safe(why),
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?,
                 Some(Outcome::Malformed(why)) => write!(
                     f,
-                    "cannot decode the reply from {node}, and the method {ran}: {}{}{}",
+                    "cannot decode the reply from {node}, and the method {executed}: {}{}{}",
                     Safe(why),
                     type_advice(why),
-                    retry_advice(ran)
+                    retry_advice(executed)
                 )?,
                 _ => write!(
                     f,
-                    "invalid reply from {node}, and the method {ran}{}",
-                    retry_advice(ran)
+                    "invalid reply from {node}, and the method {executed}{}",
+                    retry_advice(executed)
                 )?,
             },
         }
@@ -239,8 +239,8 @@ fn type_advice(why: &str) -> &'static str {
 }
 
 /// Returns advice on retrying the call.
-fn retry_advice(ran: Executed) -> &'static str {
-    match ran {
+fn retry_advice(executed: Executed) -> &'static str {
+    match executed {
         Executed::No => "; retrying is safe",
         Executed::Yes => "; check its side effects before retrying",
         Executed::Unknown => "; retrying is safe only if the method is idempotent",
