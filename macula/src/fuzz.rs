@@ -119,13 +119,13 @@ fn relay_frames() -> Vec<Vec<u8>> {
 /// Parses the bytes as tunnel datagrams, as the preceding HTTP handshake, and as proxy settings.
 fn tunnel(bytes: &[u8]) {
     if let Some(complete) = complete_len(bytes) {
-        let mut left = &bytes[..complete];
-        let mut again = Vec::new();
-        while let Some((datagram, rest)) = first_datagram(left) {
-            put_datagram(&mut again, datagram);
-            left = rest;
+        let mut remaining = &bytes[..complete];
+        let mut reencoded = Vec::new();
+        while let Some((datagram, rest)) = first_datagram(remaining) {
+            put_datagram(&mut reencoded, datagram);
+            remaining = rest;
         }
-        assert_eq!(again, bytes[..complete]);
+        assert_eq!(reencoded, bytes[..complete]);
     }
     let text = String::from_utf8_lossy(bytes);
     if let Some(id) = http::requested_tunnel(&text) {
@@ -152,17 +152,17 @@ fn tunnel_starts() -> Vec<Vec<u8>> {
 fn frame(bytes: &[u8]) {
     const LIMIT: usize = 4096;
     let mut buffer = FrameDecoder::new(LIMIT);
-    let mut taken = 0;
+    let mut decoded_bytes = 0;
     let (first, second) = bytes.split_at(bytes.len() / 2);
     for half in [first, second] {
         buffer.push(Bytes::copy_from_slice(half));
-        let _ = buffer.too_long_call(64);
+        let _ = buffer.oversized_call_id(64);
         while let Ok(Some(frame)) = buffer.next_frame() {
             assert!(frame.len() <= LIMIT, "frame exceeds the limit");
-            taken += 4 + frame.len();
+            decoded_bytes += 4 + frame.len();
         }
     }
-    assert_eq!(taken + buffer.len(), bytes.len(), "decoder lost or added bytes");
+    assert_eq!(decoded_bytes + buffer.len(), bytes.len(), "decoder lost or added bytes");
 }
 
 fn frames() -> Vec<Vec<u8>> {
@@ -176,9 +176,9 @@ fn frames() -> Vec<Vec<u8>> {
 fn message(bytes: &[u8]) {
     let Ok(message) = Message::decode(Bytes::copy_from_slice(bytes)) else { return };
     assert!(message.body_len() <= bytes.len());
-    let mut again = Vec::with_capacity(bytes.len() + 64);
-    message.encode(&mut again);
-    assert_eq!(Message::decode(again.into()), Ok(message), "message must round-trip");
+    let mut reencoded = Vec::with_capacity(bytes.len() + 64);
+    message.encode(&mut reencoded);
+    assert_eq!(Message::decode(reencoded.into()), Ok(message), "message must round-trip");
 }
 
 fn messages() -> Vec<Vec<u8>> {
@@ -230,9 +230,9 @@ fn messages() -> Vec<Vec<u8>> {
 
 fn hello(bytes: &[u8]) {
     if let Ok(hello) = Hello::decode(Bytes::copy_from_slice(bytes)) {
-        let mut again = Vec::new();
-        hello.encode(&mut again);
-        assert_eq!(again, bytes);
+        let mut reencoded = Vec::new();
+        hello.encode(&mut reencoded);
+        assert_eq!(reencoded, bytes);
     }
 }
 
@@ -244,9 +244,9 @@ fn hellos() -> Vec<Vec<u8>> {
 
 fn welcome(bytes: &[u8]) {
     if let Ok(welcome) = Welcome::decode(Bytes::copy_from_slice(bytes)) {
-        let mut again = Vec::new();
-        welcome.encode(&mut again);
-        assert_eq!(again, bytes);
+        let mut reencoded = Vec::new();
+        welcome.encode(&mut reencoded);
+        assert_eq!(reencoded, bytes);
     }
 }
 
@@ -258,10 +258,10 @@ fn welcomes() -> Vec<Vec<u8>> {
 
 fn introduction(bytes: &[u8]) {
     if let Ok(introduction) = Introduction::decode(bytes) {
-        let mut again = Vec::new();
-        introduction.encode(&mut again);
-        assert!(again.len() <= Introduction::LENGTH);
-        assert_eq!(Introduction::decode(&again), Ok(introduction));
+        let mut reencoded = Vec::new();
+        introduction.encode(&mut reencoded);
+        assert!(reencoded.len() <= Introduction::LENGTH);
+        assert_eq!(Introduction::decode(&reencoded), Ok(introduction));
     }
 }
 
@@ -309,13 +309,13 @@ fn records() -> Vec<Vec<u8>> {
     };
     // The maximum number of entries, each with a short encoding.
     let pair = |n: u8| (char::from(b'a' + n).to_string(), "");
-    let terse = ServiceRecord {
+    let minimal_service = ServiceRecord {
         name: "s".into(),
         metadata: (0..16).map(pair).collect(),
         ..ServiceRecord::default()
     };
-    let crowded = NodeRecord { services: vec![terse; 256], ..record(0) };
-    vec![seal(record(0)), seal(record(3)), seal(crowded)]
+    let largest_record = NodeRecord { services: vec![minimal_service; 256], ..record(0) };
+    vec![seal(record(0)), seal(record(3)), seal(largest_record)]
 }
 
 fn digest(bytes: &[u8]) {

@@ -41,10 +41,10 @@ pub(crate) struct IoThread {
     /// The runtime of the thread.
     handle: Handle,
     /// The runtime on which the node was started.
-    caller: Handle,
+    caller_runtime: Handle,
     quit: CancellationToken,
     /// Cancelled when the runtime of the thread has been dropped.
-    ended: CancellationToken,
+    exited: CancellationToken,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -57,16 +57,16 @@ impl IoThread {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let quit = CancellationToken::new();
-        let ended = CancellationToken::new();
-        let quits = quit.clone();
-        let ends = ended.clone().drop_guard();
+        let exited = CancellationToken::new();
+        let quit_signal = quit.clone();
+        let exit_guard = exited.clone().drop_guard();
         let thread = std::thread::Builder::new().name("macula-io".into()).spawn(move || {
-            runtime.block_on(quits.cancelled());
+            runtime.block_on(quit_signal.cancelled());
             drop(runtime);
-            drop(ends);
+            drop(exit_guard);
         })?;
         let thread = Mutex::new(Some(thread));
-        Ok(Self { handle, caller: Handle::current(), quit, ended, thread })
+        Ok(Self { handle, caller_runtime: Handle::current(), quit, exited, thread })
     }
 
     /// Returns the runtime of the thread.
@@ -81,22 +81,22 @@ impl IoThread {
         stop: impl FnOnce() + Send + 'static,
     ) {
         // A runtime drops all its tasks on shutdown.
-        let end = OnDrop::new(stop);
-        self.caller.spawn(
+        let stop_guard = OnDrop::new(stop);
+        self.caller_runtime.spawn(
             async move {
                 stopped.cancelled().await;
-                end.disarm();
+                stop_guard.disarm();
             }
             .boxed(),
         );
     }
 
-    /// Makes the thread exit after `last` completes.
-    pub(crate) fn quit_after(&self, last: impl Future<Output = ()> + Send + 'static) {
+    /// Makes the thread exit after `final_task` completes.
+    pub(crate) fn quit_after(&self, final_task: impl Future<Output = ()> + Send + 'static) {
         let quit = self.quit.clone().drop_guard();
         self.handle.spawn(
             async move {
-                last.await;
+                final_task.await;
                 drop(quit);
             }
             .boxed(),
@@ -106,7 +106,7 @@ impl IoThread {
     /// Stops the thread and its remaining tasks, waiting at most `max_wait` for it to exit.
     pub(crate) async fn end(&self, max_wait: Duration) {
         self.quit.cancel();
-        if tokio::time::timeout(max_wait, self.ended.cancelled()).await.is_ok()
+        if tokio::time::timeout(max_wait, self.exited.cancelled()).await.is_ok()
             && let Some(thread) = self.thread.lock().take()
         {
             // The thread has no work left. A join error could only come from a task's panic.
@@ -134,7 +134,7 @@ impl CallSpawner {
     /// task runs on the runtime that spawns it.
     pub(crate) fn new(thread: Option<&IoThread>) -> Self {
         let io = thread.map(|thread| thread.handle.clone());
-        Self { io, handlers: thread.map(|thread| thread.caller.clone()) }
+        Self { io, handlers: thread.map(|thread| thread.caller_runtime.clone()) }
     }
 
     /// Spawns a task that does I/O.
@@ -154,8 +154,8 @@ impl CallSpawner {
     }
 
     /// Runs part of a handler on the current thread, inside the context of the handler runtime.
-    pub(crate) fn as_handler<T>(&self, piece: impl FnOnce() -> T) -> T {
+    pub(crate) fn as_handler<T>(&self, work: impl FnOnce() -> T) -> T {
         let _entered = self.handlers.as_ref().map(Handle::enter);
-        piece()
+        work()
     }
 }

@@ -10,14 +10,14 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeRecord, ServiceRecord};
 
-const NAMES: [&str; 2] = ["nebula.certificate", "nebula.certificate.2"];
+const SERVICE_NAMES: [&str; 2] = ["nebula.certificate", "nebula.certificate.2"];
 const BYTES_PER_VALUE: usize = MAX_METADATA_VALUE_BYTES / 4 * 3;
 /// The maximum number of services, and their maximum size in bytes.
-pub(crate) const MAX_SERVICES: usize = NAMES.len();
+pub(crate) const MAX_SERVICES: usize = SERVICE_NAMES.len();
 pub(crate) const MAX_BYTES: usize = 9 << 10;
 
 pub(crate) fn is_part(service: &ServiceRecord) -> bool {
-    NAMES.contains(&&*service.name)
+    SERVICE_NAMES.contains(&&*service.name)
 }
 
 /// Replaces the credential in a list of services. An empty credential changes nothing.
@@ -26,9 +26,10 @@ pub(crate) fn embed(credential: &[u8], services: &mut Vec<ServiceRecord>) {
         return;
     }
     services.retain(|service| !is_part(service));
-    for (name, part) in NAMES.iter().zip(credential.chunks(MAX_METADATA * BYTES_PER_VALUE)) {
+    for (name, part) in SERVICE_NAMES.iter().zip(credential.chunks(MAX_METADATA * BYTES_PER_VALUE))
+    {
         let values = part.chunks(BYTES_PER_VALUE).enumerate();
-        let metadata = values.map(|(at, bytes)| (format!("{at:x}"), STANDARD.encode(bytes)));
+        let metadata = values.map(|(index, bytes)| (format!("{index:x}"), STANDARD.encode(bytes)));
         let name = (*name).to_owned();
         services.push(ServiceRecord { name, metadata: metadata.collect(), ..Default::default() });
     }
@@ -37,6 +38,7 @@ pub(crate) fn embed(credential: &[u8], services: &mut Vec<ServiceRecord>) {
 /// Returns the credential in a record, which is empty if there is none or if it is malformed.
 pub(crate) fn extract(record: &NodeRecord) -> Vec<u8> {
     let parts = record.services.iter().filter(|service| is_part(service)).take(MAX_SERVICES);
-    let digits: String = parts.flat_map(|it| it.metadata.iter()).map(|(_, value)| value).collect();
-    STANDARD.decode(digits).unwrap_or_default()
+    let encoded: String =
+        parts.flat_map(|part| part.metadata.iter()).map(|(_, value)| value).collect();
+    STANDARD.decode(encoded).unwrap_or_default()
 }

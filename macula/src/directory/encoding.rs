@@ -22,7 +22,7 @@ pub struct Metadata {
     /// Alternating keys and values, sorted by key.
     text: Box<str>,
     /// The end offset of each string.
-    ends: Box<[u32]>,
+    end_offsets: Box<[u32]>,
 }
 
 impl Metadata {
@@ -33,12 +33,12 @@ impl Metadata {
 
     /// Iterates over the pairs, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        let (pairs, _) = self.ends.as_chunks::<2>();
+        let (pairs, _) = self.end_offsets.as_chunks::<2>();
         let mut from = 0;
-        pairs.iter().filter_map(move |[middle, end]| {
-            let middle = *middle as usize;
+        pairs.iter().filter_map(move |[key_end, end]| {
+            let key_end = *key_end as usize;
             let end = *end as usize;
-            let pair = self.text.get(from..middle).zip(self.text.get(middle..end));
+            let pair = self.text.get(from..key_end).zip(self.text.get(key_end..end));
             from = end;
             pair
         })
@@ -46,12 +46,12 @@ impl Metadata {
 
     /// Returns the number of pairs.
     pub fn len(&self) -> usize {
-        self.ends.len() / 2
+        self.end_offsets.len() / 2
     }
 
     /// Returns whether there are no pairs.
     pub fn is_empty(&self) -> bool {
-        self.ends.is_empty()
+        self.end_offsets.is_empty()
     }
 }
 
@@ -59,17 +59,17 @@ impl Metadata {
 #[derive(Default)]
 struct MetadataBuilder {
     text: String,
-    ends: Vec<u32>,
+    end_offsets: Vec<u32>,
 }
 
 impl MetadataBuilder {
     fn push(&mut self, text: &str) {
         self.text.push_str(text);
-        self.ends.push(u32::try_from(self.text.len()).unwrap_or(u32::MAX));
+        self.end_offsets.push(u32::try_from(self.text.len()).unwrap_or(u32::MAX));
     }
 
-    fn done(self) -> Metadata {
-        Metadata { text: self.text.into(), ends: self.ends.into() }
+    fn build(self) -> Metadata {
+        Metadata { text: self.text.into(), end_offsets: self.end_offsets.into() }
     }
 }
 
@@ -79,12 +79,12 @@ impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Metadata {
         let pairs: Vec<(K, V)> = pairs.into_iter().collect();
         let by_key: BTreeMap<&str, &str> =
             pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())).collect();
-        let mut making = MetadataBuilder::default();
+        let mut builder = MetadataBuilder::default();
         for (key, value) in by_key {
-            making.push(key);
-            making.push(value);
+            builder.push(key);
+            builder.push(value);
         }
-        making.done()
+        builder.build()
     }
 }
 
@@ -95,9 +95,9 @@ impl fmt::Debug for Metadata {
 }
 
 impl Serialize for Metadata {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // Some formats need the length first.
-        let mut map = to.serialize_map(Some(self.len()))?;
+        let mut map = serializer.serialize_map(Some(self.len()))?;
         self.iter().try_for_each(|(key, value)| map.serialize_entry(key, value))?;
         map.end()
     }
@@ -119,26 +119,27 @@ impl<'de> Visitor<'de> for MetadataVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Metadata, A::Error> {
-        let announced = from.size_hint().unwrap_or(0);
-        if announced > MAX_METADATA {
-            return Err(A::Error::invalid_length(announced, &self));
+        let declared_len = from.size_hint().unwrap_or(0);
+        if declared_len > MAX_METADATA {
+            return Err(A::Error::invalid_length(declared_len, &self));
         }
-        let mut making = MetadataBuilder {
-            ends: Vec::with_capacity(2 * announced),
+        let mut builder = MetadataBuilder {
+            end_offsets: Vec::with_capacity(2 * declared_len),
             ..MetadataBuilder::default()
         };
         let mut last: Option<String> = None;
         while let Some((key, value)) = from.next_entry::<String, String>()? {
-            if making.ends.len() == 2 * MAX_METADATA || last.is_some_and(|last| last >= key) {
+            if builder.end_offsets.len() == 2 * MAX_METADATA || last.is_some_and(|last| last >= key)
+            {
                 return Err(A::Error::custom(
                     "invalid metadata: too many pairs, or duplicate or unsorted keys",
                 ));
             }
-            making.push(&key);
-            making.push(&value);
+            builder.push(&key);
+            builder.push(&value);
             last = Some(key);
         }
-        Ok(making.done())
+        Ok(builder.build())
     }
 }
 
@@ -146,44 +147,44 @@ impl<'de> Visitor<'de> for MetadataVisitor {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum ListCodecError {
     /// The list has more entries than its limit.
-    #[error("list has {count} entries, exceeding the limit of {most}; split it")]
-    TooMany { count: usize, most: usize },
+    #[error("list has {count} entries, exceeding the limit of {max_entries}; split it")]
+    TooMany { count: usize, max_entries: usize },
     /// The bytes are not exactly one list of this kind.
     #[error("cannot decode list: malformed data; check that all nodes run compatible releases")]
     Malformed,
 }
 
-/// Encodes at most `most` entries.
+/// Encodes at most `max_entries` entries.
 pub(crate) fn encode_list<T: Serialize>(
     list: &[T],
-    most: usize,
+    max_entries: usize,
 ) -> Result<Vec<u8>, ListCodecError> {
-    if list.len() > most {
-        return Err(ListCodecError::TooMany { count: list.len(), most });
+    if list.len() > max_entries {
+        return Err(ListCodecError::TooMany { count: list.len(), max_entries });
     }
     postcard::to_stdvec(list).map_err(|_| ListCodecError::Malformed)
 }
 
-/// Decodes at most `most` entries that take at least `min_bytes` each.
+/// Decodes at most `max_entries` entries that take at least `min_bytes` each.
 pub(crate) fn decode_list<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     min_bytes: usize,
-    most: usize,
+    max_entries: usize,
 ) -> Result<Vec<T>, ListCodecError> {
     let (count, mut rest) =
         postcard::take_from_bytes::<usize>(bytes).map_err(|_| ListCodecError::Malformed)?;
-    if count > most {
-        return Err(ListCodecError::TooMany { count, most });
+    if count > max_entries {
+        return Err(ListCodecError::TooMany { count, max_entries });
     }
     if count.saturating_mul(min_bytes) > rest.len() {
         return Err(ListCodecError::Malformed);
     }
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
-        let (entry, left) =
+        let (entry, remainder) =
             postcard::take_from_bytes(rest).map_err(|_| ListCodecError::Malformed)?;
         list.push(entry);
-        rest = left;
+        rest = remainder;
     }
     if rest.is_empty() { Ok(list) } else { Err(ListCodecError::Malformed) }
 }
@@ -211,11 +212,11 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedListVis
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Vec<T>, A::Error> {
-        let announced = from.size_hint().unwrap_or(0);
-        if announced > MAX {
-            return Err(A::Error::invalid_length(announced, &self));
+        let declared_len = from.size_hint().unwrap_or(0);
+        if declared_len > MAX {
+            return Err(A::Error::invalid_length(declared_len, &self));
         }
-        let mut list = Vec::with_capacity(announced);
+        let mut list = Vec::with_capacity(declared_len);
         while let Some(entry) = from.next_element()? {
             if list.len() == MAX {
                 return Err(A::Error::invalid_length(MAX + 1, &self));
@@ -285,9 +286,12 @@ mod tests {
         let list = vec![1_u32, 300, 70_000];
         let bytes = encode_list(&list, 3).unwrap();
         assert_eq!(decode_list(&bytes, 1, 3), Ok(list.clone()));
-        assert_eq!(encode_list(&list, 2), Err(ListCodecError::TooMany { count: 3, most: 2 }));
+        assert_eq!(
+            encode_list(&list, 2),
+            Err(ListCodecError::TooMany { count: 3, max_entries: 2 })
+        );
         let refused: Result<Vec<u32>, _> = decode_list(&bytes, 1, 2);
-        assert_eq!(refused, Err(ListCodecError::TooMany { count: 3, most: 2 }));
+        assert_eq!(refused, Err(ListCodecError::TooMany { count: 3, max_entries: 2 }));
     }
 
     #[test]

@@ -38,8 +38,8 @@ pub(crate) struct LoadReportTable {
     node: NodeId,
     incarnation: u64,
     max_bytes: usize,
-    own: Option<StoredLoadReport>,
-    others: BTreeMap<NodeId, StoredLoadReport>,
+    local: Option<StoredLoadReport>,
+    remote: BTreeMap<NodeId, StoredLoadReport>,
 }
 
 /// A fact as it was received.
@@ -49,7 +49,7 @@ struct StoredLoadReport {
     seq: u64,
     bytes: Bytes,
     age: Duration,
-    since: Instant,
+    received_at: Instant,
 }
 
 /// The latest fact of a node.
@@ -77,7 +77,7 @@ impl LoadReportTable {
     /// Creates an empty table. `incarnation` is that of the local record. It increases at every
     /// node start, so facts from this run supersede those from the previous run.
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
-        Self { node, incarnation, max_bytes: MAX_FACT_BYTES, own: None, others: BTreeMap::new() }
+        Self { node, incarnation, max_bytes: MAX_FACT_BYTES, local: None, remote: BTreeMap::new() }
     }
 
     /// Overrides the default size limit, [`MAX_FACT_BYTES`].
@@ -89,14 +89,19 @@ impl LoadReportTable {
     ///
     /// # Errors
     /// Returns the bytes if they exceed [`MAX_FACT_BYTES`]. The previous fact is kept.
-    pub(crate) fn set_own(&mut self, bytes: Bytes, now: Instant) -> Result<(), Bytes> {
+    pub(crate) fn set_local(&mut self, bytes: Bytes, now: Instant) -> Result<(), Bytes> {
         if bytes.len() > self.max_bytes {
             return Err(bytes);
         }
         let incarnation = self.incarnation;
-        let seq = self.own.as_ref().map_or(0, |own| own.seq) + 1;
-        self.own =
-            Some(StoredLoadReport { incarnation, seq, bytes, age: Duration::ZERO, since: now });
+        let seq = self.local.as_ref().map_or(0, |local| local.seq) + 1;
+        self.local = Some(StoredLoadReport {
+            incarnation,
+            seq,
+            bytes,
+            age: Duration::ZERO,
+            received_at: now,
+        });
         Ok(())
     }
 
@@ -110,19 +115,19 @@ impl LoadReportTable {
             if entry.node == self.node || row.age > MAX_AGE || row.bytes.len() > self.max_bytes {
                 continue;
             }
-            if let Some(known) = self.others.get_mut(&entry.node) {
+            if let Some(known) = self.remote.get_mut(&entry.node) {
                 if row.stamp() > known.stamp() || !known.is_fresh(now) {
                     *known = row;
                 }
                 continue;
             }
-            if self.others.len() >= MAX_NODES && !purged {
+            if self.remote.len() >= MAX_NODES && !purged {
                 // At most once per batch, because this scans every row.
-                self.others.retain(|_, row| row.is_fresh(now));
+                self.remote.retain(|_, row| row.is_fresh(now));
                 purged = true;
             }
-            if self.others.len() < MAX_NODES {
-                self.others.insert(entry.node, row);
+            if self.remote.len() < MAX_NODES {
+                self.remote.insert(entry.node, row);
             }
         }
     }
@@ -137,28 +142,31 @@ impl LoadReportTable {
         now: Instant,
         rng: &mut impl Rng,
     ) -> Vec<LoadReportBatchEntry> {
-        let fit = (budget_bytes / MIN_ENTRY_BYTES).min(MAX_BATCH_ENTRIES);
-        let own = self.own.iter().map(|row| (&self.node, row)).filter(|(_, row)| row.is_fresh(now));
-        let mut others: Vec<_> = (self.others.iter())
+        let max_entries = (budget_bytes / MIN_ENTRY_BYTES).min(MAX_BATCH_ENTRIES);
+        let local =
+            self.local.iter().map(|row| (&self.node, row)).filter(|(_, row)| row.is_fresh(now));
+        let mut remote: Vec<_> = (self.remote.iter())
             .filter(|(_, row)| row.is_fresh(now))
             .map(|(node, row)| (row.age(now), rng.next_u32(), node, row))
             .collect();
         let order = |entry: &(Duration, u32, &NodeId, &StoredLoadReport)| (entry.0, entry.1);
-        if fit < others.len() {
-            // Only the freshest `fit` facts can be sent, so the rest need not be sorted.
-            others.select_nth_unstable_by_key(fit, order);
-            others.truncate(fit);
+        if max_entries < remote.len() {
+            // Only the freshest `max_entries` facts can be sent, so the rest need not be sorted.
+            remote.select_nth_unstable_by_key(max_entries, order);
+            remote.truncate(max_entries);
         }
-        others.sort_by_key(order);
+        remote.sort_by_key(order);
 
         let mut batch = Vec::new();
-        let mut spent = 0;
-        for (node, row) in own.chain(others.into_iter().map(|(_, _, node, row)| (node, row))) {
+        let mut used_bytes = 0;
+        for (node, row) in local.chain(remote.into_iter().map(|(_, _, node, row)| (node, row))) {
             let entry = row.entry(*node, now);
-            let more = spent + entry.encoded_len();
+            let bytes_with_entry = used_bytes + entry.encoded_len();
             let count = batch.len() + 1;
-            if count <= MAX_BATCH_ENTRIES && more + varint_len(count as u64) <= budget_bytes {
-                spent = more;
+            if count <= MAX_BATCH_ENTRIES
+                && bytes_with_entry + varint_len(count as u64) <= budget_bytes
+            {
+                used_bytes = bytes_with_entry;
                 batch.push(entry);
             }
         }
@@ -167,13 +175,13 @@ impl LoadReportTable {
 
     /// Returns the latest fact of `node`, regardless of age. `node` may be the local node.
     pub(crate) fn get(&self, node: &NodeId, now: Instant) -> Option<LoadReport> {
-        let row = if *node == self.node { self.own.as_ref()? } else { self.others.get(node)? };
+        let row = if *node == self.node { self.local.as_ref()? } else { self.remote.get(node)? };
         Some(LoadReport { bytes: row.bytes.clone(), age: row.age(now) })
     }
 
     /// Removes the facts of nodes that are not alive. The local fact is kept.
     pub(crate) fn retain(&mut self, alive: impl Fn(&NodeId) -> bool) {
-        self.others.retain(|node, _| alive(node));
+        self.remote.retain(|node, _| alive(node));
     }
 }
 
@@ -184,7 +192,7 @@ impl StoredLoadReport {
             seq: entry.seq,
             bytes: entry.bytes.clone(),
             age: Duration::from_millis(entry.age_ms.into()),
-            since: now,
+            received_at: now,
         }
     }
 
@@ -204,7 +212,7 @@ impl StoredLoadReport {
     }
 
     fn age(&self, now: Instant) -> Duration {
-        self.age + now.saturating_duration_since(self.since)
+        self.age + now.saturating_duration_since(self.received_at)
     }
 
     fn is_fresh(&self, now: Instant) -> bool {
@@ -329,22 +337,22 @@ mod tests {
         let now = origin();
         let mut facts = LoadReportTable::new(id(0), 7);
         assert_eq!(facts.get(&id(0), now), None);
-        facts.set_own("a".into(), now).unwrap();
-        facts.set_own("b".into(), now).unwrap();
+        facts.set_local("a".into(), now).unwrap();
+        facts.set_local("b".into(), now).unwrap();
         facts.merge(vec![entry(0, 9, 9, 0)], now);
-        let own = LoadReportBatchEntry {
+        let local = LoadReportBatchEntry {
             node: id(0),
             incarnation: 7,
             seq: 2,
             age_ms: 5,
             bytes: "b".into(),
         };
-        assert_eq!(facts.batch(1000, now + ms(5), &mut rng()), [own]);
+        assert_eq!(facts.batch(1000, now + ms(5), &mut rng()), [local]);
 
-        let long = facts.set_own(vec![0; 193].into(), now);
+        let long = facts.set_local(vec![0; 193].into(), now);
         assert_eq!(long, Err(vec![0; 193].into()));
         assert_eq!(facts.get(&id(0), now).unwrap().bytes, "b");
-        facts.set_own(vec![0; 192].into(), now).unwrap();
+        facts.set_local(vec![0; 192].into(), now).unwrap();
     }
 
     #[test]
@@ -365,7 +373,7 @@ mod tests {
     fn expired_facts_are_not_sent_and_are_replaced_by_younger_ones() {
         let now = origin();
         let mut facts = merged(vec![entry(1, 9, 9, 59_000), entry(2, 1, 1, 60_001)], now);
-        facts.set_own("own".into(), now).unwrap();
+        facts.set_local("own".into(), now).unwrap();
         assert_eq!(facts.get(&id(2), now), None);
         assert_eq!(nodes(&facts.batch(1000, now, &mut rng())), [id(0), id(1)]);
 
@@ -381,13 +389,13 @@ mod tests {
     fn batch_contains_the_own_fact_and_then_the_youngest_ones() {
         let start = origin();
         let mut facts = LoadReportTable::new(id(0), 7);
-        facts.set_own("own".into(), start).unwrap();
+        facts.set_local("own".into(), start).unwrap();
         let now = start + ms(500);
         facts.merge((1..=100).map(|n| entry(n, 1, 1, (n * 37) % 101)).collect(), now);
         let batch = facts.batch(600, now, &mut rng());
         let ages: Vec<_> = batch.iter().map(|entry| entry.age_ms).collect();
-        let others: Vec<_> = (1..ages.len() as u32).collect();
-        assert_eq!(ages, [&[500], &others[..]].concat());
+        let remote: Vec<_> = (1..ages.len() as u32).collect();
+        assert_eq!(ages, [&[500], &remote[..]].concat());
         assert!(ages.len() > 10, "{ages:?}");
         assert_eq!(facts.batch(20, now, &mut rng()), []);
         assert_eq!(facts.batch(0, now, &mut rng()), []);
@@ -415,24 +423,27 @@ mod tests {
     #[test]
     fn full_fact_table_ignores_further_nodes_and_limits_its_batches() {
         let now = origin();
-        let most = MAX_NODES as u32;
+        let max_entries = MAX_NODES as u32;
         let mut facts = LoadReportTable::new(id(0), 7);
-        facts.merge((1..=most).map(|n| entry(n, 1, 1, n)).collect(), now);
-        facts.set_own("own".into(), now).unwrap();
+        facts.merge((1..=max_entries).map(|n| entry(n, 1, 1, n)).collect(), now);
+        facts.set_local("own".into(), now).unwrap();
         let batch = facts.batch(usize::MAX, now, &mut rng());
         assert_eq!(batch.len(), MAX_BATCH_ENTRIES);
         assert_eq!(decode_batch(&encode_batch(&batch).unwrap()), Ok(batch));
 
-        let further = || vec![entry(most + 1, 1, 1, 0), entry(most + 2, 1, 1, 0)];
+        let further = || vec![entry(max_entries + 1, 1, 1, 0), entry(max_entries + 2, 1, 1, 0)];
         facts.merge(further(), now);
-        assert_eq!(facts.get(&id(most + 1), now), None);
+        assert_eq!(facts.get(&id(max_entries + 1), now), None);
         // The oldest fact has expired by then, which frees one slot.
-        let later = now + MAX_AGE - ms(most.into()) + Duration::from_micros(1);
+        let later = now + MAX_AGE - ms(max_entries.into()) + Duration::from_micros(1);
         facts.merge(further(), later);
-        assert_eq!(facts.get(&id(most), later), None);
-        assert_eq!(facts.get(&id(most + 1), later).unwrap().bytes, format!("{}.1.1", most + 1));
-        assert_eq!(facts.get(&id(most + 2), later), None);
-        assert_eq!(facts.others.len(), MAX_NODES);
+        assert_eq!(facts.get(&id(max_entries), later), None);
+        assert_eq!(
+            facts.get(&id(max_entries + 1), later).unwrap().bytes,
+            format!("{}.1.1", max_entries + 1)
+        );
+        assert_eq!(facts.get(&id(max_entries + 2), later), None);
+        assert_eq!(facts.remote.len(), MAX_NODES);
 
         facts.retain(|node| *node == id(3));
         assert_eq!(nodes(&facts.batch(usize::MAX, now, &mut rng())), [id(0), id(3)]);
@@ -446,7 +457,7 @@ mod tests {
             decode_batch(&encode_batch(&[with(193)]).unwrap()),
             Err(ListCodecError::Malformed)
         );
-        assert_eq!(merged(vec![with(193)], origin()).others.len(), 0);
+        assert_eq!(merged(vec![with(193)], origin()).remote.len(), 0);
         assert!(encode_batch(&vec![with(1); MAX_BATCH_ENTRIES + 1]).is_err());
     }
 
@@ -484,7 +495,7 @@ mod tests {
             let mut facts = merged(first.to_vec(), now);
             facts.merge(rest.to_vec(), now);
             facts.merge(first.to_vec(), now);
-            prop_assert_eq!(facts.others.len(), newest.len());
+            prop_assert_eq!(facts.remote.len(), newest.len());
             for (node, entry) in newest {
                 let age = ms(entry.age_ms.into());
                 let expected = LoadReport { bytes: entry.bytes.clone(), age };
@@ -496,18 +507,18 @@ mod tests {
         fn no_batch_exceeds_its_budget(
             entries in distinct(),
             budget in 0..3000_usize,
-            own in 0..192_usize,
+            local in 0..192_usize,
             seed in any::<u64>(),
         ) {
             let now = origin();
             let mut facts = merged(entries, now);
-            facts.set_own(vec![0; own].into(), now).unwrap();
+            facts.set_local(vec![0; local].into(), now).unwrap();
             let batch = facts.batch(budget, now, &mut StdRng::seed_from_u64(seed));
             let bytes = encode_batch(&batch).unwrap();
-            let spent: usize = batch.iter().map(LoadReportBatchEntry::encoded_len).sum();
-            prop_assert_eq!(bytes.len(), 1 + spent);
+            let used_bytes: usize = batch.iter().map(LoadReportBatchEntry::encoded_len).sum();
+            prop_assert_eq!(bytes.len(), 1 + used_bytes);
             prop_assert!(batch.is_empty() || bytes.len() <= budget);
-            if budget >= 40 + own {
+            if budget >= 40 + local {
                 prop_assert_eq!(batch.first().map(|entry| entry.node), Some(id(0)));
             }
             prop_assert_eq!(&decode_broadcast(&bytes).unwrap(), &batch);
@@ -529,7 +540,7 @@ mod tests {
                 if rng.random_ratio(1, 3) {
                     // The fact contains the time at which it was created.
                     let made = (truth.as_micros() as u64).to_le_bytes().to_vec();
-                    all[from].set_own(made.into(), start + offsets[from] + truth).unwrap();
+                    all[from].set_local(made.into(), start + offsets[from] + truth).unwrap();
                 } else {
                     hops += 1;
                     let batch = all[from].batch(130, start + offsets[from] + truth, &mut rng);
@@ -553,7 +564,7 @@ mod tests {
             let _ = decode_broadcast(&bytes);
             if let Ok(batch) = decode_batch(&bytes) {
                 let facts = merged(batch, origin());
-                prop_assert!(facts.others.len() <= bytes.len() / MIN_ENTRY_BYTES);
+                prop_assert!(facts.remote.len() <= bytes.len() / MIN_ENTRY_BYTES);
             }
         }
     }

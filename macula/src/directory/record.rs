@@ -146,13 +146,13 @@ impl NodeRecord {
     }
 
     fn check(&self) -> Result<(), RecordError> {
-        text(Field::NodeName, &self.name, 1, MAX_NODE_NAME_BYTES)?;
-        count(Field::Tag, self.tags.len(), MAX_TAGS)?;
+        check_text(Field::NodeName, &self.name, 1, MAX_NODE_NAME_BYTES)?;
+        check_count(Field::Tag, self.tags.len(), MAX_TAGS)?;
         for tag in &self.tags {
-            text(Field::Tag, tag, 1, MAX_TAG_BYTES)?;
+            check_text(Field::Tag, tag, 1, MAX_TAG_BYTES)?;
         }
-        count(Field::Address, self.addrs.len(), MAX_ADDRS)?;
-        count(Field::ServiceName, self.services.len(), MAX_SERVICES)?;
+        check_count(Field::Address, self.addrs.len(), MAX_ADDRS)?;
+        check_count(Field::ServiceName, self.services.len(), MAX_SERVICES)?;
         self.services.iter().try_for_each(ServiceRecord::check)
     }
 }
@@ -169,17 +169,17 @@ impl ServiceRecord {
 
     /// Checks the limits of this module.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
-        text(Field::ServiceName, &self.name, 1, MAX_NAME_BYTES)?;
-        text(Field::ServiceVersion, &self.version, 0, MAX_VERSION_BYTES)?;
-        count(Field::MethodName, self.methods.len(), MAX_METHODS)?;
+        check_text(Field::ServiceName, &self.name, 1, MAX_NAME_BYTES)?;
+        check_text(Field::ServiceVersion, &self.version, 0, MAX_VERSION_BYTES)?;
+        check_count(Field::MethodName, self.methods.len(), MAX_METHODS)?;
         for method in &self.methods {
-            text(Field::MethodName, &method.name, 1, MAX_NAME_BYTES)?;
+            check_text(Field::MethodName, &method.name, 1, MAX_NAME_BYTES)?;
         }
-        text(Field::ServiceClass, &self.class, 0, MAX_CLASS_BYTES)?;
-        count(Field::Metadata, self.metadata.len(), MAX_METADATA)?;
+        check_text(Field::ServiceClass, &self.class, 0, MAX_CLASS_BYTES)?;
+        check_count(Field::Metadata, self.metadata.len(), MAX_METADATA)?;
         for (key, value) in self.metadata.iter() {
-            text(Field::MetadataKey, key, 1, MAX_METADATA_KEY_BYTES)?;
-            text(Field::MetadataValue, value, 0, MAX_METADATA_VALUE_BYTES)?;
+            check_text(Field::MetadataKey, key, 1, MAX_METADATA_KEY_BYTES)?;
+            check_text(Field::MetadataValue, value, 0, MAX_METADATA_VALUE_BYTES)?;
         }
         Ok(())
     }
@@ -359,12 +359,12 @@ fn check_total_size(bytes: usize) -> Result<(), RecordError> {
     if bytes > MAX_RECORD_BYTES { Err(RecordError::TooLarge { bytes }) } else { Ok(()) }
 }
 
-fn count(field: Field, count: usize, most: usize) -> Result<(), RecordError> {
+fn check_count(field: Field, count: usize, most: usize) -> Result<(), RecordError> {
     if count > most { Err(RecordError::TooMany { field, count, most }) } else { Ok(()) }
 }
 
 /// Checks the length of a string, and that it has no invisible characters.
-fn text(field: Field, text: &str, least: usize, most: usize) -> Result<(), RecordError> {
+fn check_text(field: Field, text: &str, least: usize, most: usize) -> Result<(), RecordError> {
     let bytes = text.len();
     if !(least..=most).contains(&bytes) {
         return Err(RecordError::Length { field, bytes, least, most });

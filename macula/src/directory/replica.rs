@@ -76,7 +76,7 @@ pub(crate) struct ReplicaDiff {
     pub(crate) wanted: Vec<NodeId>,
     /// Nodes whose records to send, because they are missing or outdated in the other replica.
     /// Sorted.
-    pub(crate) newer_here: Vec<NodeId>,
+    pub(crate) newer_locally: Vec<NodeId>,
 }
 
 impl DirectoryReplica {
@@ -98,8 +98,10 @@ impl DirectoryReplica {
             }
             Entry::Vacant(row) => {
                 self.tombstones.purge(now);
-                let buried = self.tombstones.get(&node);
-                if buried.is_some_and(|at| sealed.record().stamp() <= at) {
+                let tombstone_stamp = self.tombstones.get(&node);
+                if tombstone_stamp
+                    .is_some_and(|removed_stamp| sealed.record().stamp() <= removed_stamp)
+                {
                     return RecordInsertResult::Stale;
                 }
                 if full {
@@ -153,7 +155,8 @@ impl DirectoryReplica {
 
     /// Lets the rejected records be requested again, because the trusted CAs have changed.
     pub(crate) fn forget_rejections(&mut self) {
-        let rejected = self.tombstones.by_node.iter().filter(|(_, it)| it.is_rejection);
+        let rejected =
+            self.tombstones.by_node.iter().filter(|(_, tombstone)| tombstone.is_rejection);
         for node in Vec::from_iter(rejected.map(|(node, _)| *node)) {
             self.tombstones.remove_stamp(&node);
         }
@@ -170,7 +173,7 @@ impl DirectoryReplica {
     /// a call finds it alive. `alive` must return true for the local node.
     pub(crate) fn expire(&mut self, alive: impl Fn(&NodeId) -> bool, now: Instant) -> Vec<NodeId> {
         self.tombstones.purge(now);
-        let mut gone = Vec::new();
+        let mut expired = Vec::new();
         for (node, row) in &mut self.rows {
             if alive(node) {
                 row.absent_since = None;
@@ -178,14 +181,14 @@ impl DirectoryReplica {
             } else {
                 let since = *row.absent_since.get_or_insert(now);
                 if now.saturating_duration_since(since) >= ABSENCE_TIME {
-                    gone.push(*node);
+                    expired.push(*node);
                 }
             }
         }
-        for node in &gone {
+        for node in &expired {
             self.remove(node, now);
         }
-        gone
+        expired
     }
 
     /// Returns the records of serving nodes that have not become members within `time`, and whose
@@ -233,35 +236,38 @@ impl DirectoryReplica {
         summary
     }
 
-    /// Compares this replica with a peer's digest, `theirs`, and returns which records to request
-    /// and which to send.
+    /// Compares this replica with a peer's digest, `remote_digest`, and returns which records to
+    /// request and which to send.
     ///
-    /// `theirs` may be unsorted and contain a node several times, in which case the newest entry
-    /// wins. Records that [`DirectoryReplica::insert`] would reject are not requested: tombstoned
-    /// records, and those of unknown nodes beyond [`MAX_RECORDS`].
-    pub(crate) fn compare(&self, theirs: &[NodeRecordVersion]) -> ReplicaDiff {
+    /// `remote_digest` may be unsorted and contain a node several times, in which case the newest
+    /// entry wins. Records that [`DirectoryReplica::insert`] would reject are not requested:
+    /// tombstoned records, and those of unknown nodes beyond [`MAX_RECORDS`].
+    pub(crate) fn compare(&self, remote_digest: &[NodeRecordVersion]) -> ReplicaDiff {
         let mut newest = BTreeMap::new();
-        for entry in theirs {
+        for entry in remote_digest {
             let stamp = newest.entry(entry.node).or_insert(entry.stamp());
             *stamp = entry.stamp().max(*stamp);
         }
-        let mut room = MAX_RECORDS.saturating_sub(self.rows.len());
+        let mut free_capacity = MAX_RECORDS.saturating_sub(self.rows.len());
         let mut comparison = ReplicaDiff::default();
-        for (node, there) in &newest {
-            match self.get(node).map(|here| here.record().stamp().cmp(there)) {
-                _ if self.tombstones.get(node).is_some_and(|at| *there <= at) => {}
+        for (node, remote_stamp) in &newest {
+            match self.get(node).map(|local| local.record().stamp().cmp(remote_stamp)) {
+                _ if self
+                    .tombstones
+                    .get(node)
+                    .is_some_and(|removed_stamp| *remote_stamp <= removed_stamp) => {}
                 Some(Ordering::Less) => comparison.wanted.push(*node),
                 Some(_) => {}
-                None if room == 0 => {}
+                None if free_capacity == 0 => {}
                 None => {
-                    room -= 1;
+                    free_capacity -= 1;
                     comparison.wanted.push(*node);
                 }
             }
         }
-        for here in self.iter().map(|sealed| sealed.record()) {
-            if newest.get(&here.node).is_none_or(|there| here.stamp() > *there) {
-                comparison.newer_here.push(here.node);
+        for local in self.iter().map(|sealed| sealed.record()) {
+            if newest.get(&local.node).is_none_or(|remote_stamp| local.stamp() > *remote_stamp) {
+                comparison.newer_locally.push(local.node);
             }
         }
         comparison
@@ -300,13 +306,13 @@ pub(crate) fn decode_digest(bytes: &[u8]) -> Result<Vec<NodeRecordVersion>, List
 #[derive(Debug, Default)]
 struct Tombstones {
     by_node: BTreeMap<NodeId, Tombstone>,
-    by_end: BTreeSet<(Instant, NodeId)>,
+    by_expiry: BTreeSet<(Instant, NodeId)>,
 }
 
 #[derive(Debug)]
 struct Tombstone {
     stamp: (u64, u64),
-    end: Instant,
+    expires_at: Instant,
     is_rejection: bool,
 }
 
@@ -320,25 +326,25 @@ impl Tombstones {
         if self.by_node.len() >= MAX_RECORDS {
             self.remove_first();
         }
-        let end = now + TOMBSTONE_TIME;
-        self.by_end.insert((end, node));
-        self.by_node.insert(node, Tombstone { stamp, end, is_rejection: false });
+        let expires_at = now + TOMBSTONE_TIME;
+        self.by_expiry.insert((expires_at, node));
+        self.by_node.insert(node, Tombstone { stamp, expires_at, is_rejection: false });
     }
 
     fn remove_stamp(&mut self, node: &NodeId) {
         if let Some(tombstone) = self.by_node.remove(node) {
-            self.by_end.remove(&(tombstone.end, *node));
+            self.by_expiry.remove(&(tombstone.expires_at, *node));
         }
     }
 
     fn remove_first(&mut self) {
-        if let Some((_, node)) = self.by_end.pop_first() {
+        if let Some((_, node)) = self.by_expiry.pop_first() {
             self.by_node.remove(&node);
         }
     }
 
     fn purge(&mut self, now: Instant) {
-        while self.by_end.first().is_some_and(|(end, _)| *end <= now) {
+        while self.by_expiry.first().is_some_and(|(expires_at, _)| *expires_at <= now) {
             self.remove_first();
         }
     }
@@ -447,7 +453,9 @@ mod tests {
             let mut replica = filled(&[sealed(1, 2, 5)], now);
             replica.remove(&id(1), now);
             assert_eq!(replica.insert(newer, now), RecordInsertResult::New);
-            assert!(replica.tombstones.by_node.is_empty() && replica.tombstones.by_end.is_empty());
+            assert!(
+                replica.tombstones.by_node.is_empty() && replica.tombstones.by_expiry.is_empty()
+            );
         }
     }
 
@@ -486,26 +494,26 @@ mod tests {
     #[test]
     fn records_and_tombstones_are_bounded() {
         let now = origin();
-        let most = MAX_RECORDS as u32;
+        let max_entries = MAX_RECORDS as u32;
         let mut replica = DirectoryReplica::default();
-        for n in 0..most {
+        for n in 0..max_entries {
             assert_eq!(replica.insert(sealed(n, 1, 1), now), RecordInsertResult::New);
         }
-        assert_eq!(replica.insert(sealed(most, 1, 1), now), RecordInsertResult::Full);
+        assert_eq!(replica.insert(sealed(max_entries, 1, 1), now), RecordInsertResult::Full);
         assert_eq!(replica.insert(sealed(0, 1, 2), now), RecordInsertResult::Updated);
         assert_eq!(
-            replica.compare(&[NodeRecordVersion::from_record(&sealed(most, 1, 1))]).wanted,
+            replica.compare(&[NodeRecordVersion::from_record(&sealed(max_entries, 1, 1))]).wanted,
             []
         );
 
         assert!(replica.remove(&id(0), now).is_some());
-        assert_eq!(replica.insert(sealed(most, 1, 1), now), RecordInsertResult::New);
+        assert_eq!(replica.insert(sealed(max_entries, 1, 1), now), RecordInsertResult::New);
         let later = now + SECOND;
-        for n in 1..=most {
+        for n in 1..=max_entries {
             assert!(replica.remove(&id(n), later).is_some());
         }
         assert_eq!(replica.tombstones.by_node.len(), MAX_RECORDS);
-        assert_eq!(replica.tombstones.by_end.len(), MAX_RECORDS);
+        assert_eq!(replica.tombstones.by_expiry.len(), MAX_RECORDS);
         assert_eq!(
             replica.insert(sealed(0, 1, 2), later),
             RecordInsertResult::New,
@@ -533,8 +541,8 @@ mod tests {
     #[test]
     fn digest_round_trips_and_may_be_unsorted() {
         let now = origin();
-        let here = filled(&[sealed(1, 1, 5), sealed(2, 1, 5), sealed(3, u64::MAX, 5)], now);
-        let digest = here.digest();
+        let local = filled(&[sealed(1, 1, 5), sealed(2, 1, 5), sealed(3, u64::MAX, 5)], now);
+        let digest = local.digest();
         assert_eq!(decode_digest(&encode_digest(&digest).unwrap()), Ok(digest.clone()));
         assert!(digest.is_sorted());
         assert!(decode_digest(&[0xff; 40]).is_err());
@@ -546,9 +554,9 @@ mod tests {
                 version,
             })
             .into();
-        let comparison = here.compare(&untidy);
+        let comparison = local.compare(&untidy);
         assert_eq!(comparison.wanted, [id(2), id(4)]);
-        assert_eq!(comparison.newer_here, [id(3)]);
+        assert_eq!(comparison.newer_locally, [id(3)]);
     }
 
     fn records() -> impl Strategy<Value = Vec<SignedRecord>> {
@@ -583,7 +591,7 @@ mod tests {
                 "requested record is stale"
             );
         }
-        for node in &comparison.newer_here {
+        for node in &comparison.newer_locally {
             let sealed = left.get(node).unwrap().clone();
             assert_ne!(
                 right.insert(sealed, now),
@@ -633,17 +641,17 @@ mod tests {
 
         #[test]
         fn no_stale_copy_brings_a_removed_record_back(
-            list in records(), copies in records(), gone in 0..12_u32, seconds in 0..600_u32,
+            list in records(), copies in records(), expired in 0..12_u32, seconds in 0..600_u32,
         ) {
             let now = origin();
             let mut replica = filled(&list, now);
-            if let Some(last) = replica.remove(&id(gone), now) {
+            if let Some(last) = replica.remove(&id(expired), now) {
                 let mut newer = false;
                 for copy in copies.into_iter().chain(list) {
-                    newer |= copy.record().node == id(gone)
+                    newer |= copy.record().node == id(expired)
                         && copy.record().stamp() > last.record().stamp();
                     replica.insert(copy, now + SECOND * seconds);
-                    prop_assert_eq!(replica.get(&id(gone)).is_some(), newer);
+                    prop_assert_eq!(replica.get(&id(expired)).is_some(), newer);
                 }
             }
         }

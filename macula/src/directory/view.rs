@@ -15,7 +15,7 @@ pub struct View {
     /// The providers of each method. A list is shared until a record of one of its nodes changes.
     providers: BTreeMap<u64, Arc<[Provider]>>,
     /// The number of live nodes whose records have not arrived.
-    lacking: usize,
+    missing_records: usize,
 }
 
 /// The nodes that changed since a view, with `None` for removed nodes.
@@ -45,7 +45,7 @@ impl View {
     /// Returns a new view with these changes. It copies the node list, and the provider list of
     /// each method that a changed node serves or used to serve. All other lists are shared.
     pub fn after(&self, changes: Changes) -> Self {
-        let mut touched: BTreeMap<u64, Vec<Provider>> = BTreeMap::new();
+        let mut changed_methods: BTreeMap<u64, Vec<Provider>> = BTreeMap::new();
         for (id, after) in &changes {
             let before = self.node(id);
             let record = |node: &NodeView| node.record.clone();
@@ -58,33 +58,33 @@ impl View {
             if same {
                 continue;
             }
-            for (method, _) in before.iter().flat_map(|record| served(record)) {
-                touched.entry(method).or_default();
+            for (method, _) in before.iter().flat_map(|record| served_methods(record)) {
+                changed_methods.entry(method).or_default();
             }
-            for (method, key) in after.iter().flat_map(|record| served(record)) {
-                touched.entry(method).or_default().push(Provider { node: *id, key });
+            for (method, key) in after.iter().flat_map(|record| served_methods(record)) {
+                changed_methods.entry(method).or_default().push(Provider { node: *id, key });
             }
         }
         let mut providers = self.providers.clone();
-        for (method, new) in touched {
+        for (method, new) in changed_methods {
             // An unchanged record triggers no rebuild of a provider list, but its node may appear
             // in a list that another node's change rebuilds.
-            let moved = |one: &Provider| {
-                new.binary_search_by_key(&one.node, |new| new.node).is_ok()
-                    || changes.get(&one.node).is_some_and(|after| !serves(after, method))
+            let is_outdated = |provider: &Provider| {
+                new.binary_search_by_key(&provider.node, |new| new.node).is_ok()
+                    || changes.get(&provider.node).is_some_and(|after| !serves(after, method))
             };
             let old = self.providers(method);
-            let mut all = Vec::with_capacity(old.len() + new.len());
-            all.extend_from_slice(old);
-            all.retain(|one| !moved(one));
-            all.extend_from_slice(&new);
+            let mut merged = Vec::with_capacity(old.len() + new.len());
+            merged.extend_from_slice(old);
+            merged.retain(|provider| !is_outdated(provider));
+            merged.extend_from_slice(&new);
             // The sort is stable and the input consists of two sorted runs, so this is only a
             // merge.
-            all.sort_by_key(|provider| provider.node);
-            if all.is_empty() {
+            merged.sort_by_key(|provider| provider.node);
+            if merged.is_empty() {
                 providers.remove(&method);
             } else {
-                providers.insert(method, all.into());
+                providers.insert(method, merged.into());
             }
         }
         let mut nodes = Vec::with_capacity(self.nodes.len() + changes.len());
@@ -97,8 +97,8 @@ impl View {
             nodes.extend(after);
         }
         nodes.extend(old.cloned());
-        let lacking = nodes.iter().filter(|node| node.record.is_none()).count();
-        Self { nodes, providers, lacking }
+        let missing_records = nodes.iter().filter(|node| node.record.is_none()).count();
+        Self { nodes, providers, missing_records }
     }
 
     /// Creates a view of these nodes, for tests of code that reads views. For duplicate ids, the
@@ -114,8 +114,8 @@ impl View {
 
     /// Returns a live node.
     pub fn node(&self, id: &NodeId) -> Option<&NodeView> {
-        let at = self.nodes.binary_search_by_key(id, |node| node.id).ok()?;
-        self.nodes.get(at)
+        let index = self.nodes.binary_search_by_key(id, |node| node.id).ok()?;
+        self.nodes.get(index)
     }
 
     /// Returns the nodes that serve the method with this wire id and accept calls, in the order of
@@ -133,13 +133,13 @@ impl View {
 
     /// Returns whether the record of each live node has arrived.
     pub fn is_complete(&self) -> bool {
-        self.lacking == 0
+        self.missing_records == 0
     }
 }
 
 /// Returns the wire id and type hash of each method in `record`, or nothing if the node does not
 /// accept calls.
-fn served(record: &NodeRecord) -> impl Iterator<Item = (u64, [u8; 8])> {
+fn served_methods(record: &NodeRecord) -> impl Iterator<Item = (u64, [u8; 8])> {
     let serving = record.status == NodeStatus::Serving;
     let services = record.services.iter().filter(move |_| serving);
     services.flat_map(|service| &service.methods).map(|method| (method.id, method.key))
@@ -147,7 +147,7 @@ fn served(record: &NodeRecord) -> impl Iterator<Item = (u64, [u8; 8])> {
 
 fn serves(node: &Option<NodeView>, method: u64) -> bool {
     let record = node.as_ref().and_then(|node| node.record.as_ref());
-    record.is_some_and(|record| served(record).any(|(id, _)| id == method))
+    record.is_some_and(|record| served_methods(record).any(|(id, _)| id == method))
 }
 
 #[cfg(test)]
@@ -226,22 +226,22 @@ mod tests {
             steps in prop::collection::vec(
                 prop::collection::vec((nodes(), any::<bool>()), 0..5), 0..12),
         ) {
-            let (mut stepped, mut all) = (View::default(), BTreeMap::new());
+            let (mut stepped, mut merged) = (View::default(), BTreeMap::new());
             for step in steps {
                 let step = step.into_iter().map(|(node, stays)| (node.id, stays.then_some(node)));
                 let changes: Changes = step.collect();
                 for (id, after) in &changes {
                     match after {
-                        Some(node) => all.insert(*id, node.clone()),
-                        None => all.remove(id),
+                        Some(node) => merged.insert(*id, node.clone()),
+                        None => merged.remove(id),
                     };
                 }
                 stepped = stepped.after(changes);
-                let whole = View::of(all.values().cloned());
+                let whole = View::of(merged.values().cloned());
                 let ids = |view: &View| view.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
                 prop_assert_eq!(ids(&stepped), ids(&whole));
                 prop_assert_eq!(&stepped.providers, &whole.providers);
-                prop_assert_eq!(stepped.lacking, whole.lacking);
+                prop_assert_eq!(stepped.missing_records, whole.missing_records);
                 prop_assert!(stepped.nodes.iter().zip(&whole.nodes).all(|(a, b)| a.record == b.record));
             }
         }

@@ -157,9 +157,9 @@ impl Cookie {
             other => other.into(),
         })?;
         // Windows PowerShell writes UTF-16.
-        let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-        let has_mark = marks.iter().any(|mark| line.starts_with(mark));
-        if has_mark || line.trim_ascii_end() != without_line_ends(&line) {
+        let byte_order_marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+        let has_bom = byte_order_marks.iter().any(|mark| line.starts_with(mark));
+        if has_bom || line.trim_ascii_end() != trim_line_endings(&line) {
             tracing::warn!(
                 target: "macula::identity::cookie",
                 path = %path.display(),
@@ -195,7 +195,7 @@ impl Cookie {
     }
 
     fn trimmed(mut bytes: Zeroizing<Vec<u8>>) -> Result<Self, CookieError> {
-        let len = without_line_ends(&bytes).len();
+        let len = trim_line_endings(&bytes).len();
         bytes.truncate(len);
         match bytes.len() {
             0 => Err(CookieError::Empty),
@@ -205,7 +205,7 @@ impl Cookie {
     }
 }
 
-fn without_line_ends(mut bytes: &[u8]) -> &[u8] {
+fn trim_line_endings(mut bytes: &[u8]) -> &[u8] {
     while let [rest @ .., b'\n' | b'\r'] = bytes {
         bytes = rest;
     }

@@ -21,11 +21,11 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0
 /// Every encoding of the small-order keys, without the sign bit. With such a key, one signature is
 /// valid for many messages.
 const WEAK_KEYS: [[u8; 32]; 7] = [
-    edges(0, 0, 0),
-    edges(1, 0, 0),
-    edges(0xec, 0xff, 0x7f),
-    edges(0xed, 0xff, 0x7f),
-    edges(0xee, 0xff, 0x7f),
+    filled_key(0, 0, 0),
+    filled_key(1, 0, 0),
+    filled_key(0xec, 0xff, 0x7f),
+    filled_key(0xed, 0xff, 0x7f),
+    filled_key(0xee, 0xff, 0x7f),
     [
         0x26, 0xe8, 0x95, 0x8f, 0xc2, 0xb2, 0x27, 0xb0, 0x45, 0xc3, 0xf4, 0x89, 0xf2, 0xef, 0x98,
         0xf0, 0xd5, 0xdf, 0xac, 0x05, 0xd3, 0xc6, 0x33, 0x39, 0xb1, 0x38, 0x02, 0x88, 0x6d, 0x53,
@@ -38,8 +38,8 @@ const WEAK_KEYS: [[u8; 32]; 7] = [
     ],
 ];
 
-const fn edges(first: u8, between: u8, last: u8) -> [u8; 32] {
-    let mut bytes = [between; 32];
+const fn filled_key(first: u8, fill: u8, last: u8) -> [u8; 32] {
+    let mut bytes = [fill; 32];
     bytes[0] = first;
     bytes[31] = last;
     bytes
@@ -47,14 +47,14 @@ const fn edges(first: u8, between: u8, last: u8) -> [u8; 32] {
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[cfg(all(feature = "aws-lc-rs", not(feature = "ring")))]
-    use rustls::crypto::aws_lc_rs as chosen;
+    use rustls::crypto::aws_lc_rs as backend;
     #[cfg(feature = "ring")]
-    use rustls::crypto::ring as chosen;
+    use rustls::crypto::ring as backend;
 
     // Later versions deprecate this function because it lacks post-quantum key exchange, which wire
     // protocol 1 does not have.
     #[allow(deprecated)]
-    let mut provider = chosen::default_provider();
+    let mut provider = backend::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
     Arc::new(provider)
@@ -80,7 +80,7 @@ pub(super) fn signing_key(seed: &[u8; 32]) -> Arc<dyn SigningKey> {
 }
 
 /// Returns the public key of a key from [`signing_key`].
-pub(super) fn public_key_of(key: &dyn SigningKey) -> NodeId {
+pub(super) fn derive_public_key(key: &dyn SigningKey) -> NodeId {
     let id = key.public_key().and_then(|spki| public_key(&spki));
     id.expect("an Ed25519 public key is 32 bytes")
 }
@@ -117,9 +117,9 @@ fn ed25519() -> Option<&'static dyn SignatureVerificationAlgorithm> {
 
 /// Returns whether the key is a point of small order.
 pub(super) fn is_weak(key: &[u8; 32]) -> bool {
-    let mut unsigned = *key;
-    unsigned[31] &= 0x7f;
-    WEAK_KEYS.contains(&unsigned)
+    let mut without_sign_bit = *key;
+    without_sign_bit[31] &= 0x7f;
+    WEAK_KEYS.contains(&without_sign_bit)
 }
 
 #[cfg(test)]

@@ -82,23 +82,23 @@ impl<'a> PrivateFile<'a> {
     }
 
     /// Returns the content of the file. If there is no file, it is created with the result of
-    /// `make`.
+    /// `generate`.
     ///
     /// If several processes race to create the file, one wins and all get the winner's content.
     pub(crate) fn read_or_create(
         self,
         limit: usize,
-        make: impl FnOnce() -> Zeroizing<Vec<u8>>,
+        generate: impl FnOnce() -> Zeroizing<Vec<u8>>,
     ) -> Result<Zeroizing<Vec<u8>>, FileError> {
         if let Some(content) = self.read(limit)? {
             return Ok(content);
         }
         create_private_dir(self.directory())?;
-        let content = make();
+        let content = generate();
         let temporary = self.write_temporary(&content)?;
         let linked = fs::hard_link(&temporary, self.path).or_else(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Err(error),
-            _ => self.place_under_lock(&temporary),
+            _ => self.rename_under_lock(&temporary),
         });
         let _ = fs::remove_file(&temporary);
         match linked {
@@ -116,7 +116,7 @@ impl<'a> PrivateFile<'a> {
 
     /// Fallback for volumes without hard links: renames the temporary file into place unless the
     /// target exists. A file lock serializes processes, if the volume supports locks.
-    fn place_under_lock(self, temporary: &Path) -> io::Result<()> {
+    fn rename_under_lock(self, temporary: &Path) -> io::Result<()> {
         let mut name = std::ffi::OsString::from(".");
         name.push(self.path.file_name().unwrap_or_default());
         name.push(".lock");
@@ -222,16 +222,16 @@ pub(crate) fn user_id() -> Result<u32, FileError> {
         Some(uid) => Ok(uid),
         // Other systems lack this file. Local discovery calls this often, so the result is cached.
         None => {
-            static KNOWN: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
-            if let Some(uid) = KNOWN.get() {
+            static CACHED_UID: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
+            if let Some(uid) = CACHED_UID.get() {
                 return Ok(*uid);
             }
             let name = format!(".macula-{:016x}", rand::random::<u64>());
             let path = std::env::temp_dir().join(name);
-            let made = File::create_new(&path).and_then(|file| file.metadata());
+            let created = File::create_new(&path).and_then(|file| file.metadata());
             let _ = fs::remove_file(&path);
-            let uid = made.map_err(|error| failed("create", &path, error))?.uid();
-            Ok(*KNOWN.get_or_init(|| uid))
+            let uid = created.map_err(|error| failed("create", &path, error))?.uid();
+            Ok(*CACHED_UID.get_or_init(|| uid))
         }
     }
 }
@@ -261,8 +261,8 @@ mod tests {
                     let (path, barrier) = (&path, &barrier);
                     scope.spawn(move || {
                         barrier.wait();
-                        let make = || Zeroizing::new(vec![racer; 4]);
-                        PrivateFile::new(path).read_or_create(4, make).unwrap().to_vec()
+                        let generate = || Zeroizing::new(vec![racer; 4]);
+                        PrivateFile::new(path).read_or_create(4, generate).unwrap().to_vec()
                     })
                 })
                 .collect();

@@ -56,8 +56,8 @@ impl FromStr for NodeId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut bytes = [0; 32];
-        let refuse = || ParseNodeIdError { text: text.chars().take(80).collect() };
-        parse_hex(text.as_bytes(), &mut bytes).ok_or_else(refuse)?;
+        let parse_error = || ParseNodeIdError { text: text.chars().take(80).collect() };
+        parse_hex(text.as_bytes(), &mut bytes).ok_or_else(parse_error)?;
         Ok(Self(bytes))
     }
 }

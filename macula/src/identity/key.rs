@@ -90,7 +90,7 @@ impl SecretKey {
     /// the key is only secure if they are random.
     pub fn from_bytes(seed: [u8; 32]) -> Self {
         let seed = Zeroizing::new(seed);
-        let id = crypto::public_key_of(&*crypto::signing_key(&seed));
+        let id = crypto::derive_public_key(&*crypto::signing_key(&seed));
         Self { seed, id }
     }
 
@@ -180,8 +180,8 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
     create_private_dir(file.directory())?;
     // Serialize concurrent starts. This has no effect where directories cannot be locked, but two
     // processes with one key conflict anyway.
-    let turn = File::open(file.directory());
-    let _turn = turn.inspect(|directory| drop(directory.lock()));
+    let directory_handle = File::open(file.directory());
+    let _directory_lock = directory_handle.inspect(|directory| drop(directory.lock()));
 
     let malformed = || KeyError::MalformedGeneration { path: path.clone() };
     let generation = match file.read(GENERATION_FILE_LIMIT) {
@@ -195,7 +195,8 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
         Err(error) => return Err(error.into()),
     };
     match file.replace(format!("{generation}\n").as_bytes()) {
-        // On Windows, a denied rename means that the file is in use, and not that the volume is read-only.
+        // On Windows, a denied rename means that the file is in use, and not that the volume is
+        // read-only.
         Err(FileError::Access { source, action, .. })
             if matches!(
                 source.kind(),
@@ -227,7 +228,7 @@ pub(crate) fn parse_seed(content: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
 /// How long to wait for the key file lock, whose holder may be about to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts to lock the file.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Locks a key file until the returned handle is dropped or the process exits, so that no other
 /// node on this machine uses the key. Does nothing where locking is unsupported, as on some
@@ -239,21 +240,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) async fn lock_key_file(path: &Path) -> Result<Option<File>, KeyError> {
     // On Windows a locked file cannot be read, so lock an empty sibling file instead.
     let file = if cfg!(windows) {
-        let beside = path.with_added_extension("lock");
-        File::options().write(true).create(true).truncate(false).open(beside)
+        let lock_path = path.with_added_extension("lock");
+        File::options().write(true).create(true).truncate(false).open(lock_path)
     } else {
         File::open(path)
     };
     let Ok(file) = file else { return Ok(None) };
-    let until = Instant::now() + LOCK_TIMEOUT;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(Some(file)),
             Err(TryLockError::Error(_)) => return Ok(None),
-            Err(TryLockError::WouldBlock) if Instant::now() >= until => {
+            Err(TryLockError::WouldBlock) if Instant::now() >= deadline => {
                 return Err(KeyError::InUse { path: path.to_owned() });
             }
-            Err(TryLockError::WouldBlock) => sleep(RETRY_INTERVAL).await,
+            Err(TryLockError::WouldBlock) => sleep(LOCK_RETRY_INTERVAL).await,
         }
     }
 }

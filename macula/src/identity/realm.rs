@@ -76,7 +76,7 @@ impl Realm {
     }
 
     /// Whether the secret starts with the byte order mark of UTF-8 or UTF-16.
-    pub(crate) fn has_marked_cookie(&self) -> bool {
+    pub(crate) fn cookie_has_bom(&self) -> bool {
         matches!(
             self.cookie.as_bytes(),
             [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..]

@@ -217,9 +217,9 @@ struct RawKeyVerifier;
 impl RawKeyVerifier {
     fn presented(
         key: &CertificateDer<'_>,
-        more: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
     ) -> Result<NodeId, rustls::Error> {
-        match more {
+        match intermediates {
             [] => node_id(key).ok_or(CertificateError::BadEncoding.into()),
             _ => Err(CertificateError::BadEncoding.into()),
         }

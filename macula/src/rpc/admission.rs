@@ -39,7 +39,7 @@ use self::hold_time::MeanHoldTime;
 use self::method_limits::{Limited, MethodLimits, Observation};
 pub use self::permit::{Pass, Permit};
 use self::permit::{QueuedCall, ReservedSlot};
-use self::shedding::{Applicant, RETRY_MAX, RETRY_MIN};
+use self::shedding::{QueueRequest, RETRY_MAX, RETRY_MIN};
 use self::slots::{CallSlots, QueueOutcome};
 use crate::sync::Mutex;
 
@@ -59,7 +59,7 @@ pub struct Gate {
     max_queued: usize,
     slots: CallSlots<ReservedSlot>,
     /// The time that calls hold their slots.
-    held: MeanHoldTime,
+    hold_time: MeanHoldTime,
     /// The first and the latest rejection of the current overload.
     shedding: Mutex<Option<(Instant, Instant)>>,
     limits: Option<Arc<MethodLimits>>,
@@ -72,7 +72,7 @@ impl Gate {
     /// [`MAX_CONCURRENT`]) and `queue` waiting calls. With a `queue` of zero, excess calls are
     /// rejected immediately.
     pub fn new(max_concurrent: usize, queue: usize) -> Arc<Self> {
-        Arc::new(Self::behind(None, max_concurrent, queue))
+        Arc::new(Self::with_outer(None, max_concurrent, queue))
     }
 
     /// Creates a gate nested in `outer`, which sets a shared limit for several gates.
@@ -84,7 +84,7 @@ impl Gate {
     ///
     /// Nesting is not transitive: the limit of a gate that encloses `outer` does not apply.
     pub fn within(outer: &Arc<Self>, max_concurrent: usize, queue: usize) -> Arc<Self> {
-        Arc::new(Self::behind(Some(Arc::clone(outer)), max_concurrent, queue))
+        Arc::new(Self::with_outer(Some(Arc::clone(outer)), max_concurrent, queue))
     }
 
     /// Like [`new`](Self::new), and also gives each method an adaptive concurrency limit.
@@ -96,17 +96,17 @@ impl Gate {
     #[doc(hidden)]
     pub fn adaptive(max_concurrent: usize, queue: usize) -> Arc<Self> {
         let limits = Some(MethodLimits::new(max_concurrent.saturating_add(queue)));
-        Arc::new(Self { limits, ..Self::behind(None, max_concurrent, queue) })
+        Arc::new(Self { limits, ..Self::with_outer(None, max_concurrent, queue) })
     }
 
-    fn behind(outer: Option<Arc<Self>>, max_concurrent: usize, queue: usize) -> Self {
+    fn with_outer(outer: Option<Arc<Self>>, max_concurrent: usize, queue: usize) -> Self {
         let max_concurrent = max_concurrent.clamp(1, MAX_CONCURRENT);
         Self {
             outer,
             max_concurrent,
             max_queued: queue,
             slots: CallSlots::new(max_concurrent, SAMPLED_FROM),
-            held: MeanHoldTime::default(),
+            hold_time: MeanHoldTime::default(),
             shedding: Mutex::default(),
             limits: None,
             is_static: AtomicBool::new(false),
@@ -132,19 +132,20 @@ impl Gate {
 
     /// Requests a slot for a call with a deadline.
     ///
-    /// `left` returns the remaining time, and is evaluated only if the call would have to queue.
-    /// The call is rejected if the expected wait, plus a 25% margin on that wait, plus the mean
-    /// slot hold time exceeds `left`. If the mean hold time alone exceeds `left`, only the wait is
-    /// compared with `left`: the handler may extend the deadline, but not before it has started.
+    /// `time_left` returns the remaining time, and is evaluated only if the call would have to
+    /// queue. The call is rejected if the expected wait, plus a 25% margin on that wait, plus the
+    /// mean slot hold time exceeds `time_left`. If the mean hold time alone exceeds `time_left`,
+    /// only the wait is compared with `time_left`: the handler may extend the deadline, but not
+    /// before it has started.
     ///
-    /// This check is skipped until there are eight samples. It is also skipped if `left` is zero,
-    /// so the caller must detect expired calls itself.
-    pub fn enter_for(self: &Arc<Self>, left: impl Fn() -> Duration) -> Entry {
-        match self.enter_slots(&|| Applicant { flow: None, left: left() }) {
+    /// This check is skipped until there are eight samples. It is also skipped if `time_left` is
+    /// zero, so the caller must detect expired calls itself.
+    pub fn enter_for(self: &Arc<Self>, time_left: impl Fn() -> Duration) -> Entry {
+        match self.enter_slots(&|| QueueRequest { flow: None, time_left: time_left() }) {
             Admission::Admitted(permit) => Entry::Admitted(permit),
             Admission::Rejected(retry_after) => Entry::Refused { retry_after },
-            Admission::Queued(turn) => Entry::Queued(Box::pin(async {
-                match turn.await {
+            Admission::Queued(grant) => Entry::Queued(Box::pin(async {
+                match grant.await {
                     Ok(permit) => permit,
                     // A call without a flow is never evicted.
                     Err(_) => pending().await,
@@ -178,12 +179,12 @@ impl Gate {
     #[doc(hidden)]
     pub fn admit(self: &Arc<Self>, call: impl Fn() -> (Flow, Duration)) -> Admission {
         if let Some(limits) = self.limits.as_ref().filter(|limits| limits.is_any_engaged()) {
-            let (flow, left) = call();
-            return self.enter_limited(limits, flow, left);
+            let (flow, time_left) = call();
+            return self.enter_limited(limits, flow, time_left);
         }
         self.enter_slots(&|| {
-            let (flow, left) = call();
-            Applicant { flow: Some(flow), left }
+            let (flow, time_left) = call();
+            QueueRequest { flow: Some(flow), time_left }
         })
     }
 
@@ -193,7 +194,7 @@ impl Gate {
         self: &Arc<Self>,
         limits: &Arc<MethodLimits>,
         flow: Flow,
-        left: Duration,
+        time_left: Duration,
     ) -> Admission {
         let gate = Arc::clone(self);
         let arrived = Instant::now();
@@ -206,16 +207,16 @@ impl Gate {
                 permit.observation = observation;
                 permit
             };
-            let left = left.saturating_sub(arrived.elapsed());
-            match gate.enter_slots(&|| Applicant { flow: Some(flow), left }) {
+            let time_left = time_left.saturating_sub(arrived.elapsed());
+            match gate.enter_slots(&|| QueueRequest { flow: Some(flow), time_left }) {
                 Admission::Admitted(permit) => Admission::Admitted(observe(permit)),
-                Admission::Queued(turn) => {
-                    Admission::Queued(turn.map(|it| it.map(observe)).boxed())
+                Admission::Queued(grant) => {
+                    Admission::Queued(grant.map(|it| it.map(observe)).boxed())
                 }
                 rejected @ Admission::Rejected(_) => rejected,
             }
         };
-        match limits.arrive(flow, left) {
+        match limits.arrive(flow, time_left) {
             Limited::Decided(decision) => enter(decision),
             Limited::Queued(call) => {
                 Admission::Queued(Box::pin(
@@ -225,20 +226,20 @@ impl Gate {
         }
     }
 
-    fn enter_slots(self: &Arc<Self>, call: &impl Fn() -> Applicant) -> Admission {
+    fn enter_slots(self: &Arc<Self>, call: &impl Fn() -> QueueRequest) -> Admission {
         let waiting = match self.take_or_join(None, call) {
             QueueOutcome::Free => return self.enter_outer(call),
-            QueueOutcome::Queued(number, turn) => {
-                QueuedCall { gate: Arc::clone(self), number, turn }
+            QueueOutcome::Queued(number, grant) => {
+                QueuedCall { gate: Arc::clone(self), number, grant }
             }
             QueueOutcome::Full => return Admission::Rejected(self.retry_after()),
         };
         Admission::Queued(Box::pin(async move {
-            let slot = waiting.turn().await?;
+            let slot = waiting.grant().await?;
             if let Some(outer) = &slot.gate.outer
-                && let QueueOutcome::Queued(number, turn) = outer.take_or_force_join()
+                && let QueueOutcome::Queued(number, grant) = outer.take_or_force_join()
             {
-                QueuedCall { gate: Arc::clone(outer), number, turn }.turn().await?.keep();
+                QueuedCall { gate: Arc::clone(outer), number, grant }.grant().await?.keep();
             }
             Ok(slot.permit())
         }))
@@ -252,22 +253,22 @@ impl Gate {
         if self.limits.as_ref().is_some_and(|limits| limits.is_any_engaged()) {
             return None;
         }
-        let taken = self.slots.take_counted()?;
+        let acquisitions = self.slots.take_counted()?;
         if let Some(outer) = &self.outer
             && !outer.slots.take()
         {
             self.release_slot();
             return None;
         }
-        Some(Pass::new(self, taken))
+        Some(Pass::new(self, acquisitions))
     }
 
-    /// Releases a slot in this gate and the outer gate. `since` is the start time of a sampled
+    /// Releases a slot in this gate and the outer gate. `started_at` is the start time of a sampled
     /// call.
     #[inline]
-    fn leave(self: &Arc<Self>, since: Option<Instant>) {
-        if let Some(since) = since {
-            self.sample(since.elapsed());
+    fn leave(self: &Arc<Self>, started_at: Option<Instant>) {
+        if let Some(started_at) = started_at {
+            self.sample(started_at.elapsed());
         }
         self.release_slot();
         if let Some(outer) = &self.outer {
@@ -276,15 +277,15 @@ impl Gate {
     }
 
     #[cold]
-    fn sample(&self, held: Duration) {
-        self.held.add(held);
+    fn sample(&self, hold_time: Duration) {
+        self.hold_time.add(hold_time);
         if let Some(outer) = &self.outer {
-            outer.held.add(held);
+            outer.hold_time.add(hold_time);
         }
     }
 
     /// Requests a slot in the outer gate, for a call that has one in this gate.
-    fn enter_outer(self: &Arc<Self>, call: &impl Fn() -> Applicant) -> Admission {
+    fn enter_outer(self: &Arc<Self>, call: &impl Fn() -> QueueRequest) -> Admission {
         let Some(outer) = &self.outer else {
             return Admission::Admitted(Permit::new(Arc::clone(self)));
         };
@@ -296,8 +297,8 @@ impl Gate {
         };
         let waiting = match joined {
             QueueOutcome::Free => return Admission::Admitted(Permit::new(Arc::clone(self))),
-            QueueOutcome::Queued(number, turn) => {
-                QueuedCall { gate: Arc::clone(outer), number, turn }
+            QueueOutcome::Queued(number, grant) => {
+                QueuedCall { gate: Arc::clone(outer), number, grant }
             }
             QueueOutcome::Full => {
                 self.release_slot();
@@ -306,14 +307,14 @@ impl Gate {
         };
         let slot = ReservedSlot::new(self);
         Admission::Queued(Box::pin(async move {
-            waiting.turn().await?.keep();
+            waiting.grant().await?.keep();
             Ok(slot.permit())
         }))
     }
 
     #[inline]
     fn release_slot(self: &Arc<Self>) {
-        self.slots.give_back(|| ReservedSlot::new(self), ReservedSlot::keep);
+        self.slots.release(|| ReservedSlot::new(self), ReservedSlot::keep);
     }
 
     /// The number of calls that hold a slot.
@@ -417,7 +418,7 @@ impl Admission {
     async fn decided(self) -> Result<Permit, Duration> {
         match self {
             Self::Admitted(permit) => Ok(permit),
-            Self::Queued(turn) => turn.await,
+            Self::Queued(grant) => grant.await,
             Self::Rejected(retry_after) => Err(retry_after),
         }
     }

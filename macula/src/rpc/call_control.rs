@@ -31,15 +31,15 @@ pub struct CallControl(Arc<CallControlInner>);
 struct CallControlInner {
     /// The initial deadline and its extension in microseconds, so that the deadline can be read
     /// without the lock.
-    first: Instant,
-    moved: AtomicU64,
+    initial_deadline: Instant,
+    extension_micros: AtomicU64,
     state: Mutex<CallLifecycle>,
     /// The call has an input or output stream.
     has_items: AtomicBool,
     /// Created lazily, because most calls finish without any task waiting on the token.
     token: OnceLock<CancellationToken>,
     /// Like `token`, but also cancelled when the call finishes. Created lazily.
-    over: OnceLock<CancellationToken>,
+    finished_token: OnceLock<CancellationToken>,
     /// The caller's link, and the call id on that link.
     caller: Option<(Weak<PeerLink>, u64)>,
 }
@@ -65,13 +65,13 @@ pub enum StopReason {
 
 /// The mutable state of a running call, under one lock.
 struct CallLifecycle {
-    term: DeadlineBudget,
+    budget: DeadlineBudget,
     stop_reason: Option<StopReason>,
     /// The headers of the reply.
     reply_headers: ReplyHeaderCollector,
     /// The chunks that continue the body of the reply.
     reply_tail: Vec<Bytes>,
-    ended: bool,
+    is_finished: bool,
     cancelled: bool,
     /// The task of a remote call, until the call is cancelled or has a token to wait for.
     task: Option<Waker>,
@@ -81,37 +81,37 @@ struct CallLifecycle {
 
 impl CallControl {
     /// Creates the handle for an in-process call.
-    pub fn new(term: DeadlineBudget) -> Self {
-        Self::with_caller(term, None, true)
+    pub fn new(budget: DeadlineBudget) -> Self {
+        Self::with_caller(budget, None, true)
     }
 
     /// Creates the handle for a peer's request.
-    pub(crate) fn remote(term: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
-        Self::with_caller(term, Some((Arc::downgrade(link), id)), link.supports_long_headers())
+    pub(crate) fn remote(budget: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
+        Self::with_caller(budget, Some((Arc::downgrade(link), id)), link.supports_long_headers())
     }
 
     fn with_caller(
-        term: DeadlineBudget,
+        budget: DeadlineBudget,
         caller: Option<(Weak<PeerLink>, u64)>,
         long_headers: bool,
     ) -> Self {
         let state = CallLifecycle {
-            term,
+            budget,
             stop_reason: None,
             reply_headers: ReplyHeaderCollector::new(long_headers),
             reply_tail: Vec::new(),
-            ended: false,
+            is_finished: false,
             cancelled: false,
             task: None,
             replies_with_items: false,
         };
         Self(Arc::new(CallControlInner {
-            first: term.deadline(),
-            moved: AtomicU64::new(0),
+            initial_deadline: budget.deadline(),
+            extension_micros: AtomicU64::new(0),
             state: Mutex::new(state),
             has_items: AtomicBool::new(false),
             token: OnceLock::new(),
-            over: OnceLock::new(),
+            finished_token: OnceLock::new(),
             caller,
         }))
     }
@@ -119,15 +119,15 @@ impl CallControl {
     /// The current deadline. Takes no lock.
     #[inline]
     pub fn deadline(&self) -> Instant {
-        match self.0.moved.load(Ordering::Acquire) {
-            0 => self.0.first,
-            micros => self.0.first + Duration::from_micros(micros),
+        match self.0.extension_micros.load(Ordering::Acquire) {
+            0 => self.0.initial_deadline,
+            micros => self.0.initial_deadline + Duration::from_micros(micros),
         }
     }
 
     /// The current deadline, and how far it may still be extended.
     pub fn budget(&self) -> DeadlineBudget {
-        self.0.state.lock().term
+        self.0.state.lock().budget
     }
 
     /// A token that is cancelled when the caller abandons the call.
@@ -176,17 +176,17 @@ impl CallControl {
 
     /// A token that is cancelled when the handler returns or the caller abandons the call.
     pub fn over(&self) -> &CancellationToken {
-        if let Some(over) = self.0.over.get() {
-            return over;
+        if let Some(token) = self.0.finished_token.get() {
+            return token;
         }
         let cancelled = self.cancelled();
         // Under the lock, as in `cancelled`.
         let state = self.0.state.lock();
-        let over = self.0.over.get_or_init(|| cancelled.child_token());
-        if state.ended {
-            over.cancel();
+        let token = self.0.finished_token.get_or_init(|| cancelled.child_token());
+        if state.is_finished {
+            token.cancel();
         }
-        over
+        token
     }
 
     /// Cancels the call, because the caller has abandoned it or work on it must stop.
@@ -220,12 +220,12 @@ impl CallControl {
     pub fn extend(&self, by: Duration) -> Result<Duration, NotExtended> {
         let is_cancelled = self.is_cancelled();
         let mut state = self.0.state.lock();
-        if state.ended || is_cancelled {
+        if state.is_finished || is_cancelled {
             return Err(NotExtended::Over);
         }
-        let granted = state.term.extend(by, Instant::now())?;
+        let granted = state.budget.extend(by, Instant::now())?;
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
-        self.0.moved.fetch_add(micros, Ordering::AcqRel);
+        self.0.extension_micros.fetch_add(micros, Ordering::AcqRel);
         if let Some((link, id)) = &self.0.caller
             && let Some(link) = link.upgrade()
         {
@@ -238,10 +238,10 @@ impl CallControl {
     /// Removes the deadline, so that the call may run indefinitely.
     pub fn lift_deadline(&self) {
         let mut state = self.0.state.lock();
-        state.term.lift();
-        let moved = state.term.deadline().saturating_duration_since(self.0.first);
-        let micros = u64::try_from(moved.as_micros()).unwrap_or(u64::MAX);
-        self.0.moved.store(micros, Ordering::Release);
+        state.budget.lift();
+        let extension = state.budget.deadline().saturating_duration_since(self.0.initial_deadline);
+        let micros = u64::try_from(extension.as_micros()).unwrap_or(u64::MAX);
+        self.0.extension_micros.store(micros, Ordering::Release);
     }
 
     /// Records why the handler is being stopped. The caller gets this reason instead of the error
@@ -349,7 +349,7 @@ impl CallControl {
     ///
     /// Same as [`Headers::insert`]. The headers are left unchanged.
     pub fn reply_header_of_body(&self, key: &str, value: &str) -> Result<bool, HeaderError> {
-        self.set_reply_header(|reply_headers| reply_headers.insert_of_body(key, value))
+        self.set_reply_header(|reply_headers| reply_headers.insert_from_body(key, value))
     }
 
     /// Abandons the body while the call continues. The [body's headers](Self::reply_header_of_body)
@@ -364,7 +364,7 @@ impl CallControl {
     ) -> Result<bool, HeaderError> {
         let is_cancelled = self.is_cancelled();
         let mut state = self.0.state.lock();
-        if state.ended || is_cancelled { Ok(false) } else { set(&mut state.reply_headers) }
+        if state.is_finished || is_cancelled { Ok(false) } else { set(&mut state.reply_headers) }
     }
 
     /// The reply headers set so far.
@@ -377,11 +377,11 @@ impl CallControl {
     pub fn end(&self) -> Headers {
         let headers = {
             let mut state = self.0.state.lock();
-            state.ended = true;
+            state.is_finished = true;
             state.reply_headers.all().clone()
         };
-        if let Some(over) = self.0.over.get() {
-            over.cancel();
+        if let Some(token) = self.0.finished_token.get() {
+            token.cancel();
         }
         headers
     }
@@ -389,9 +389,9 @@ impl CallControl {
     /// Marks the call as finished if its deadline has passed, and returns whether it has passed.
     pub fn expire(&self) -> bool {
         let mut state = self.0.state.lock();
-        let over = Instant::now() >= state.term.deadline();
-        state.ended |= over;
-        over
+        let is_expired = Instant::now() >= state.budget.deadline();
+        state.is_finished |= is_expired;
+        is_expired
     }
 
     /// Resolves when the deadline, including any extensions, has passed.

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use self::call_table::CallTable;
 use self::go_away::{GracefulClose, LastCallTime};
 pub(crate) use self::health::TICK;
+pub(super) use self::pending_calls::{CompletedCall, PendingCall};
 use self::pending_calls::{DeadlineTimer, PeerLoad};
-pub(super) use self::pending_calls::{EndedCall, PendingCall};
 use self::running::IncomingCalls;
 use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
@@ -41,7 +41,7 @@ pub(crate) struct Channel {
     pub(crate) link: Arc<PeerLink>,
     pub(super) server: Arc<RpcServer>,
     /// Outgoing requests.
-    calls: Mutex<CallTable<PendingCall, EndedCall>>,
+    calls: Mutex<CallTable<PendingCall, CompletedCall>>,
     deadlines: DeadlineTimer,
     /// Incoming requests.
     pub(super) running: IncomingCalls,
@@ -79,7 +79,7 @@ impl Channel {
     }
 
     /// The pending requests of this node.
-    pub(crate) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, EndedCall>> {
+    pub(crate) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, CompletedCall>> {
         self.calls.lock()
     }
 
@@ -183,7 +183,7 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
     fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation> {
         let channel = &self.channel;
         let limit = self.channel.server.limits.max_body;
-        let Some(call) = head.too_long_call(limit + FRAME_OVERHEAD) else { return Ok(false) };
+        let Some(call) = head.oversized_call_id(limit + FRAME_OVERHEAD) else { return Ok(false) };
         match call {
             Ok(request) => {
                 let status = ReplyStatus::RequestTooLarge { limit: limit as u64 };

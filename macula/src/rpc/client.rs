@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
-use super::channel::{Channel, EndedCall, PendingCall};
-use super::response_future::gone;
+use super::channel::{Channel, CompletedCall, PendingCall};
+use super::response_future::connection_closed;
 use super::{Answer, DeadlineBudget, Phase, Response, RpcError};
 use crate::identity::NodeId;
 use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES};
@@ -34,17 +34,17 @@ pub(super) async fn ready_channel<C: ChannelProvider + ?Sized>(
     term: DeadlineBudget,
     body_len: usize,
 ) -> Result<Arc<Channel>, RpcError> {
-    let late = |_| RpcError::Deadline { phase: Phase::Dial };
+    let timed_out = |_| RpcError::Deadline { phase: Phase::Dial };
     let channel = match connector.channel(&node) {
         Some(channel) => channel,
-        None => timeout_at(term.deadline(), connector.connect(node)).await.map_err(late)??,
+        None => timeout_at(term.deadline(), connector.connect(node)).await.map_err(timed_out)??,
     };
     // A longer body gets its own stream while the lane is full.
     if body_len > LANE_THRESHOLD && channel.link.lane.is_open() {
         return Ok(channel);
     }
     let ready = timeout_at(term.deadline(), channel.link.lane.ready()).await;
-    ready.map_err(late)?.map_err(|_| gone())?;
+    ready.map_err(timed_out)?.map_err(|_| connection_closed())?;
     Ok(channel)
 }
 
@@ -62,17 +62,17 @@ impl Channel {
         let limit = self.server.limits.max_body;
         let result = match (status, body.len() > limit) {
             (ReplyStatus::Done, true) => Err(RpcError::ReplyTooLarge { limit }),
-            (status, _) => result_of(status, body),
+            (status, _) => reply_to_result(status, body),
         };
-        let (waker, ours) = {
+        let (waker, pending_calls) = {
             let mut calls = self.calls();
-            let end = |call: PendingCall| EndedCall {
+            let to_completed = |call: PendingCall| CompletedCall {
                 response: Response { result, headers, load: Some(load), term: call.term },
                 replied: Some(now),
             };
-            (calls.complete(id, end), calls.len())
+            (calls.complete(id, to_completed), calls.len())
         };
-        self.set_load(load, ours, now);
+        self.set_load(load, pending_calls, now);
         match waker {
             Some(waker) => waker.wake(),
             None => {
@@ -111,7 +111,7 @@ impl Channel {
 }
 
 /// Converts the status of a reply into the result of the call.
-pub(super) fn result_of(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
+pub(super) fn reply_to_result(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
     let text = || String::from_utf8_lossy(body.get(..512).unwrap_or(&body)).into_owned();
     let size = |limit| usize::try_from(limit).unwrap_or(usize::MAX);
     Err(match status {

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::time::Instant;
 
-use super::channel::{Channel, EndedCall, PendingCall};
+use super::channel::{Channel, CompletedCall, PendingCall};
 use super::client::{ChannelProvider, ready_channel};
 use super::streaming_call::{ReplyItems, StartInput, open};
 use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
@@ -96,7 +96,7 @@ impl ResponseFuture {
     /// Whether the request [has been sent](Self::is_sent) and the node is responsive. While a node
     /// is unresponsive, the tasks of its calls are woken once per second.
     pub fn is_node_answering(&self) -> bool {
-        matches!(&self.0, ResponseStage::Waiting(sent) if !sent.channel.is_silent())
+        matches!(&self.0, ResponseStage::Waiting(sent) if !sent.channel.is_unresponsive())
     }
 
     /// The current deadline, which the handler may have extended. `None` if the request has not
@@ -130,8 +130,8 @@ impl ResponseFuture {
         waker: &Waker,
     ) -> Self {
         let term = request.request.term;
-        let begun = begin(connector, node, request, now, waker);
-        Self(begun.unwrap_or_else(|failure| ResponseStage::Unsent(failed(failure, term))))
+        let started = begin(connector, node, request, now, waker);
+        Self(started.unwrap_or_else(|error| ResponseStage::Unsent(failed(error, term))))
     }
 }
 
@@ -148,10 +148,10 @@ impl Future for ResponseFuture {
         loop {
             let (response, replied) = match &mut self.0 {
                 ResponseStage::Waiting(sent) => {
-                    let EndedCall { response, replied } = ready!(sent.poll(cx));
+                    let CompletedCall { response, replied } = ready!(sent.poll(cx));
                     (response, replied)
                 }
-                ResponseStage::SlowPath(longer) => (ready!(longer.poll_unpin(cx)), None),
+                ResponseStage::SlowPath(slow_path) => (ready!(slow_path.poll_unpin(cx)), None),
                 ResponseStage::Opening(opening) => {
                     let (response, items) = ready!(opening.poll_unpin(cx));
                     if let Some(items) = items {
@@ -184,8 +184,8 @@ impl Future for ResponseFuture {
     }
 }
 
-pub(super) fn failed(failure: RpcError, term: DeadlineBudget) -> Response {
-    Response { result: Err(failure), headers: Headers::new(), load: None, term }
+pub(super) fn failed(error: RpcError, term: DeadlineBudget) -> Response {
+    Response { result: Err(error), headers: Headers::new(), load: None, term }
 }
 
 /// Sends the request if that is possible without waiting.
@@ -200,7 +200,9 @@ fn begin<C: ChannelProvider + ?Sized>(
     if request.body_len() > limit {
         return Err(RpcError::RequestTooLarge { limit });
     }
-    if let Some(channel) = connector.channel(&node).filter(|channel| channel.link.lane.has_room()) {
+    if let Some(channel) =
+        connector.channel(&node).filter(|channel| channel.link.lane.has_capacity())
+    {
         return send(channel, request, now, waker);
     }
     let connector = connector.clone();
@@ -209,7 +211,7 @@ fn begin<C: ChannelProvider + ?Sized>(
         let channel = ready_channel(connector, node, term, request.body_len()).await;
         match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
             Ok(sent) => ResponseFuture(sent).await,
-            Err(failure) => failed(failure, term),
+            Err(error) => failed(error, term),
         }
     })))
 }
@@ -222,22 +224,22 @@ fn send(
     waker: &Waker,
 ) -> Result<ResponseStage, RpcError> {
     let (mut request, (message, tail)) = register(channel, request, now, waker)?;
-    if !request.handed_over {
+    if !request.may_have_arrived {
         return Ok(ResponseStage::SlowPath(Box::pin(request.send_and_wait(message, tail))));
     }
     if request.channel.link.lane.push_vectored(&message, tail).is_err() {
-        request.handed_over = false;
-        return Err(gone());
+        request.may_have_arrived = false;
+        return Err(connection_closed());
     }
     Ok(ResponseStage::Waiting(request))
 }
 
-pub(super) fn gone() -> RpcError {
+pub(super) fn connection_closed() -> RpcError {
     RpcError::Unreachable("connection just closed".into())
 }
 
 /// Registers a request as pending on this channel. The request must be sent next: on the lane if
-/// `handed_over` is set, otherwise on a dedicated stream.
+/// `may_have_arrived` is set, otherwise on a dedicated stream.
 #[inline]
 pub(super) fn register(
     channel: Arc<Channel>,
@@ -252,16 +254,22 @@ pub(super) fn register(
     if remaining.is_zero() {
         return Err(RpcError::Deadline { phase: Phase::Dial });
     }
-    if !channel.link.takes(&headers) {
+    if !channel.link.accepts_headers(&headers) {
         return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
-    let call = PendingCall { leaves_if_silent: leave_if_silent, term, moved };
+    let call = PendingCall { fails_if_unresponsive: leave_if_silent, term, moved };
     let large = !channel.link.reserve_lane(length);
-    let id = channel.calls().insert(call, large, waker.clone()).ok_or_else(gone)?;
+    let id = channel.calls().insert(call, large, waker.clone()).ok_or_else(connection_closed)?;
     channel.note_use();
     channel.schedule_expiry(term.deadline());
-    let request =
-        SentRequest { channel, id, term, handed_over: !large, ended: false, has_items: false };
+    let request = SentRequest {
+        channel,
+        id,
+        term,
+        may_have_arrived: !large,
+        completed: false,
+        has_items: false,
+    };
     let room = term.room();
     let extensions = term.extensions();
     let message = Message::Request { id, method, key, remaining, room, extensions, headers, body };
@@ -279,21 +287,21 @@ pub(super) struct SentRequest {
     pub(super) term: DeadlineBudget,
     /// The peer may have received the request. A request that was not sent completely is dropped
     /// with its stream, and there is nothing to cancel.
-    pub(super) handed_over: bool,
+    pub(super) may_have_arrived: bool,
     /// The reply has been returned.
-    ended: bool,
+    completed: bool,
     /// The call may have item streams, which close with it.
     pub(super) has_items: bool,
 }
 
 impl SentRequest {
     /// Resolves when the request completes, which the channel guarantees by the deadline.
-    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<EndedCall> {
-        let ended = ready!(self.channel.calls().poll(self.id, cx.waker()));
-        self.ended = true;
+    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<CompletedCall> {
+        let completed = ready!(self.channel.calls().poll(self.id, cx.waker()));
+        self.completed = true;
         let lost =
-            || EndedCall { response: failed(RpcError::Disconnected, self.term), replied: None };
-        Poll::Ready(ended.unwrap_or_else(lost))
+            || CompletedCall { response: failed(RpcError::Disconnected, self.term), replied: None };
+        Poll::Ready(completed.unwrap_or_else(lost))
     }
 
     async fn send_and_wait(mut self, message: Message, tail: Vec<Bytes>) -> Response {
@@ -302,24 +310,24 @@ impl SentRequest {
         tokio::pin!(upload);
         tokio::select! {
             biased;
-            ended = poll_fn(|cx| self.poll(cx)) => return ended.response,
+            completed = poll_fn(|cx| self.poll(cx)) => return completed.response,
             // A peer that rejects the body sends a reply; a lost connection ends the wait.
             _ = &mut upload => {}
         }
-        self.handed_over = true;
+        self.may_have_arrived = true;
         poll_fn(|cx| self.poll(cx)).await.response
     }
 
     /// Unregisters a request that will get no reply.
     pub(super) fn forget(&mut self) {
-        if !std::mem::replace(&mut self.ended, true) {
+        if !std::mem::replace(&mut self.completed, true) {
             self.channel.calls().forget(self.id);
         }
     }
 
     /// Cancels the request on the peer, if the peer may have received it.
     fn cancel(&self) {
-        if self.handed_over {
+        if self.may_have_arrived {
             // On a closed link there is nothing left to cancel.
             let _ = self.channel.link.lane.push(&Message::Cancel { id: self.id });
         }
@@ -329,8 +337,8 @@ impl SentRequest {
 impl Drop for SentRequest {
     fn drop(&mut self) {
         // The table is unlocked before the cancellation is sent.
-        let waited = !self.ended && self.channel.calls().forget(self.id);
-        if waited {
+        let was_pending = !self.completed && self.channel.calls().forget(self.id);
+        if was_pending {
             self.cancel();
         }
         if self.has_items {

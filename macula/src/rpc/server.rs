@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::call::IncomingCall;
-use self::error_reply::status_of;
+use self::error_reply::handler_error_reply;
 use super::logic::service_table::ServiceTable;
 use super::{LEAF_DENIAL, Method};
 use crate::io::CallSpawner;
@@ -52,7 +52,7 @@ pub(crate) struct RpcServer {
     is_idle_awaited: AtomicBool,
     draining: AtomicBool,
     /// Cancelled when `draining` is set, to wake queued requests.
-    drains: CancellationToken,
+    drain_started: CancellationToken,
 }
 
 impl RpcServer {
@@ -73,7 +73,7 @@ impl RpcServer {
             idle: Notify::new(),
             is_idle_awaited: AtomicBool::new(false),
             draining: AtomicBool::new(false),
-            drains: CancellationToken::new(),
+            drain_started: CancellationToken::new(),
         }
     }
 
@@ -97,7 +97,7 @@ impl RpcServer {
     /// Rejects new and queued requests from now on. Returns false if it was already draining.
     pub(crate) fn drain(&self) -> bool {
         let was_draining = self.draining.swap(true, Ordering::SeqCst);
-        self.drains.cancel();
+        self.drain_started.cancel();
         !was_draining
     }
 
@@ -175,8 +175,8 @@ impl Channel {
         if !method.gate.admits_peer(self.running.count(), server.limits.max_calls_per_peer) {
             return reject(ReplyStatus::Overloaded { retry_after: PEER_LIMIT_RETRY_AFTER });
         }
-        if let Some(fault) = refusal(service, position) {
-            let (status, body) = status_of(fault);
+        if let Some(error) = rejection(service, position) {
+            let (status, body) = handler_error_reply(error);
             return self.reject(id, Some(method), status, body.into());
         }
         let flow = || {
@@ -196,8 +196,8 @@ impl Channel {
         let caller = Caller { node: self.link.peer.id };
         // A small body shares the whole read buffer, which must not stay alive while the call is
         // queued.
-        let waits = matches!(entry, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
-        let body = if waits { Bytes::copy_from_slice(&body) } else { body };
+        let must_copy = matches!(entry, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
+        let body = if must_copy { Bytes::copy_from_slice(&body) } else { body };
         let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
         let call = IncomingCall::new(self.clone(), id, key, control);
         if let Some(status) = self.draining_status(method.id) {
@@ -207,7 +207,7 @@ impl Channel {
         }
         match entry {
             Admission::Admitted(permit) => call.start(self, service, method, incoming, permit, now),
-            Admission::Queued(turn) => call.queue(self, service, incoming, turn),
+            Admission::Queued(permit_grant) => call.queue(self, service, incoming, permit_grant),
             Admission::Rejected(_) => Ok(()),
         }
     }
@@ -251,7 +251,7 @@ fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
 
 /// The error with which the service currently rejects calls to this method, if any. If the handler
 /// panics, calls are rejected.
-fn refusal(service: &Service, method: usize) -> Option<HandlerError> {
+fn rejection(service: &Service, method: usize) -> Option<HandlerError> {
     catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)))
         .unwrap_or(Some(HandlerError::Draining))
 }

@@ -109,11 +109,11 @@ impl Service {
     /// The record, with each method listed again for each of its additional signature hashes.
     pub(super) fn record_with_more_keys(&self) -> ServiceRecord {
         let mut record = self.record();
-        let more = self
+        let extra_records = self
             .methods
             .iter()
             .flat_map(|method| method.more_keys.iter().map(move |key| method.record(*key)));
-        record.methods.extend(more.take(MAX_METHODS.saturating_sub(self.methods.len())));
+        record.methods.extend(extra_records.take(MAX_METHODS.saturating_sub(self.methods.len())));
         record
     }
 }
@@ -195,7 +195,7 @@ pub enum Handled {
 impl std::fmt::Debug for Handled {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Done(ended) => f.debug_tuple("Done").field(ended).finish(),
+            Self::Done(result) => f.debug_tuple("Done").field(result).finish(),
             Self::Running(_) => f.write_str("Running"),
         }
     }
@@ -226,7 +226,7 @@ pub trait Handler: Send + Sync + 'static {
         let mut running = self.handle(call);
         let mut task = Context::from_waker(Waker::noop());
         match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(&mut task))) {
-            Ok(Poll::Ready(ended)) => Handled::Done(ended),
+            Ok(Poll::Ready(result)) => Handled::Done(result),
             Ok(Poll::Pending) => Handled::Running(running),
             Err(panic) => Handled::Done(Err(panicked(&*panic))),
         }

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::channel::Channel;
 use super::client::{ChannelProvider, ready_channel};
 use super::response_future::{
-    SentRequest, VectoredMessage, VectoredRequest, failed, gone, register,
+    SentRequest, VectoredMessage, VectoredRequest, connection_closed, failed, register,
 };
 use super::{Response, RpcError};
 use crate::identity::NodeId;
@@ -52,7 +52,7 @@ pub(super) async fn open(
 ) -> (Response, Option<ReplyItems>) {
     let term = request.request.term;
     let (mut call, message) = match begin(connector, node, request).await {
-        Ok(begun) => begun,
+        Ok(started) => started,
         Err(failure) => return (failed(failure, term), None),
     };
     if let Some(input) = input {
@@ -91,18 +91,18 @@ async fn send(
     (message, tail): VectoredMessage,
 ) -> (Response, Option<Box<ItemReader>>) {
     let link = Arc::clone(&call.channel.link);
-    if !call.handed_over {
+    if !call.may_have_arrived {
         let mut upload = pin!(link.send_on_stream(message, tail));
         tokio::select! {
             biased;
-            ended = poll_fn(|cx| call.poll_opened(cx)) => return ended,
+            completed = poll_fn(|cx| call.poll_opened(cx)) => return completed,
             // A peer that rejects the body sends a reply; a lost connection ends the wait.
             _ = &mut upload => {}
         }
-        call.handed_over = true;
+        call.may_have_arrived = true;
     } else if link.lane.push_vectored(&message, tail).is_err() {
-        call.handed_over = false;
-        return (failed(gone(), call.term), None);
+        call.may_have_arrived = false;
+        return (failed(connection_closed(), call.term), None);
     }
     poll_fn(|cx| call.poll_opened(cx)).await
 }
@@ -118,7 +118,7 @@ impl SentRequest {
             let mut term = self.term;
             if let Some(call) = self.channel.calls().find(id) {
                 call.term.lift();
-                call.leaves_if_silent = false;
+                call.fails_if_unresponsive = false;
                 term = call.term;
             }
             let headers = std::mem::take(&mut first.headers);
@@ -129,7 +129,7 @@ impl SentRequest {
                 Err(_) => (failed(RpcError::Disconnected, term), None),
             });
         }
-        self.poll(cx).map(|ended| (ended.response, None))
+        self.poll(cx).map(|completed| (completed.response, None))
     }
 }
 
@@ -156,8 +156,8 @@ impl ReplyItems {
                 Poll::Ready(Err(RpcError::ReplyTooLarge { limit }))
             }
             Err(_) => {
-                let ended = ready!(self.call.poll(cx)).response.result;
-                Poll::Ready(Err(ended.err().unwrap_or(RpcError::Disconnected)))
+                let completed = ready!(self.call.poll(cx)).response.result;
+                Poll::Ready(Err(completed.err().unwrap_or(RpcError::Disconnected)))
             }
         }
     }

@@ -44,7 +44,7 @@ pub(crate) struct AdmittedPeer {
     pub(crate) requested_members: bool,
     /// The first bytes to write on the lane: the introduction of this node, if it has not been
     /// sent.
-    pub(crate) first: Vec<u8>,
+    pub(crate) initial_bytes: Vec<u8>,
     pub(crate) lane: (SendStream, RecvStream),
     pub(crate) trust: LinkTrust,
 }
@@ -72,9 +72,9 @@ impl LinkTrust {
 pub(crate) async fn dial(
     connection: &Connection,
     trust: &TrustStore,
-    me: &Introduction,
+    local_introduction: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, dialler_handshake(connection, trust, me)).await
+    discarding_datagrams(connection, dialler_handshake(connection, trust, local_introduction)).await
 }
 
 /// Runs the listener's side of the handshake: verifies the peer's membership, then proves this
@@ -82,19 +82,20 @@ pub(crate) async fn dial(
 pub(crate) async fn listen(
     connection: &Connection,
     trust: &TrustStore,
-    me: &Introduction,
+    local_introduction: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, listener_handshake(connection, trust, me)).await
+    discarding_datagrams(connection, listener_handshake(connection, trust, local_introduction))
+        .await
 }
 
 async fn dialler_handshake(
     connection: &Connection,
     trust: &TrustStore,
-    me: &Introduction,
+    local_introduction: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
     let policy = trust.policy.load_full();
-    let session = session(connection, me.member.id, true)?;
-    let Session { local: ours, peer, .. } = session;
+    let session = session(connection, local_introduction.member.id, true)?;
+    let Session { local: local_id, peer, .. } = session;
     if policy.requires_certificates() && !has_credentials(connection) {
         return Err(AdmissionError::Certificate(CertificateError::Missing));
     }
@@ -111,23 +112,23 @@ async fn dialler_handshake(
     let mut proofs = PeerProofs::new(session, welcome.proof, credential);
     trust.check_peer(&policy, &mut proofs)?;
     check_member_role(&proofs)?;
-    let introduction = introduced(connection, &mut recv, peer).await?;
+    let introduction = read_introduction(connection, &mut recv, peer).await?;
     // The introduction is sent together with the next messages: a greeting, and usually a request.
-    let mut first = Vec::new();
-    put_frame(&mut first, |out| me.encode(out));
-    if peer == ours {
+    let mut initial_bytes = Vec::new();
+    put_frame(&mut initial_bytes, |out| local_introduction.encode(out));
+    if peer == local_id {
         // The other side detects this as well, and closes the connection.
-        write(connection, &mut send, &first).await?;
+        write(connection, &mut send, &initial_bytes).await?;
         connection.closed().await;
         return Err(AdmissionError::OwnKey(introduction.member.addr));
     }
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
-        own_generation: me.member.generation,
+        own_generation: local_introduction.member.generation,
         version,
-        requested_members: me.joining,
-        first,
+        requested_members: local_introduction.joining,
+        initial_bytes,
         lane: (send, recv),
         trust: LinkTrust::new(&policy, proofs),
     })
@@ -136,16 +137,17 @@ async fn dialler_handshake(
 async fn listener_handshake(
     connection: &Connection,
     trust: &TrustStore,
-    me: &Introduction,
+    local_introduction: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    let session = session(connection, me.member.id, false)?;
-    let Session { local: ours, peer, .. } = session;
+    let session = session(connection, local_introduction.member.id, false)?;
+    let Session { local: local_id, peer, .. } = session;
     let (mut send, mut recv) = connection.accept_bi().await?;
     let hello = Hello::decode(read(connection, &mut recv, Hello::LENGTH).await?)?;
     let credential = read_credential(connection, &mut recv).await?;
     let policy = trust.policy.load_full();
     let mut proofs = PeerProofs::new(session, hello.proof, credential);
-    // The error of a certificate comes first, so that it does not reveal whether the realm is right.
+    // The error of a certificate comes first, so that it does not reveal whether the realm is
+    // right.
     match trust.check_peer(&policy, &mut proofs).map_err(AdmissionError::from) {
         Err(error @ AdmissionError::Certificate(_)) => return Err(error),
         _ if hello.realm != policy.tag => return Err(AdmissionError::OtherRealm),
@@ -160,19 +162,19 @@ async fn listener_handshake(
     let mut frames = Vec::new();
     put_frame(&mut frames, |out| Welcome { version, proof }.encode(out));
     put_credential(connection, &policy, &mut frames);
-    put_frame(&mut frames, |out| me.encode(out));
+    put_frame(&mut frames, |out| local_introduction.encode(out));
     write(connection, &mut send, &frames).await?;
-    let introduction = introduced(connection, &mut recv, peer).await?;
-    if peer == ours {
+    let introduction = read_introduction(connection, &mut recv, peer).await?;
+    if peer == local_id {
         return Err(AdmissionError::OwnKey(introduction.member.addr));
     }
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
-        own_generation: me.member.generation,
+        own_generation: local_introduction.member.generation,
         version,
-        requested_members: me.joining,
-        first: Vec::new(),
+        requested_members: local_introduction.joining,
+        initial_bytes: Vec::new(),
         lane: (send, recv),
         trust: LinkTrust::new(&policy, proofs),
     })
@@ -200,8 +202,8 @@ async fn read_credential(
 }
 
 /// Negotiates the protocol version, given the peer's supported range.
-fn negotiate_version(theirs: (u16, u16)) -> Result<u16, AdmissionError> {
-    common_version(theirs).ok_or(AdmissionError::Version(theirs.0, theirs.1))
+fn negotiate_version(peer_versions: (u16, u16)) -> Result<u16, AdmissionError> {
+    common_version(peer_versions).ok_or(AdmissionError::Version(peer_versions.0, peer_versions.1))
 }
 
 /// Discards datagrams that arrive before the peer is admitted. A buffered datagram would keep its
@@ -220,7 +222,7 @@ async fn discarding_datagrams<T>(connection: &Connection, admission: impl Future
     }
 }
 
-async fn introduced(
+async fn read_introduction(
     connection: &Connection,
     recv: &mut RecvStream,
     peer: NodeId,
@@ -258,7 +260,7 @@ async fn write(
     stream: &mut SendStream,
     frames: &[u8],
 ) -> Result<(), AdmissionError> {
-    stream.write_all(frames).await.map_err(|_| ended(connection))
+    stream.write_all(frames).await.map_err(|_| close_error(connection))
 }
 
 /// Reads exactly one frame, without reading ahead.
@@ -268,17 +270,17 @@ async fn read(
     limit: usize,
 ) -> Result<Bytes, AdmissionError> {
     let mut prefix = [0; 4];
-    stream.read_exact(&mut prefix).await.map_err(|_| ended(connection))?;
+    stream.read_exact(&mut prefix).await.map_err(|_| close_error(connection))?;
     let length = u32::from_le_bytes(prefix) as usize;
     if length > limit {
         return Err(WireError::FrameTooLong { length, limit }.into());
     }
     let mut content = vec![0; length];
-    stream.read_exact(&mut content).await.map_err(|_| ended(connection))?;
+    stream.read_exact(&mut content).await.map_err(|_| close_error(connection))?;
     Ok(content.into())
 }
 
 /// The reason why the connection closed.
-fn ended(connection: &Connection) -> AdmissionError {
+fn close_error(connection: &Connection) -> AdmissionError {
     connection.close_reason().map_or(AdmissionError::ClosedByPeer, AdmissionError::from)
 }

@@ -56,7 +56,7 @@ impl Controller for BoundedCubic {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.min_rtt.measured(now, now.saturating_duration_since(sent));
+        self.min_rtt.add_sample(now, now.saturating_duration_since(sent));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -111,28 +111,30 @@ impl Controller for BoundedCubic {
 #[derive(Clone, Copy, Debug, Default)]
 struct MinRtt {
     /// The minimum RTT of the previous period.
-    before: Option<Duration>,
+    previous: Option<Duration>,
     /// The start of the current period, and its minimum RTT.
-    now: Option<(Instant, Duration)>,
+    current: Option<(Instant, Duration)>,
 }
 
 impl MinRtt {
-    fn measured(&mut self, now: Instant, trip: Duration) {
-        match &mut self.now {
-            Some((began, min_rtt)) if now.saturating_duration_since(*began) < MIN_RTT_PERIOD => {
-                *min_rtt = trip.min(*min_rtt);
+    fn add_sample(&mut self, now: Instant, sample: Duration) {
+        match &mut self.current {
+            Some((period_start, min_rtt))
+                if now.saturating_duration_since(*period_start) < MIN_RTT_PERIOD =>
+            {
+                *min_rtt = sample.min(*min_rtt);
             }
             _ => {
-                self.before = self.now.map(|(_, min_rtt)| min_rtt);
-                self.now = Some((now, trip));
+                self.previous = self.current.map(|(_, min_rtt)| min_rtt);
+                self.current = Some((now, sample));
             }
         }
     }
 
     /// The bandwidth-delay product of a fast network at the minimum RTT, in bytes.
     fn bytes(&self) -> u64 {
-        let now = self.now.map(|(_, min_rtt)| min_rtt);
-        let Some(min_rtt) = self.before.into_iter().chain(now).min() else { return u64::MAX };
+        let current = self.current.map(|(_, min_rtt)| min_rtt);
+        let Some(min_rtt) = self.previous.into_iter().chain(current).min() else { return u64::MAX };
         let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
         micros.saturating_mul(BYTES_PER_MICRO).max(MIN_WINDOW)
     }
@@ -149,16 +151,16 @@ mod tests {
     fn min_rtt_follows_the_shortest_recent_round_trip() {
         let (start, mut min_rtt) = (Instant::now(), MinRtt::default());
         assert_eq!(min_rtt.bytes(), u64::MAX);
-        min_rtt.measured(start, MS / 10);
+        min_rtt.add_sample(start, MS / 10);
         assert_eq!(min_rtt.bytes(), MIN_WINDOW);
-        min_rtt.measured(start + MIN_RTT_PERIOD - MS, 50 * MS);
+        min_rtt.add_sample(start + MIN_RTT_PERIOD - MS, 50 * MS);
         assert_eq!(min_rtt.bytes(), MIN_WINDOW);
         // The path has changed.
-        min_rtt.measured(start + MIN_RTT_PERIOD, 50 * MS);
+        min_rtt.add_sample(start + MIN_RTT_PERIOD, 50 * MS);
         assert_eq!(min_rtt.bytes(), MIN_WINDOW);
-        min_rtt.measured(start + 2 * MIN_RTT_PERIOD, 50 * MS);
+        min_rtt.add_sample(start + 2 * MIN_RTT_PERIOD, 50 * MS);
         assert_eq!(min_rtt.bytes(), 50_000 * BYTES_PER_MICRO);
-        min_rtt.measured(start + 2 * MIN_RTT_PERIOD, 2 * MS);
+        min_rtt.add_sample(start + 2 * MIN_RTT_PERIOD, 2 * MS);
         assert_eq!(min_rtt.bytes(), 2000 * BYTES_PER_MICRO);
     }
 
@@ -174,7 +176,7 @@ mod tests {
         };
         let mut min_rtt = MinRtt::default();
         assert_eq!(window(min_rtt, 1 << 30), 1 << 30);
-        min_rtt.measured(now, MS);
+        min_rtt.add_sample(now, MS);
         assert_eq!(window(min_rtt, 1 << 30), 1000 * BYTES_PER_MICRO);
         assert_eq!(window(min_rtt, 20_000), 20_000);
     }

@@ -1,4 +1,5 @@
-//! The QUIC endpoint of a node, and [`PortProbe`], which detects whether a process listens at a port.
+//! The QUIC endpoint of a node, and [`PortProbe`], which detects whether a process listens at a
+//! port.
 //!
 //! A killed process does not close its connections, so QUIC keeps waiting for it. But its OS
 //! answers a datagram to a closed port with ICMP "port unreachable" (RFC 1122, section 4.1.3.1),
@@ -82,7 +83,7 @@ impl<T> ConfigByPath<T> {
     fn for_peer(&self, addr: SocketAddr) -> &T {
         if addr.ip().to_canonical().is_loopback() {
             &self.loopback
-        } else if NodeIdPrefix::at(&addr).is_some() {
+        } else if NodeIdPrefix::from_addr(&addr).is_some() {
             &self.relayed
         } else if is_tunnel(&addr) {
             &self.tunnelled
@@ -147,7 +148,7 @@ impl Endpoint {
             None => Arc::new(quinn::TokioRuntime),
             Some(_) => Arc::new(MemoryNetworkRuntime::default()),
         };
-        let accepts = Some(ServerConfig::clone(&server.remote));
+        let server_config = Some(ServerConfig::clone(&server.remote));
         let bind = |source| StartError::Bind { addr, source };
         let socket = match memory {
             #[cfg(target_os = "linux")]
@@ -176,8 +177,9 @@ impl Endpoint {
             Some(relays) => Arc::clone(relays) as Arc<dyn quinn::AsyncUdpSocket>,
             None => socket,
         };
-        let quinn = quinn::Endpoint::new_with_abstract_socket(config, accepts, socket, runtime)
-            .map_err(bind)?;
+        let quinn =
+            quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)
+                .map_err(bind)?;
         Ok(Self { quinn, client, server, is_udp: memory.is_none(), relays, tunnels })
     }
 
@@ -189,16 +191,16 @@ impl Endpoint {
     /// Explains why this node cannot reach the address and how to fix that, or returns `None` if no
     /// such problem is known.
     pub(crate) fn unreachable_reason(&self, addr: SocketAddr) -> Option<String> {
-        if NodeIdPrefix::at(&addr).is_some() {
-            let is_off = self.relays.is_none();
-            return is_off.then(|| {
+        if NodeIdPrefix::from_addr(&addr).is_some() {
+            let relays_disabled = self.relays.is_none();
+            return relays_disabled.then(|| {
                 "peer is reachable only through relays, which this node does not use; start \
                  this node with `Reach::Auto`"
                     .to_owned()
             });
         }
-        let own = self.local_addr().ok().filter(|_| self.is_udp)?;
-        unreachable_reason(own, addr)
+        let local = self.local_addr().ok().filter(|_| self.is_udp)?;
+        unreachable_reason(local, addr)
     }
 
     /// The source address to show to users. For a tunnel, this is the remote end of its TCP
@@ -221,7 +223,7 @@ impl Endpoint {
 
     /// Resolves when the port refuses packets. Stays pending where refusals cannot be detected.
     pub(crate) async fn refused_at(&self, addr: SocketAddr) {
-        if self.is_udp && NodeIdPrefix::at(&addr).is_none() && !is_tunnel(&addr) {
+        if self.is_udp && NodeIdPrefix::from_addr(&addr).is_none() && !is_tunnel(&addr) {
             PortProbe::until_refused(addr).await
         } else {
             std::future::pending().await
@@ -255,17 +257,17 @@ impl Endpoint {
 
 /// A socket of one address family cannot send to the other, except that the IPv6 wildcard address
 /// is dual-stack.
-fn unreachable_reason(own: SocketAddr, addr: SocketAddr) -> Option<String> {
+fn unreachable_reason(local: SocketAddr, addr: SocketAddr) -> Option<String> {
     let is_v4 = |addr: SocketAddr| addr.ip().to_canonical().is_ipv4();
-    let any = own.is_ipv6() && own.ip().is_unspecified();
+    let any = local.is_ipv6() && local.ip().is_unspecified();
     let name = |is_v4| if is_v4 { "IPv4" } else { "IPv6" };
-    (!any && is_v4(own) != is_v4(addr)).then(|| {
-        let theirs = name(is_v4(addr));
-        let ours = name(is_v4(own));
+    (!any && is_v4(local) != is_v4(addr)).then(|| {
+        let peer_family = name(is_v4(addr));
+        let local_family = name(is_v4(local));
         format!(
-            "the address is {theirs}, but this node listens on {own}, which is {ours}; \
-             listen on `[::]:{}`, which is dual-stack, or make the peer listen on {ours}",
-            own.port()
+            "the address is {peer_family}, but this node listens on {local}, which is {local_family}; \
+             listen on `[::]:{}`, which is dual-stack, or make the peer listen on {local_family}",
+            local.port()
         )
     })
 }
@@ -324,17 +326,18 @@ fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
 /// Builds the QUIC transport configuration.
 ///
 /// Before admission, a peer may open one stream with 16 KiB of buffer, and have 64 KiB of datagrams
-/// buffered; admission raises the stream limits. The MTU starts at `first` and can grow to `most`.
-/// If packets of `first` bytes do not get through, QUIC detects that and falls back to 1200.
-fn transport_config(limits: &Limits, first: u16, most: u16) -> TransportConfig {
+/// buffered; admission raises the stream limits. The MTU starts at `initial_mtu` and can grow to
+/// `max_mtu`. If packets of `initial_mtu` bytes do not get through, QUIC detects that and falls
+/// back to 1200.
+fn transport_config(limits: &Limits, initial_mtu: u16, max_mtu: u16) -> TransportConfig {
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(most);
+    discovery.upper_bound(max_mtu);
     // Probe the midpoint and then the maximum, at one packet of that size each. Searching down to
     // the last twenty bytes takes twice as many probes, and connections in large clusters are
     // short-lived.
-    discovery.minimum_change((most - MIN_MTU) * 2 / 5);
+    discovery.minimum_change((max_mtu - MIN_MTU) * 2 / 5);
     let mut transport = TransportConfig::default();
-    transport.initial_mtu(first);
+    transport.initial_mtu(initial_mtu);
     transport.mtu_discovery_config(Some(discovery));
     transport.congestion_controller_factory(Arc::new(BoundedCubicFactory::default()));
     transport
@@ -426,15 +429,15 @@ mod tests {
 
     #[test]
     fn address_of_the_other_ip_family_is_unreachable_unless_node_listens_on_both() {
-        let unreachable_reason = |own: &str, addr: &str| {
-            super::unreachable_reason(own.parse().unwrap(), addr.parse().unwrap())
+        let unreachable_reason = |local: &str, addr: &str| {
+            super::unreachable_reason(local.parse().unwrap(), addr.parse().unwrap())
                 .unwrap_or_default()
         };
-        for own in ["127.0.0.1:5", "0.0.0.0:5"] {
-            assert!(unreachable_reason(own, "[::1]:7").contains("listen on `[::]:5`"), "{own}");
+        for local in ["127.0.0.1:5", "0.0.0.0:5"] {
+            assert!(unreachable_reason(local, "[::1]:7").contains("listen on `[::]:5`"), "{local}");
             assert_eq!(
-                unreachable_reason(own, "10.0.0.1:7")
-                    + &unreachable_reason(own, "[::ffff:10.0.0.1]:7"),
+                unreachable_reason(local, "10.0.0.1:7")
+                    + &unreachable_reason(local, "[::ffff:10.0.0.1]:7"),
                 ""
             );
         }
@@ -454,7 +457,7 @@ mod tests {
             Endpoint::bind(listen, Some(&network), &identity, &Limits::default(), None).unwrap()
         };
         let cases = [([127, 0, 0, 1], LOOPBACK_MTU), ([10, 0, 0, 1], INITIAL_MTU)];
-        for (ip, first) in cases {
+        for (ip, initial_mtu) in cases {
             let (listener, dialler) = (bind(ip), bind([ip[0], 0, 0, 2]));
             let connecting = dialler.connect(listener.local_addr().unwrap(), None).unwrap();
             let accepting = async {
@@ -464,9 +467,9 @@ mod tests {
             let (dialled, accepted) = tokio::join!(connecting, accepting);
             for connection in [dialled.unwrap(), accepted] {
                 let path = connection.stats().path;
-                let probed = path.current_mtu > first || path.sent_plpmtud_probes > 0;
-                assert!(path.current_mtu >= first);
-                assert!(!probed || first == INITIAL_MTU, "{path:?}");
+                let probed = path.current_mtu > initial_mtu || path.sent_plpmtud_probes > 0;
+                assert!(path.current_mtu >= initial_mtu);
+                assert!(!probed || initial_mtu == INITIAL_MTU, "{path:?}");
             }
         }
     }

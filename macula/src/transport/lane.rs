@@ -41,9 +41,9 @@ pub(crate) struct LaneSender {
     buffer: Mutex<LaneBuffer>,
     /// The lane is closed, or full enough to apply backpressure. Written under the buffer's lock,
     /// and read without it.
-    crowded: AtomicBool,
+    is_backpressured: AtomicBool,
     /// Notified when a full lane has capacity again or is closed.
-    emptied: Notify,
+    capacity_available: Notify,
     /// Cancelled when the peer has stopped reading, so that nothing more is written.
     overflowed: CancellationToken,
 }
@@ -60,7 +60,7 @@ struct LaneBuffer {
     /// The allocation for the next batch, while no batch is being written.
     spare: Vec<u8>,
     /// The longest batch since the last [`trim`](LaneSender::trim), in bytes.
-    longest: usize,
+    longest_batch: usize,
     closed: bool,
     /// Wakes the writer task if it is waiting for data.
     writer: Option<Waker>,
@@ -80,7 +80,7 @@ impl LaneBuffer {
     /// Moves `bytes` to the end of `chunks`.
     fn close_chunk(&mut self) {
         let length = self.bytes.len();
-        self.longest = self.longest.max(length);
+        self.longest_batch = self.longest_batch.max(length);
         self.chunk_bytes += length;
         if length >= SHORT_BATCH {
             let bytes = std::mem::replace(&mut self.bytes, Vec::with_capacity(length));
@@ -158,7 +158,7 @@ impl LaneSender {
             buffer.chunks.extend(shared);
         }
         if buffer.len() >= limits::LANE_HIGH_WATER {
-            self.crowded.store(true, Ordering::Relaxed);
+            self.is_backpressured.store(true, Ordering::Relaxed);
         }
         wake_writer(buffer);
         Ok(())
@@ -202,14 +202,14 @@ impl LaneSender {
     }
 
     /// Whether the lane is open and has capacity. Takes no lock.
-    pub(crate) fn has_room(&self) -> bool {
-        !self.crowded.load(Ordering::Relaxed)
+    pub(crate) fn has_capacity(&self) -> bool {
+        !self.is_backpressured.load(Ordering::Relaxed)
     }
 
     /// Waits until the lane has capacity.
     pub(crate) async fn ready(&self) -> Result<(), LaneClosed> {
         loop {
-            let emptied = self.emptied.notified();
+            let capacity_available = self.capacity_available.notified();
             {
                 let buffer = self.buffer.lock();
                 if buffer.closed {
@@ -219,7 +219,7 @@ impl LaneSender {
                     return Ok(());
                 }
             }
-            emptied.await;
+            capacity_available.await;
         }
     }
 
@@ -228,18 +228,18 @@ impl LaneSender {
         let writer = {
             let mut buffer = self.buffer.lock();
             buffer.closed = true;
-            self.crowded.store(true, Ordering::Relaxed);
+            self.is_backpressured.store(true, Ordering::Relaxed);
             buffer.writer.take()
         };
         if let Some(writer) = writer {
             writer.wake();
         }
-        self.emptied.notify_waiters();
+        self.capacity_available.notify_waiters();
     }
 
     /// Clears the writer task's waker to avoid redundant wakeups. The task is running, and checks
     /// for messages before it waits again.
-    pub(super) fn writes_next(&self) {
+    pub(super) fn clear_writer_waker(&self) {
         self.buffer.lock().writer = None;
     }
 
@@ -248,25 +248,26 @@ impl LaneSender {
     pub(crate) fn trim(&self) {
         let mut buffer = self.buffer.lock();
         let buffer = &mut *buffer;
-        let enough = (CAPACITY_FACTOR * std::mem::take(&mut buffer.longest)).max(MIN_CAPACITY);
+        let max_capacity =
+            (CAPACITY_FACTOR * std::mem::take(&mut buffer.longest_batch)).max(MIN_CAPACITY);
         if !buffer.bytes.is_empty() || buffer.has_chunks() {
             return;
         }
         buffer.chunks = VecDeque::new();
         buffer.bulk = None;
-        for room in [&mut buffer.bytes, &mut buffer.spare] {
-            if room.capacity() > enough {
-                *room = Vec::new();
+        for allocation in [&mut buffer.bytes, &mut buffer.spare] {
+            if allocation.capacity() > max_capacity {
+                *allocation = Vec::new();
             }
         }
     }
 
-    /// Writes appended messages to QUIC until the lane is closed or interrupted. The `more` callback
-    /// returns whether other tasks are about to append.
+    /// Writes appended messages to QUIC until the lane is closed or interrupted. The `expects_more`
+    /// callback returns whether other tasks are about to append.
     pub(super) async fn drive(
         &self,
         stream: &mut LaneWriter<'_>,
-        more: impl Fn() -> bool,
+        expects_more: impl Fn() -> bool,
     ) -> Result<LaneStop, WriteError> {
         let mut batch = Vec::new();
         loop {
@@ -280,7 +281,7 @@ impl LaneSender {
             if !is_open.await {
                 break;
             }
-            if more() {
+            if expects_more() {
                 // When one read wakes many tasks, the first of them wakes this task, which would
                 // run before the rest. Yield to let them append, so that all messages go out in one
                 // batch.
@@ -368,7 +369,7 @@ impl LaneSender {
             *batch = std::mem::take(&mut buffer.spare);
         }
         std::mem::swap(&mut buffer.bytes, batch);
-        buffer.longest = buffer.longest.max(batch.len());
+        buffer.longest_batch = buffer.longest_batch.max(batch.len());
         self.on_taken(buffer, batch.len());
         true
     }
@@ -390,9 +391,9 @@ impl LaneSender {
     /// Releases the backpressure if a batch of `bytes` bytes had caused it.
     fn on_taken(&self, buffer: MutexGuard<'_, LaneBuffer>, bytes: usize) {
         if bytes >= limits::LANE_HIGH_WATER && !buffer.closed {
-            self.crowded.store(false, Ordering::Relaxed);
+            self.is_backpressured.store(false, Ordering::Relaxed);
             drop(buffer);
-            self.emptied.notify_waiters();
+            self.capacity_available.notify_waiters();
         }
     }
 }

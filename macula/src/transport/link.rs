@@ -29,7 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use self::lane_budget::LaneBudget;
 use self::liveness::PendingPings;
-pub(crate) use self::migration::Turns;
+pub(crate) use self::migration::ReadWriteHandoff;
 use super::admission::{AdmittedPeer, LinkTrust};
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
@@ -98,13 +98,13 @@ pub(crate) struct PeerLink {
     /// The negotiated protocol version.
     version: u16,
     /// Whether anything was received from the peer since the last check.
-    heard: AtomicBool,
-    /// When `heard` was last found set, in milliseconds since the link was created.
-    heard_at: AtomicU64,
+    has_received: AtomicBool,
+    /// When `has_received` was last found set, in milliseconds since the link was created.
+    last_received_ms: AtomicU64,
     /// The number of large incoming messages in flight.
-    arriving: AtomicUsize,
+    incoming_bodies: AtomicUsize,
     /// The cached RTT in microseconds, because querying the connection takes its lock.
-    trip_us: AtomicU64,
+    rtt_micros: AtomicU64,
 }
 
 /// The two halves of the stream that carries the lane of a link.
@@ -161,7 +161,7 @@ impl PeerLink {
             dialled,
             token,
             since: Instant::now(),
-            lane: LaneSender::with_initial_bytes(admitted.first),
+            lane: LaneSender::with_initial_bytes(admitted.initial_bytes),
             lane_budget: LaneBudget::default(),
             send_buffer: SendBuffer::default(),
             socket: SocketSlot::default(),
@@ -170,11 +170,11 @@ impl PeerLink {
             transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
             closed: CancellationToken::new(),
             is_closed: AtomicBool::new(false),
-            heard: AtomicBool::new(true),
-            heard_at: AtomicU64::new(0),
-            arriving: AtomicUsize::new(0),
-            trip_us: AtomicU64::new(micros(connection.rtt())),
-            is_relayed: NodeIdPrefix::at(&connection.remote_address()).is_some(),
+            has_received: AtomicBool::new(true),
+            last_received_ms: AtomicU64::new(0),
+            incoming_bodies: AtomicUsize::new(0),
+            rtt_micros: AtomicU64::new(micros(connection.rtt())),
+            is_relayed: NodeIdPrefix::from_addr(&connection.remote_address()).is_some(),
             is_tunnelled: is_tunnel(&connection.remote_address()),
             has_hidden_node: has_hidden_node(&connection),
             is_leaf: admitted.trust.proofs.is_leaf(),
@@ -192,16 +192,16 @@ impl PeerLink {
     pub(crate) async fn run<R: LinkHandler>(
         self: &Arc<Self>,
         lane: LaneStream,
-        receiver: &Arc<R>,
+        handler: &Arc<R>,
     ) -> Option<ProtocolViolation> {
-        self.items.set_limit(receiver.max_frame());
+        self.items.set_limit(handler.max_frame());
         let streams = TaskTracker::new();
         let violation = {
-            let mut others = pin!(async {
+            let mut streams_and_datagrams = pin!(async {
                 tokio::select! {
                     biased;
-                    violation = self.read_streams(&streams, receiver) => Some(violation),
-                    () = self.read_datagrams(&**receiver) => None,
+                    violation = self.read_streams(&streams, handler) => Some(violation),
+                    () = self.read_datagrams(&**handler) => None,
                     () = self.accept_items(&streams) => None,
                 }
             });
@@ -210,8 +210,8 @@ impl PeerLink {
                 // The close is detected on the lane, and only after received data is processed,
                 // because a departing peer's last messages may arrive together with the close.
                 biased;
-                violation = poll_fn(|cx| filter.poll(cx, |cx| others.as_mut().poll(cx))) => violation,
-                read = self.run_lane(lane, &**receiver) => read.err(),
+                violation = poll_fn(|cx| filter.poll(cx, |cx| streams_and_datagrams.as_mut().poll(cx))) => violation,
+                read = self.run_lane(lane, &**handler) => read.err(),
             }
         };
         self.note_distrust();
@@ -221,9 +221,9 @@ impl PeerLink {
         self.lane.discard();
         self.connection.close(CLOSE_DONE, b"");
         self.socket.close();
-        if receiver.is_complete() {
+        if handler.is_complete() {
             // The peer's large messages arrived before it announced that it had finished sending.
-            let _ = self.read_streams(&streams, receiver).now_or_never();
+            let _ = self.read_streams(&streams, handler).now_or_never();
         }
         self.items.close();
         // Nothing more arrives, so the streams finish immediately with their buffered data.
@@ -236,14 +236,14 @@ impl PeerLink {
 
     /// The current RTT estimate.
     pub(crate) fn round_trip(&self) -> Duration {
-        let trip = self.connection.rtt();
-        self.trip_us.store(micros(trip), Ordering::Relaxed);
-        trip
+        let rtt = self.connection.rtt();
+        self.rtt_micros.store(micros(rtt), Ordering::Relaxed);
+        rtt
     }
 
     /// The cached RTT from the last lookup. Takes no lock.
     pub(crate) fn last_round_trip(&self) -> Duration {
-        Duration::from_micros(self.trip_us.load(Ordering::Relaxed))
+        Duration::from_micros(self.rtt_micros.load(Ordering::Relaxed))
     }
 
     /// The number of packets received, including ACK-only packets.
@@ -280,7 +280,7 @@ impl PeerLink {
     }
 
     /// Whether the peer is a member that supports sockets, on a short and direct path.
-    pub(crate) fn suits_socket(&self) -> bool {
+    pub(crate) fn is_eligible_for_socket(&self) -> bool {
         self.supports_links()
             && !(self.is_relayed || self.is_tunnelled || self.has_hidden_node)
             && self.connection.stats().path.min_rtt <= MAX_ROUND_TRIP
@@ -296,7 +296,7 @@ impl PeerLink {
     }
 
     /// Whether these headers may be sent to the peer.
-    pub(crate) fn takes(&self, headers: &Headers) -> bool {
+    pub(crate) fn accepts_headers(&self, headers: &Headers) -> bool {
         self.supports_long_headers() || !headers.is_long()
     }
 
@@ -306,7 +306,7 @@ impl PeerLink {
         self.is_udp
             && !self.is_relayed
             && !self.is_tunnelled
-            && NodeIdPrefix::at(&self.peer.addr).is_none()
+            && NodeIdPrefix::from_addr(&self.peer.addr).is_none()
     }
 
     /// Queues a response. Silently drops it if the lane was closed locally.
@@ -382,7 +382,7 @@ impl PeerLink {
             Message::Trust(message) if !self.supports_trust_messages() => {
                 Err(WireError::UnknownKind(message.kind()))
             }
-            message if message.headers().is_some_and(|headers| !self.takes(headers)) => {
+            message if message.headers().is_some_and(|headers| !self.accepts_headers(headers)) => {
                 Err(WireError::BadField)
             }
             message => Ok(message),
@@ -393,7 +393,7 @@ impl PeerLink {
     fn dispatch<R: LinkHandler>(
         &self,
         message: Message,
-        receiver: &R,
+        handler: &R,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         match message {
@@ -415,18 +415,18 @@ impl PeerLink {
                 Ok(())
             }
             Message::Link(_) => Err(ProtocolViolation::Unexpected("link message outside the lane")),
-            _ => receiver.message(message, now),
+            _ => handler.message(message, now),
         }
     }
 
-    async fn read_datagrams<R: LinkHandler>(&self, receiver: &R) {
+    async fn read_datagrams<R: LinkHandler>(&self, handler: &R) {
         while let Ok(datagram) = self.connection.read_datagram().await {
             // An empty datagram only keeps the connection alive while its lane is on a socket.
             if datagram.is_empty() {
                 continue;
             }
-            self.note_heard();
-            receiver.datagram(datagram);
+            self.note_received();
+            handler.datagram(datagram);
         }
         std::future::pending().await
     }

@@ -67,10 +67,10 @@ struct MemoryNetworkState {
     next_port: u16,
     nats: Vec<Nat>,
     cuts: BTreeSet<LinkDirection>,
-    without_udp: BTreeSet<SocketAddr>,
+    udp_blocked: BTreeSet<SocketAddr>,
     listeners: BTreeMap<SocketAddr, ListenerEntry>,
     link_listeners: BTreeMap<SocketAddr, mpsc::UnboundedSender<MemoryLink>>,
-    without_links: BTreeSet<SocketAddr>,
+    links_blocked: BTreeSet<SocketAddr>,
     /// Resets the current TCP connections.
     tcp_reset: CancellationToken,
     faults: Faults,
@@ -92,10 +92,10 @@ impl MemoryNetwork {
             next_port: FIRST_FREE_PORT,
             nats: Vec::new(),
             cuts: BTreeSet::new(),
-            without_udp: BTreeSet::new(),
+            udp_blocked: BTreeSet::new(),
             listeners: BTreeMap::new(),
             link_listeners: BTreeMap::new(),
-            without_links: BTreeSet::new(),
+            links_blocked: BTreeSet::new(),
             tcp_reset: CancellationToken::new(),
             faults: Faults::none(),
             link_faults: BTreeMap::new(),
@@ -164,8 +164,8 @@ impl MemoryNetwork {
     pub fn heal(&self) {
         let mut state = self.state.lock();
         state.cuts.clear();
-        state.without_udp.clear();
-        state.without_links.clear();
+        state.udp_blocked.clear();
+        state.links_blocked.clear();
     }
 
     /// Sets the loss rate of all directions, replacing earlier rates, including per-direction ones.
@@ -213,14 +213,14 @@ impl MemoryNetwork {
     /// socket. [`heal`](Self::heal) does not revert a pause.
     pub fn pause(&self, addr: SocketAddr) {
         if let Some(inbox) = self.state.lock().inboxes.get(&addr) {
-            inbox.hold(true);
+            inbox.set_paused(true);
         }
     }
 
     /// Reverts a [`pause`](Self::pause), and delivers the queued datagrams.
     pub fn resume(&self, addr: SocketAddr) {
         if let Some(inbox) = self.state.lock().inboxes.get(&addr) {
-            inbox.hold(false);
+            inbox.set_paused(false);
         }
     }
 
@@ -228,7 +228,7 @@ impl MemoryNetwork {
     /// receives nothing more, and the address is freed immediately.
     pub fn unplug(&self, addr: SocketAddr) {
         if let Some(inbox) = self.state.lock().inboxes.remove(&addr) {
-            inbox.hold(true);
+            inbox.set_paused(true);
         }
     }
 
@@ -236,9 +236,9 @@ impl MemoryNetwork {
     /// the path is neither cut nor has total loss.
     pub fn is_open(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let state = self.state.lock();
-        let up = |addr| state.inboxes.get(addr).is_some_and(|inbox| !inbox.is_held());
+        let up = |addr| state.inboxes.get(addr).is_some_and(|inbox| !inbox.is_paused());
         let direction = (from, to);
-        let total = state.faults_of(&direction).is_total();
+        let total = state.faults_for(&direction).is_total();
         up(&from) && up(&to) && !state.cuts.contains(&direction) && !total
     }
 
@@ -275,12 +275,12 @@ impl MemoryNetworkState {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
-    fn faults_of(&self, direction: &LinkDirection) -> &Faults {
+    fn faults_for(&self, direction: &LinkDirection) -> &Faults {
         self.link_faults.get(direction).unwrap_or(&self.faults)
     }
 
     fn change(&mut self, direction: LinkDirection, change: impl FnOnce(Faults) -> Faults) {
-        let faults = change(*self.faults_of(&direction));
+        let faults = change(*self.faults_for(&direction));
         self.link_faults.insert(direction, faults);
     }
 
@@ -294,24 +294,24 @@ impl MemoryNetworkState {
     /// arrival times.
     fn route(
         &mut self,
-        (inner, to): LinkDirection,
+        (source, to): LinkDirection,
         bytes: usize,
     ) -> Option<(SocketAddr, Arc<SocketInbox>, ArrivalDelays)> {
         self.sent.messages += 1;
         self.sent.bytes += bytes as u64;
-        let (seen, to) = nat::translate(&mut self.nats, inner, to)?;
-        let direction = (inner, to);
-        let faults = *self.faults_of(&direction);
+        let (apparent_source, to) = nat::translate(&mut self.nats, source, to)?;
+        let direction = (source, to);
+        let faults = *self.faults_for(&direction);
         let (from, to) = direction;
         let path =
             self.paths.entry(direction).or_insert_with(|| SimulatedPath::new(self.seed, from, to));
         let arrivals = path.next(&faults, bytes, Instant::now());
         if self.cuts.contains(&direction)
-            || [from, to].iter().any(|it| self.without_udp.contains(it))
+            || [from, to].iter().any(|it| self.udp_blocked.contains(it))
         {
             return None;
         }
-        Some((seen, self.inboxes.get(&to)?.clone(), arrivals))
+        Some((apparent_source, self.inboxes.get(&to)?.clone(), arrivals))
     }
 }
 
@@ -343,7 +343,7 @@ impl AsyncUdpSocket for MemorySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.inbox.is_held() {
+        if self.inbox.is_paused() {
             return Ok(());
         }
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());

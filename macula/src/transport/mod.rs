@@ -35,7 +35,7 @@ pub(crate) const CLOSE_REFUSED: VarInt = VarInt::from_u32(1);
 /// The close code for a peer that violated the protocol.
 pub(crate) const CLOSE_VIOLATION: VarInt = VarInt::from_u32(2);
 /// The close code of a dialler that has timed out.
-pub(crate) const CLOSE_GAVE_UP: VarInt = VarInt::from_u32(3);
+pub(crate) const CLOSE_DIAL_TIMEOUT: VarInt = VarInt::from_u32(3);
 /// The close code for a peer whose certificate is rejected, or whose cluster secret is no longer
 /// accepted. The reason phrase says why.
 pub(crate) const CLOSE_DISTRUSTED: VarInt = VarInt::from_u32(4);

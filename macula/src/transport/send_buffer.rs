@@ -29,8 +29,8 @@ pub(super) enum StreamKind {
 /// Relies on the FIFO order of tokio's mutex.
 #[derive(Debug, Default)]
 pub(super) struct SendBuffer {
-    turn: Mutex<()>,
-    /// Held by the one dedicated stream that has or awaits `turn`.
+    write_lock: Mutex<()>,
+    /// Held by the one dedicated stream that has or awaits `write_lock`.
     dedicated: Mutex<()>,
 }
 
@@ -61,23 +61,23 @@ impl SendBuffer {
             return written;
         }
         // Boxed, because few connections ever fill their buffer.
-        Box::pin(self.write_in_turn(kind, write)).await
+        Box::pin(self.write_queued(kind, write)).await
     }
 
-    async fn write_in_turn<T>(
+    async fn write_queued<T>(
         &self,
         kind: StreamKind,
         mut write: impl FnMut(&mut Context<'_>) -> Poll<T>,
     ) -> T {
-        let mut turn = pin!(async {
+        let mut write_lock = pin!(async {
             let dedicated = match kind {
                 StreamKind::Lane => None,
                 StreamKind::Dedicated => Some(self.dedicated.lock().await),
             };
-            (self.turn.lock().await, dedicated)
+            (self.write_lock.lock().await, dedicated)
         });
         loop {
-            if let Ok(_turn) = timeout(RETRY_INTERVAL, &mut turn).await {
+            if let Ok(_guards) = timeout(RETRY_INTERVAL, &mut write_lock).await {
                 return poll_fn(write).await;
             }
             if let Poll::Ready(written) = poll_fn(|cx| Poll::Ready(write(cx))).await {

@@ -34,7 +34,7 @@ pub(super) struct LinuxSocket {
     state: UdpSocketState,
     /// A send would have blocked, and a task is waiting for write readiness.
     is_full: Arc<AtomicBool>,
-    has_room: Arc<Notify>,
+    has_capacity: Arc<Notify>,
     runtime: Handle,
 }
 
@@ -45,8 +45,8 @@ impl LinuxSocket {
         let state = UdpSocketState::new((&socket).into())?;
         #[expect(deprecated, reason = "unsound only for types that change their file descriptor")]
         let io = AsyncFd::with_interest(socket, Interest::READABLE)?;
-        let (is_full, has_room) = Default::default();
-        Ok(Self { io, state, is_full, has_room, runtime: Handle::current() })
+        let (is_full, has_capacity) = Default::default();
+        Ok(Self { io, state, is_full, has_capacity, runtime: Handle::current() })
     }
 
     /// Makes senders wait until the socket is writable again.
@@ -55,7 +55,7 @@ impl LinuxSocket {
             return;
         }
         let is_full = Arc::clone(&self.is_full);
-        let has_room = Arc::clone(&self.has_room);
+        let has_capacity = Arc::clone(&self.has_capacity);
         let copy = self.io.get_ref().try_clone();
         let wait = async move {
             let writable = async { tokio::net::UdpSocket::from_std(copy?)?.writable().await };
@@ -63,7 +63,7 @@ impl LinuxSocket {
                 tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
             }
             is_full.store(false, Ordering::SeqCst);
-            has_room.notify_waiters();
+            has_capacity.notify_waiters();
         };
         self.runtime.spawn(wait.boxed());
     }
@@ -135,7 +135,8 @@ impl UdpPoller for WritablePoller {
             match &mut self.waiting {
                 // Check the flag again, because the notification may already have fired.
                 None => {
-                    self.waiting = Some(Box::pin(self.socket.has_room.clone().notified_owned()));
+                    self.waiting =
+                        Some(Box::pin(self.socket.has_capacity.clone().notified_owned()));
                 }
                 Some(waiting) => {
                     ready!(waiting.poll_unpin(cx));

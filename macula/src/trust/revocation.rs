@@ -73,7 +73,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Signs a revocation with this node's certificate.
     pub(crate) fn sign(
-        own: &CertFolder,
+        certs: &CertFolder,
         name: &str,
         issued_until: u64,
     ) -> Result<Self, RevokeError> {
@@ -81,9 +81,9 @@ impl Entry {
             return Err(RevokeError::Name);
         }
         let statement = Statement::Revocation { name, issued_until };
-        let signed = &own.signer.sign(&own.certificate.id.realm, statement)?;
+        let signed = &certs.signer.sign(&certs.certificate.id.realm, statement)?;
         let bytes = postcard::to_stdvec(&EncodedEntry { name, issued_until, signed });
-        Self::verify(&bytes.map_err(|_| RevokeError::Name)?, &own.verifier)
+        Self::verify(&bytes.map_err(|_| RevokeError::Name)?, &certs.verifier)
     }
 
     /// Verifies an entry as of its own time, so that it outlasts its signer's certificate.

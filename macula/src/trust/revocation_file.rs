@@ -83,10 +83,10 @@ fn latest_times(entries: &[Bytes]) -> BTreeMap<&str, u64> {
 /// several nodes may share the file.
 pub(super) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustError> {
     let stored = read(path)?;
-    let own = latest_times(entries);
+    let new_times = latest_times(entries);
     let is_superseded = |bytes: &Bytes| {
         EncodedEntry::decode(bytes)
-            .is_none_or(|it| own.get(it.name).is_some_and(|time| *time >= it.issued_until))
+            .is_none_or(|it| new_times.get(it.name).is_some_and(|time| *time >= it.issued_until))
     };
     let others = stored.iter().filter(|bytes| !is_superseded(bytes));
     let merged = Vec::from_iter(entries.iter().chain(others).take(MAX_ENTRIES).cloned());

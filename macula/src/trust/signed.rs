@@ -166,13 +166,21 @@ impl Verifier {
         let algorithms = provider().signature_verification_algorithms.all;
         let usage = KeyUsage::client_auth();
         let path = holder
-            .verify_for_usage(algorithms, &self.anchors, intermediates, at(time), usage, None, None)
+            .verify_for_usage(
+                algorithms,
+                &self.anchors,
+                intermediates,
+                unix_time(time),
+                usage,
+                None,
+                None,
+            )
             .map_err(invalid)?;
         for intermediate in path.intermediate_certificates() {
             expires = expires.min(validity(&intermediate.der())?.1);
         }
         Ok(Certificate {
-            id: id_in(holder)?,
+            id: parse_spiffe_id(holder)?,
             issued: system_time(issued),
             expires: system_time(expires),
             authority: fingerprint(path.anchor()),
@@ -194,10 +202,10 @@ impl Verifier {
 
 /// Returns the id in a certificate, without verifying the certificate.
 pub(super) fn unverified_id(der: &CertificateDer<'_>) -> Result<SpiffeId, CertificateError> {
-    id_in(&EndEntityCert::try_from(der).map_err(invalid)?)
+    parse_spiffe_id(&EndEntityCert::try_from(der).map_err(invalid)?)
 }
 
-fn id_in(certificate: &EndEntityCert<'_>) -> Result<SpiffeId, CertificateError> {
+fn parse_spiffe_id(certificate: &EndEntityCert<'_>) -> Result<SpiffeId, CertificateError> {
     match Vec::from_iter(certificate.valid_uri_names())[..] {
         [uri] => Ok(uri.parse()?),
         ref uris => Err(CertificateError::UriCount(uris.len())),
@@ -210,7 +218,7 @@ fn validity(der: &CertificateDer<'_>) -> Result<(u64, u64), CertificateError> {
     let certificate = EndEntityCert::try_from(der).map_err(invalid)?;
     let error_at = |time| {
         let usage = KeyUsage::client_auth();
-        certificate.verify_for_usage(&[], &[], &[], at(time), usage, None, None).err()
+        certificate.verify_for_usage(&[], &[], &[], unix_time(time), usage, None, None).err()
     };
     let not_before = match error_at(0) {
         Some(webpki::Error::CertNotValidYet { not_before, .. }) => not_before.as_secs(),
@@ -222,7 +230,7 @@ fn validity(der: &CertificateDer<'_>) -> Result<(u64, u64), CertificateError> {
     }
 }
 
-fn at(seconds: u64) -> UnixTime {
+fn unix_time(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
 }
 

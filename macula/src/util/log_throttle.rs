@@ -41,8 +41,8 @@ pub(crate) enum LogTopic {
     DirectoryFull,
     Up,
     Down,
-    Silent,
-    Answers,
+    Unresponsive,
+    Recovered,
     Renewed,
     BadTable,
     ClusterFull,
@@ -60,7 +60,7 @@ impl LogTopic {
     const fn max_peers(self) -> usize {
         match self {
             Self::Up | Self::Down => 512,
-            Self::Silent | Self::Answers => 64,
+            Self::Unresponsive | Self::Recovered => 64,
             _ => 16,
         }
     }
@@ -69,7 +69,7 @@ impl LogTopic {
     /// a node restart.
     const fn max_per_peer(self) -> u32 {
         match self {
-            Self::Up | Self::Down | Self::Silent | Self::Answers => 8,
+            Self::Up | Self::Down | Self::Unresponsive | Self::Recovered => 8,
             _ => 1,
         }
     }
@@ -87,8 +87,8 @@ struct TopicThrottles {
 }
 
 impl PeerLogThrottle {
-    /// Returns `None` if the line must be suppressed. Otherwise returns how many lines of this topic
-    /// were suppressed since the last written line, counting this peer and untracked peers.
+    /// Returns `None` if the line must be suppressed. Otherwise returns how many lines of this
+    /// topic were suppressed since the last written line, counting this peer and untracked peers.
     pub(crate) fn may_log(
         &self,
         topic: LogTopic,
@@ -118,51 +118,52 @@ impl PeerLogThrottle {
 mod tests {
     use super::*;
 
-    fn at(n: u32) -> LogSubject {
+    fn address(n: u32) -> LogSubject {
         LogSubject::Address(IpAddr::from(n.to_be_bytes()))
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_writes_one_line_a_minute_per_peer_and_counts_omitted_ones() {
         let (throttle, start) = (PeerLogThrottle::default(), Instant::now());
-        let say =
-            |kind, who, seconds| throttle.may_log(kind, who, start + Duration::from_secs(seconds));
-        assert_eq!(say(LogTopic::Refused, at(1), 0), Some(0));
-        assert_eq!(say(LogTopic::Refused, at(2), 0), Some(0));
-        assert_eq!(say(LogTopic::Violation, at(1), 0), Some(0));
+        let may_log = |kind, subject, seconds| {
+            throttle.may_log(kind, subject, start + Duration::from_secs(seconds))
+        };
+        assert_eq!(may_log(LogTopic::Refused, address(1), 0), Some(0));
+        assert_eq!(may_log(LogTopic::Refused, address(2), 0), Some(0));
+        assert_eq!(may_log(LogTopic::Violation, address(1), 0), Some(0));
         for second in 0..60 {
-            assert_eq!(say(LogTopic::Refused, at(1), second), None);
+            assert_eq!(may_log(LogTopic::Refused, address(1), second), None);
         }
-        assert_eq!(say(LogTopic::Refused, at(1), 60), Some(60));
-        assert_eq!(say(LogTopic::Refused, at(1), 119), None);
-        assert_eq!(say(LogTopic::Refused, at(2), 119), Some(0));
-        assert_eq!(say(LogTopic::Refused, at(1), 500), Some(1));
+        assert_eq!(may_log(LogTopic::Refused, address(1), 60), Some(60));
+        assert_eq!(may_log(LogTopic::Refused, address(1), 119), None);
+        assert_eq!(may_log(LogTopic::Refused, address(2), 119), Some(0));
+        assert_eq!(may_log(LogTopic::Refused, address(1), 500), Some(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_allows_eight_lines_a_minute_about_a_node_that_comes_up() {
         let (throttle, now) = (PeerLogThrottle::default(), Instant::now());
-        let lines = (0..20).filter_map(|_| throttle.may_log(LogTopic::Up, at(1), now)).count();
+        let lines = (0..20).filter_map(|_| throttle.may_log(LogTopic::Up, address(1), now)).count();
         assert_eq!(lines, 8);
-        assert_eq!(throttle.may_log(LogTopic::Up, at(1), now + THROTTLE_WINDOW), Some(12));
+        assert_eq!(throttle.may_log(LogTopic::Up, address(1), now + THROTTLE_WINDOW), Some(12));
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_limits_lines_of_one_kind_when_many_peers_cause_them() {
         let (throttle, start) = (PeerLogThrottle::default(), Instant::now());
-        let (mut lines, mut left_out) = (0, 0);
+        let (mut lines, mut suppressed) = (0, 0);
         // A hundred new peers per second for ten minutes, with one event each.
         for n in 0..60_000 {
             let now = start + Duration::from_millis(10) * n;
-            if let Some(others) = throttle.may_log(LogTopic::Refused, at(n), now) {
+            if let Some(others) = throttle.may_log(LogTopic::Refused, address(n), now) {
                 lines += 1;
-                left_out += others;
+                suppressed += others;
             }
             assert!(throttle.0.lock()[&LogTopic::Refused].peers.len() <= 16);
         }
         assert!((160..=176).contains(&lines), "{lines}");
         // All lines are accounted for, except those since the last written line.
-        assert!(left_out + lines > 60_000 - 6100, "{left_out}");
-        assert!(left_out + lines <= 60_000, "{left_out}");
+        assert!(suppressed + lines > 60_000 - 6100, "{suppressed}");
+        assert!(suppressed + lines <= 60_000, "{suppressed}");
     }
 }

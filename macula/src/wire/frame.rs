@@ -16,7 +16,7 @@ const MAX_RESERVE_FACTOR: usize = 16;
 #[derive(Debug)]
 pub(crate) struct FrameDecoder {
     /// A partial frame that spans several reads.
-    begun: BytesMut,
+    partial: BytesMut,
     /// The received bytes that follow the partial frame.
     rest: Bytes,
     limit: usize,
@@ -26,42 +26,43 @@ impl FrameDecoder {
     /// Creates a decoder that rejects a frame longer than `limit` bytes as soon as its length is
     /// read.
     pub(crate) fn new(limit: usize) -> Self {
-        Self { begun: BytesMut::new(), rest: Bytes::new(), limit }
+        Self { partial: BytesMut::new(), rest: Bytes::new(), limit }
     }
 
     /// Appends received bytes. The caller drains all frames before pushing more, so the buffer
     /// never holds more than one frame and one read.
     pub(crate) fn push(&mut self, bytes: Bytes) {
-        self.begun.extend_from_slice(&self.rest);
+        self.partial.extend_from_slice(&self.rest);
         self.rest = bytes;
     }
 
     /// The number of buffered bytes not yet returned as a frame.
     pub(crate) fn len(&self) -> usize {
-        self.begun.len() + self.rest.len()
+        self.partial.len() + self.rest.len()
     }
 
     /// Takes the buffered bytes not yet returned as a frame.
     pub(crate) fn take_rest(&mut self) -> Bytes {
-        if self.begun.is_empty() {
+        if self.partial.is_empty() {
             return std::mem::take(&mut self.rest);
         }
-        self.gather(usize::MAX);
-        std::mem::take(&mut self.begun).freeze()
+        self.fill_partial(usize::MAX);
+        std::mem::take(&mut self.partial).freeze()
     }
 
     /// The call id of the partially received message, if its frame is longer than `limit`: `Ok` for
     /// a request, `Err` for a reply.
-    pub(crate) fn too_long_call(&mut self, limit: usize) -> Option<Result<u64, u64>> {
-        self.gather(LENGTH_PREFIX_BYTES + HEAD_BYTES);
-        let length = u32::from_le_bytes(*self.begun.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
-        let head = self.begun.get(LENGTH_PREFIX_BYTES..).filter(|_| length > limit)?;
+    pub(crate) fn oversized_call_id(&mut self, limit: usize) -> Option<Result<u64, u64>> {
+        self.fill_partial(LENGTH_PREFIX_BYTES + HEAD_BYTES);
+        let length =
+            u32::from_le_bytes(*self.partial.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
+        let head = self.partial.get(LENGTH_PREFIX_BYTES..).filter(|_| length > limit)?;
         Message::peek_call(head)
     }
 
     /// The next complete frame, if any. Zero-copy unless the frame spans several reads.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
-        if self.begun.is_empty() {
+        if self.partial.is_empty() {
             let Some(prefix) = self.rest.first_chunk::<LENGTH_PREFIX_BYTES>() else {
                 return Ok(None);
             };
@@ -72,21 +73,23 @@ impl FrameDecoder {
             self.rest.advance(LENGTH_PREFIX_BYTES);
             return Ok(Some(self.rest.split_to(length)));
         }
-        self.gather(LENGTH_PREFIX_BYTES);
-        let Some(prefix) = self.begun.first_chunk::<LENGTH_PREFIX_BYTES>() else { return Ok(None) };
+        self.fill_partial(LENGTH_PREFIX_BYTES);
+        let Some(prefix) = self.partial.first_chunk::<LENGTH_PREFIX_BYTES>() else {
+            return Ok(None);
+        };
         let length = self.length(*prefix)?;
         if self.len() < LENGTH_PREFIX_BYTES + length {
             // Reserve capacity for the rest, but not much more than the peer has actually sent.
-            let missing = LENGTH_PREFIX_BYTES + length - self.begun.len();
-            self.begun.reserve(missing.min(MAX_RESERVE_FACTOR * self.len()));
+            let missing = LENGTH_PREFIX_BYTES + length - self.partial.len();
+            self.partial.reserve(missing.min(MAX_RESERVE_FACTOR * self.len()));
             return Ok(None);
         }
-        self.gather(LENGTH_PREFIX_BYTES + length);
-        self.begun.advance(LENGTH_PREFIX_BYTES);
-        let frame = self.begun.split_to(length).freeze();
-        if self.begun.is_empty() {
+        self.fill_partial(LENGTH_PREFIX_BYTES + length);
+        self.partial.advance(LENGTH_PREFIX_BYTES);
+        let frame = self.partial.split_to(length).freeze();
+        if self.partial.is_empty() {
             // The remaining capacity is too small for another frame.
-            self.begun = BytesMut::new();
+            self.partial = BytesMut::new();
         }
         Ok(Some(frame))
     }
@@ -101,9 +104,9 @@ impl FrameDecoder {
     }
 
     /// Fills the partial frame up to `bytes` bytes, as far as data is available.
-    fn gather(&mut self, bytes: usize) {
-        let lacks = bytes.saturating_sub(self.begun.len()).min(self.rest.len());
-        self.begun.extend_from_slice(&self.rest.split_to(lacks));
+    fn fill_partial(&mut self, bytes: usize) {
+        let missing = bytes.saturating_sub(self.partial.len()).min(self.rest.len());
+        self.partial.extend_from_slice(&self.rest.split_to(missing));
     }
 }
 
@@ -112,12 +115,12 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> 
     let start = out.len();
     out.put_u32_le(0);
     write(out);
-    let whole = out.len() - start;
-    let content = u32::try_from(whole - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
+    let frame_len = out.len() - start;
+    let content = u32::try_from(frame_len - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
     if let Some(prefix) = out.get_mut(start..start + LENGTH_PREFIX_BYTES) {
         prefix.copy_from_slice(&content.to_le_bytes());
     }
-    whole
+    frame_len
 }
 
 /// The number of bytes in these chunks.
@@ -164,15 +167,15 @@ impl FieldReader {
         }
         let mut value = 0;
         // The constant bound lets the compiler unroll the loop.
-        for at in 0..10 {
-            let Some(&byte) = self.0.get(at) else { break };
-            let shift = 7 * at;
+        for index in 0..10 {
+            let Some(&byte) = self.0.get(index) else { break };
+            let shift = 7 * index;
             if shift == 63 && byte > 1 {
                 return Err(WireError::BadField);
             }
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                self.0.advance(at + 1);
+                self.0.advance(index + 1);
                 return Ok(value);
             }
         }

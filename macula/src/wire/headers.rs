@@ -54,7 +54,7 @@ impl Headers {
 
     /// Returns the value of `key`. The lookup is case-sensitive, so `key` must be lower-case.
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
+        self.iter().find(|(existing_key, _)| *existing_key == key).map(|(_, value)| value)
     }
 
     /// Iterates over the keys and values, sorted by key.
@@ -91,11 +91,11 @@ impl Headers {
         }
         let mut block = String::with_capacity(bytes);
         let mut new = Some((key, value));
-        for (known, old) in self.without(key) {
-            if let Some((key, value)) = new.take_if(|(key, _)| *key < known) {
+        for (existing_key, old) in self.without(key) {
+            if let Some((key, value)) = new.take_if(|(key, _)| *key < existing_key) {
                 put(&mut block, key, value);
             }
-            put(&mut block, known, old);
+            put(&mut block, existing_key, old);
         }
         if let Some((key, value)) = new {
             put(&mut block, key, value);
@@ -110,16 +110,16 @@ impl Headers {
         self.insert_for(self.is_long(), key, value).is_ok()
     }
 
-    /// Inserts a header. `takes_long` is whether the receiving node supports long headers.
+    /// Inserts a header. `supports_long` is whether the receiving node supports long headers.
     pub(crate) fn insert_for(
         &mut self,
-        takes_long: bool,
+        supports_long: bool,
         key: &str,
         value: &str,
     ) -> Result<(), HeaderError> {
         let mut changed = self.clone();
         changed.insert(key, value)?;
-        if !takes_long && changed.is_long() {
+        if !supports_long && changed.is_long() {
             return Err(HeaderError::OldRelease);
         }
         *self = changed;
@@ -138,7 +138,7 @@ impl Headers {
     }
 
     fn without(&self, key: &str) -> impl Iterator<Item = (&str, &str)> {
-        self.iter().filter(move |(known, _)| *known != key)
+        self.iter().filter(move |(existing_key, _)| *existing_key != key)
     }
 
     /// The encoded entries, at most [`MAX_LONG_HEADERS_BYTES`].
@@ -223,19 +223,19 @@ impl<'a> Iterator for HeaderBlockIter<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let [key, low, high] = *self.0.as_bytes().first_chunk::<LENGTH_FIELDS_BYTES>()?;
-        let middle = LENGTH_FIELDS_BYTES + usize::from(key);
-        let end = middle + usize::from(low) + (usize::from(high) << 7);
-        let entry = self.0.get(LENGTH_FIELDS_BYTES..middle).zip(self.0.get(middle..end))?;
+        let key_end = LENGTH_FIELDS_BYTES + usize::from(key);
+        let end = key_end + usize::from(low) + (usize::from(high) << 7);
+        let entry = self.0.get(LENGTH_FIELDS_BYTES..key_end).zip(self.0.get(key_end..end))?;
         self.0 = self.0.get(end..)?;
         Some(entry)
     }
 }
 
 fn put(block: &mut String, key: &str, value: &str) {
-    let seven = |length: usize| char::from((length & 0x7f) as u8);
-    block.push(seven(key.len()));
-    block.push(seven(value.len()));
-    block.push(seven(value.len() >> 7));
+    let low_seven_bits = |length: usize| char::from((length & 0x7f) as u8);
+    block.push(low_seven_bits(key.len()));
+    block.push(low_seven_bits(value.len()));
+    block.push(low_seven_bits(value.len() >> 7));
     block.push_str(key);
     block.push_str(value);
 }

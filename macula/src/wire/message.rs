@@ -101,7 +101,7 @@ pub(crate) struct ItemStreamId {
 }
 
 /// Maximum size in bytes of a request's or reply's fields, excluding headers and body.
-const HEAD: usize = 64;
+const MAX_FIELDS_BYTES: usize = 64;
 
 mod kind {
     pub(super) const REQUEST: u8 = 1;
@@ -131,7 +131,7 @@ impl Message {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Request { id, method, key, remaining, room, extensions, headers, body } => {
-                out.reserve(HEAD + headers.block().len() + body.len());
+                out.reserve(MAX_FIELDS_BYTES + headers.block().len() + body.len());
                 out.put_u8(if headers.is_empty() {
                     kind::REQUEST
                 } else {
@@ -147,7 +147,7 @@ impl Message {
                 out.extend_from_slice(body);
             }
             Self::Reply { id, load, status, headers, body } => {
-                out.reserve(HEAD + headers.block().len() + body.len());
+                out.reserve(MAX_FIELDS_BYTES + headers.block().len() + body.len());
                 out.put_u8(if headers.is_empty() { kind::REPLY } else { kind::REPLY_WITH_HEADERS });
                 put_varint(out, *id);
                 out.put_u16_le(*load);
@@ -188,7 +188,7 @@ impl Message {
             Self::Goodbye => out.put_u8(kind::GOODBYE),
             Self::Done => out.put_u8(kind::DONE),
             Self::StreamReply { call, state, headers, items } => {
-                out.reserve(HEAD + headers.block().len() + items.len());
+                out.reserve(MAX_FIELDS_BYTES + headers.block().len() + items.len());
                 out.put_u8(kind::STREAM_REPLY);
                 put_varint(out, *call);
                 out.put_u8((*state == StreamReplyState::Aborted).into());

@@ -13,7 +13,7 @@ use super::flow::Flow;
 
 /// The flows whose calls may be evicted.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Rivals {
+pub(super) enum EvictionScope {
     LowerPriority,
     /// Also heavier flows of the same priority.
     Any,
@@ -66,7 +66,7 @@ impl<T> FairQueue<T> {
     /// Whether the oldest entry has a rival that should be evicted before it.
     pub(super) fn oldest_has_rival(&self) -> bool {
         let flow = self.entries.first_key_value().and_then(|(_, (flow, _))| *flow);
-        flow.is_some_and(|flow| self.victims(flow, 1, Rivals::Any).is_some())
+        flow.is_some_and(|flow| self.victims(flow, 1, EvictionScope::Any).is_some())
     }
 
     pub(super) fn pop_oldest(&mut self) -> Option<T> {
@@ -104,10 +104,15 @@ impl<T> FairQueue<T> {
     /// Victims come from lower priorities first, then from a method with a larger share of the
     /// queue, then from a caller of the same method with a larger share. Within a flow, the newest
     /// entry is evicted first.
-    pub(super) fn victims(&self, flow: Flow, count: usize, scope: Rivals) -> Option<Vec<u64>> {
+    pub(super) fn victims(
+        &self,
+        flow: Flow,
+        count: usize,
+        scope: EvictionScope,
+    ) -> Option<Vec<u64>> {
         let rivals = self.flows.iter().filter(|(other, _)| match scope {
-            Rivals::LowerPriority => other.priority < flow.priority,
-            Rivals::Any => other.priority <= flow.priority,
+            EvictionScope::LowerPriority => other.priority < flow.priority,
+            EvictionScope::Any => other.priority <= flow.priority,
         });
         // Fast path for the common case of a single flow: reject without allocating.
         rivals.clone().find(|(other, _)| **other != flow)?;
@@ -133,13 +138,14 @@ fn heaviest_rival(flow: Flow, shares: &[(Flow, usize)]) -> Option<Flow> {
     let heaviest = |callers: &[(Flow, usize)]| callers.iter().copied().max_by_key(|(_, n)| *n);
 
     let heavy_method = methods.clone().max_by_key(|callers| total(callers))?;
-    let own_method = methods.find(|callers| callers[0].0.method == flow.method).unwrap_or(&[]);
+    let same_method = methods.find(|callers| callers[0].0.method == flow.method).unwrap_or(&[]);
     // Require a lead of two entries. With a lead of one, the flows would just swap places.
-    if lowest < flow.priority || total(heavy_method) >= total(own_method) + 2 {
+    if lowest < flow.priority || total(heavy_method) >= total(same_method) + 2 {
         return Some(heaviest(heavy_method)?.0);
     }
-    let own = own_method.iter().find(|(other, _)| *other == flow).map_or(0, |(_, share)| *share);
-    heaviest(own_method).filter(|(_, share)| *share >= own + 2).map(|(other, _)| other)
+    let flow_share =
+        same_method.iter().find(|(other, _)| *other == flow).map_or(0, |(_, share)| *share);
+    heaviest(same_method).filter(|(_, share)| *share >= flow_share + 2).map(|(other, _)| other)
 }
 
 #[cfg(test)]
@@ -164,33 +170,33 @@ mod tests {
     fn heavy_caller_gives_up_its_newest_entries_down_to_an_equal_share() {
         let (heavy, light) = (flow(Normal, 1, 1), flow(Normal, 1, 2));
         let queue = queue(&[(heavy, 5), (light, 1)]);
-        assert_eq!(queue.victims(light, 3, Rivals::Any), Some(vec![4, 3, 2]));
-        assert_eq!(queue.victims(light, 4, Rivals::Any), None);
-        assert_eq!(queue.victims(heavy, 1, Rivals::Any), None);
+        assert_eq!(queue.victims(light, 3, EvictionScope::Any), Some(vec![4, 3, 2]));
+        assert_eq!(queue.victims(light, 4, EvictionScope::Any), None);
+        assert_eq!(queue.victims(heavy, 1, EvictionScope::Any), None);
     }
 
     #[test]
     fn heavy_method_pays_even_if_each_of_its_callers_is_light() {
         let queue = queue(&[1, 2, 3].map(|caller| (flow(Normal, 1, caller), 1)));
-        assert_eq!(queue.victims(flow(Normal, 2, 1), 2, Rivals::Any), Some(vec![2, 1]));
-        assert_eq!(queue.victims(flow(Normal, 1, 4), 1, Rivals::Any), None);
+        assert_eq!(queue.victims(flow(Normal, 2, 1), 2, EvictionScope::Any), Some(vec![2, 1]));
+        assert_eq!(queue.victims(flow(Normal, 1, 4), 1, EvictionScope::Any), None);
     }
 
     #[test]
     fn lower_priority_pays_first_and_higher_priority_never() {
         let queue = queue(&[(flow(High, 1, 1), 4), (flow(Normal, 1, 1), 3), (flow(Low, 1, 1), 1)]);
-        assert_eq!(queue.victims(flow(High, 1, 1), 4, Rivals::Any), Some(vec![7, 6, 5, 4]));
-        assert_eq!(queue.victims(flow(Normal, 1, 2), 3, Rivals::Any), Some(vec![7, 6, 5]));
-        assert_eq!(queue.victims(flow(Normal, 1, 2), 4, Rivals::Any), None);
-        assert_eq!(queue.victims(flow(Normal, 1, 2), 2, Rivals::LowerPriority), None);
-        assert_eq!(queue.victims(flow(Low, 2, 2), 1, Rivals::Any), None);
+        assert_eq!(queue.victims(flow(High, 1, 1), 4, EvictionScope::Any), Some(vec![7, 6, 5, 4]));
+        assert_eq!(queue.victims(flow(Normal, 1, 2), 3, EvictionScope::Any), Some(vec![7, 6, 5]));
+        assert_eq!(queue.victims(flow(Normal, 1, 2), 4, EvictionScope::Any), None);
+        assert_eq!(queue.victims(flow(Normal, 1, 2), 2, EvictionScope::LowerPriority), None);
+        assert_eq!(queue.victims(flow(Low, 2, 2), 1, EvictionScope::Any), None);
     }
 
     #[test]
     fn entry_without_a_flow_is_never_a_victim() {
         let mut queue = FairQueue::new();
         (0..4).for_each(|value| _ = queue.push(None, value));
-        assert_eq!(queue.victims(flow(High, 1, 1), 1, Rivals::Any), None);
+        assert_eq!(queue.victims(flow(High, 1, 1), 1, EvictionScope::Any), None);
     }
 
     #[test]

@@ -27,15 +27,15 @@ pub struct MeanHoldTime {
 
 impl MeanHoldTime {
     /// Adds the time that a call held its slot.
-    pub fn add(&self, held: Duration) {
-        let held = u64::try_from(held.as_nanos()).unwrap_or(u64::MAX).max(1);
+    pub fn add(&self, hold_time: Duration) {
+        let hold_time = u64::try_from(hold_time.as_nanos()).unwrap_or(u64::MAX).max(1);
         let samples = (self.samples.load(Relaxed) + 1).min(SMOOTHING);
-        let known = self.mean.load(Relaxed);
-        let part = u64::from(samples);
-        let next = if held >= known {
-            known + (held - known).div_ceil(part)
+        let old_mean = self.mean.load(Relaxed);
+        let divisor = u64::from(samples);
+        let next = if hold_time >= old_mean {
+            old_mean + (hold_time - old_mean).div_ceil(divisor)
         } else {
-            known - (known - held).div_ceil(part)
+            old_mean - (old_mean - hold_time).div_ceil(divisor)
         };
         self.mean.store(next.max(1), Relaxed);
         self.samples.store(samples, Relaxed);
@@ -57,25 +57,26 @@ impl MeanHoldTime {
     }
 }
 
-/// The expected wait of a new call behind `waiting` calls, if each call holds a slot for `held`.
-pub(super) fn turn(held: Duration, waiting: usize, slots: usize) -> Duration {
+/// The expected wait of a new call behind `waiting` calls, if each call holds a slot for
+/// `hold_time`.
+pub(super) fn expected_wait(hold_time: Duration, waiting: usize, slots: usize) -> Duration {
     let ahead = u32::try_from(waiting).unwrap_or(u32::MAX).saturating_add(1);
-    held.saturating_mul(ahead) / u32::try_from(slots).unwrap_or(u32::MAX).max(1)
+    hold_time.saturating_mul(ahead) / u32::try_from(slots).unwrap_or(u32::MAX).max(1)
 }
 
-/// Whether a call with `left` remaining can meet its deadline if it queues for `wait` and then runs
-/// for `held`.
+/// Whether a call with `time_left` remaining can meet its deadline if it queues for `wait` and then
+/// runs for `hold_time`.
 ///
 /// A 25% margin is added to the wait. Without it, every unusually slow call would push the calls
 /// behind it past their deadlines. Those calls would be cancelled early, which would skew the
 /// estimate.
 ///
-/// If `held` alone exceeds `left`, it is ignored, because the handler may extend its deadline or be
-/// faster than average; the call then only has to start in time. Whether the caller allows
-/// extensions is not a useful signal, because all callers do by default.
-pub fn fits(wait: Duration, held: Duration, left: Duration) -> bool {
-    let held = if held > left { Duration::ZERO } else { held };
-    wait.saturating_add(wait / 4).saturating_add(held) <= left
+/// If `hold_time` alone exceeds `time_left`, it is ignored, because the handler may extend its
+/// deadline or be faster than average; the call then only has to start in time. Whether the caller
+/// allows extensions is not a useful signal, because all callers do by default.
+pub fn fits(wait: Duration, hold_time: Duration, time_left: Duration) -> bool {
+    let hold_time = if hold_time > time_left { Duration::ZERO } else { hold_time };
+    wait.saturating_add(wait / 4).saturating_add(hold_time) <= time_left
 }
 
 #[cfg(test)]
@@ -90,10 +91,10 @@ mod tests {
     fn hold_time_is_the_mean_of_the_first_samples_and_follows_later_ones() {
         let time = MeanHoldTime::default();
         assert_eq!((time.mean(), time.reliable_mean()), (None, None));
-        for (at, held) in [2, 4, 6, 8, 10, 12, 14, 16].into_iter().enumerate() {
+        for (at, hold_time) in [2, 4, 6, 8, 10, 12, 14, 16].into_iter().enumerate() {
             assert_eq!(time.reliable_mean(), None, "{at} samples");
-            time.add(held * MS);
-            assert_eq!(time.mean(), Some((held + 2) / 2 * MS));
+            time.add(hold_time * MS);
+            assert_eq!(time.mean(), Some((hold_time + 2) / 2 * MS));
         }
         assert_eq!(time.reliable_mean(), Some(9 * MS));
         (0..100).for_each(|_| time.add(9 * MS));
@@ -107,9 +108,9 @@ mod tests {
 
     #[test]
     fn expected_wait_is_divided_by_the_slots_and_needs_a_margin_of_a_quarter() {
-        assert_eq!(turn(8 * MS, 0, 4), 2 * MS);
-        assert_eq!(turn(8 * MS, 7, 4), 16 * MS);
-        assert_eq!(turn(Duration::MAX, usize::MAX, 1), Duration::MAX);
+        assert_eq!(expected_wait(8 * MS, 0, 4), 2 * MS);
+        assert_eq!(expected_wait(8 * MS, 7, 4), 16 * MS);
+        assert_eq!(expected_wait(Duration::MAX, usize::MAX, 1), Duration::MAX);
         assert!(fits(4 * MS, 5 * MS, 10 * MS));
         assert!(!fits(4 * MS, 6 * MS, 10 * MS));
         assert!(fits(4 * MS, 60 * MS, 10 * MS), "the handler may extend the deadline");
@@ -138,14 +139,14 @@ mod tests {
 
         #[test]
         fn shorter_wait_or_more_time_never_rejects_a_call_whose_hold_time_fits(
-            (wait, held, left) in (0..1000_u32, 0..1000_u32, 0..1000_u32),
+            (wait, hold_time, time_left) in (0..1000_u32, 0..1000_u32, 0..1000_u32),
             (less, more) in (0..1000_u32, 0..1000_u32),
         ) {
-            let (wait, held, left) = (wait * MS, held * MS, left * MS);
-            if fits(wait, held, left) {
-                prop_assert!(wait <= left);
-                prop_assert!(fits(wait.saturating_sub(less * MS), held, left));
-                prop_assert!(held > left || fits(wait, held, left + more * MS));
+            let (wait, hold_time, time_left) = (wait * MS, hold_time * MS, time_left * MS);
+            if fits(wait, hold_time, time_left) {
+                prop_assert!(wait <= time_left);
+                prop_assert!(fits(wait.saturating_sub(less * MS), hold_time, time_left));
+                prop_assert!(hold_time > time_left || fits(wait, hold_time, time_left + more * MS));
             }
         }
     }

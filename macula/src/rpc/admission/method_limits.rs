@@ -80,12 +80,12 @@ impl MethodLimits {
         self.observation(method, ticket)
     }
 
-    pub(super) fn arrive(self: &Arc<Self>, flow: Flow, left: Duration) -> Limited {
+    pub(super) fn arrive(self: &Arc<Self>, flow: Flow, time_left: Duration) -> Limited {
         let (sender, decision) = oneshot::channel();
         let method = flow.method;
         // If the call is gone, dropping its observation frees the slot.
         let waiter = || Box::new(move |decision| drop(sender.send(decision))) as Waiter;
-        match self.update(method, |limiter, now| limiter.arrive(now, flow, left, waiter)) {
+        match self.update(method, |limiter, now| limiter.arrive(now, flow, time_left, waiter)) {
             Arrival::Start(ticket) => Limited::Decided(Ok(self.observation(method, ticket))),
             Arrival::Rejected { retry_after } => Limited::Decided(Err(retry_after)),
             Arrival::Queued(number) => {

@@ -19,14 +19,14 @@ const OBSERVE_ALL_FROM: usize = 4;
 /// A slot in a gate and in its outer gate, released on drop.
 pub struct Permit {
     gate: Arc<Gate>,
-    since: Option<Instant>,
+    started_at: Option<Instant>,
     pub(super) observation: Option<Observation>,
 }
 
 impl Permit {
     pub(super) fn new(gate: Arc<Gate>) -> Self {
-        let since = sampled(gate.slots.taken());
-        Self { gate, since, observation: None }
+        let started_at = sampled(gate.slots.acquisitions());
+        Self { gate, started_at, observation: None }
     }
 
     /// Lets an [adaptive](Gate::adaptive) gate measure this call of `method`. Call it when the
@@ -36,7 +36,7 @@ impl Permit {
     #[doc(hidden)]
     pub fn observe(&mut self, method: u64, call: &CallControl) {
         if let Some(limits) = &self.gate.limits
-            && (self.since.is_some() || self.gate.running() >= OBSERVE_ALL_FROM)
+            && (self.started_at.is_some() || self.gate.running() >= OBSERVE_ALL_FROM)
             && self.observation.is_none()
             && !self.gate.is_static()
         {
@@ -60,7 +60,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.gate.leave(self.since);
+        self.gate.leave(self.started_at);
     }
 }
 
@@ -73,34 +73,34 @@ impl fmt::Debug for Permit {
 /// Like a [`Permit`], but borrows its gate.
 pub struct Pass<'g> {
     gate: &'g Arc<Gate>,
-    since: Option<Instant>,
-    kept: bool,
+    started_at: Option<Instant>,
+    is_disarmed: bool,
 }
 
-/// Returns the current time if the call is sampled. `taken` is the number of calls so far.
+/// Returns the current time if the call is sampled. `acquisitions` is the number of calls so far.
 #[inline]
-fn sampled(taken: u8) -> Option<Instant> {
-    (taken >= SAMPLED_FROM).then(Instant::now)
+fn sampled(acquisitions: u8) -> Option<Instant> {
+    (acquisitions >= SAMPLED_FROM).then(Instant::now)
 }
 
 impl<'g> Pass<'g> {
     #[inline]
-    pub(super) fn new(gate: &'g Arc<Gate>, taken: u8) -> Self {
-        Self { gate, since: sampled(taken), kept: false }
+    pub(super) fn new(gate: &'g Arc<Gate>, acquisitions: u8) -> Self {
+        Self { gate, started_at: sampled(acquisitions), is_disarmed: false }
     }
 
     /// Converts the pass into an owned permit for the same slot.
     pub fn keep(mut self) -> Permit {
-        self.kept = true;
-        Permit { gate: Arc::clone(self.gate), since: self.since, observation: None }
+        self.is_disarmed = true;
+        Permit { gate: Arc::clone(self.gate), started_at: self.started_at, observation: None }
     }
 }
 
 impl Drop for Pass<'_> {
     #[inline]
     fn drop(&mut self) {
-        if !self.kept {
-            self.gate.leave(self.since);
+        if !self.is_disarmed {
+            self.gate.leave(self.started_at);
         }
     }
 }
@@ -115,13 +115,13 @@ impl fmt::Debug for Pass<'_> {
 pub(super) struct QueuedCall {
     pub(super) gate: Arc<Gate>,
     pub(super) number: u64,
-    pub(super) turn: oneshot::Receiver<ReservedSlot>,
+    pub(super) grant: oneshot::Receiver<ReservedSlot>,
 }
 
 impl QueuedCall {
     /// Waits for a slot. Fails with a `retry_after` if the call is evicted.
-    pub(super) async fn turn(mut self) -> Result<ReservedSlot, Duration> {
-        (&mut self.turn).await.map_err(|_| self.gate.retry_after())
+    pub(super) async fn grant(mut self) -> Result<ReservedSlot, Duration> {
+        (&mut self.grant).await.map_err(|_| self.gate.retry_after())
     }
 }
 
@@ -134,12 +134,12 @@ impl Drop for QueuedCall {
 /// A slot that has no permit yet, released on drop.
 pub(super) struct ReservedSlot {
     pub(super) gate: Arc<Gate>,
-    kept: bool,
+    is_disarmed: bool,
 }
 
 impl ReservedSlot {
     pub(super) fn new(gate: &Arc<Gate>) -> Self {
-        Self { gate: Arc::clone(gate), kept: false }
+        Self { gate: Arc::clone(gate), is_disarmed: false }
     }
 
     /// Converts this slot, and an already acquired slot in the outer gate, into a permit.
@@ -151,13 +151,13 @@ impl ReservedSlot {
 
     /// Consumes the guard without releasing the slot.
     pub(super) fn keep(mut self) {
-        self.kept = true;
+        self.is_disarmed = true;
     }
 }
 
 impl Drop for ReservedSlot {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.is_disarmed {
             self.gate.release_slot();
         }
     }

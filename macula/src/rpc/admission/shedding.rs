@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::fair_queue::Rivals;
+use super::fair_queue::EvictionScope;
 use super::flow::{Flow, Priority};
 use super::permit::ReservedSlot;
 use super::slots::QueueOutcome;
@@ -26,18 +26,19 @@ pub(super) const RETRY_MAX: Duration = Duration::from_secs(10);
 /// a burst, so queued calls are not evicted in favour of calls of the same priority.
 const SUSTAINED_AFTER: Duration = Duration::from_secs(1);
 /// Overload is over after this time without a rejection.
-const SUSTAINED_UNTIL: Duration = Duration::from_secs(10);
+const OVERLOAD_RESET_TIME: Duration = Duration::from_secs(10);
 
-/// One in this many of the calls that a peer may have in flight is reserved for lightly used methods.
+/// One in this many of the calls that a peer may have in flight is reserved for lightly used
+/// methods.
 const PEER_RESERVE: usize = 16;
 
 /// A call that wants to queue.
 #[derive(Clone, Copy)]
-pub(super) struct Applicant {
+pub(super) struct QueueRequest {
     /// `None` for a call that neither evicts nor is evicted.
     pub(super) flow: Option<Flow>,
     /// Zero if the call has no deadline, or has already missed it.
-    pub(super) left: Duration,
+    pub(super) time_left: Duration,
 }
 
 impl Gate {
@@ -75,20 +76,20 @@ impl Gate {
     pub(super) fn take_or_join(
         &self,
         inner: Option<&Self>,
-        call: &impl Fn() -> Applicant,
+        call: &impl Fn() -> QueueRequest,
     ) -> QueueOutcome<ReservedSlot> {
         if self.slots.take() { QueueOutcome::Free } else { self.join(inner, call()) }
     }
 
-    fn join(&self, inner: Option<&Self>, call: Applicant) -> QueueOutcome<ReservedSlot> {
-        if self.queued_here() >= self.max_queued || self.meets_deadline(inner, call.left) {
+    fn join(&self, inner: Option<&Self>, call: QueueRequest) -> QueueOutcome<ReservedSlot> {
+        if self.queued_here() >= self.max_queued || self.meets_deadline(inner, call.time_left) {
             match self.slots.join(self.max_queued, call.flow) {
                 QueueOutcome::Full => {}
                 joined => return joined,
             }
         }
         match call.flow {
-            Some(flow) if !self.is_static() && self.evict_for(inner, flow, call.left) => {
+            Some(flow) if !self.is_static() && self.evict_for(inner, flow, call.time_left) => {
                 self.slots.join(self.max_queued, call.flow)
             }
             _ => QueueOutcome::Full,
@@ -103,11 +104,12 @@ impl Gate {
     /// Evicts just enough calls of lower-priority or heavier flows for a call of `flow` to meet its
     /// deadline. If that is not possible, evicts nothing. The order of the remaining calls does not
     /// change.
-    fn evict_for(&self, inner: Option<&Self>, flow: Flow, left: Duration) -> bool {
-        let rivals = if self.note_shedding() { Rivals::Any } else { Rivals::LowerPriority };
+    fn evict_for(&self, inner: Option<&Self>, flow: Flow, time_left: Duration) -> bool {
+        let rivals =
+            if self.note_shedding() { EvictionScope::Any } else { EvictionScope::LowerPriority };
         self.slots.evict_for(flow, rivals, |queued| {
             let mut ahead = (0..=queued.min(self.max_queued.checked_sub(1)?)).rev();
-            ahead.find(|ahead| self.fits_behind(*ahead, inner, left) != Some(false))
+            ahead.find(|ahead| self.fits_behind(*ahead, inner, time_left) != Some(false))
         })
     }
 
@@ -115,7 +117,7 @@ impl Gate {
     fn note_shedding(&self) -> bool {
         let mut shedding = self.shedding.lock();
         let now = Instant::now();
-        let ongoing = shedding.filter(|(_, last)| now - *last < SUSTAINED_UNTIL);
+        let ongoing = shedding.filter(|(_, last)| now - *last < OVERLOAD_RESET_TIME);
         let (first, last) = ongoing.unwrap_or((now, now));
         *shedding = Some((first, now));
         last - first >= SUSTAINED_AFTER
@@ -123,26 +125,37 @@ impl Gate {
 
     /// Whether a call would finish in time if it queued. Also true if there are too few samples to
     /// decide.
-    fn meets_deadline(&self, inner: Option<&Self>, left: Duration) -> bool {
-        if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {
-            self.held.expire();
+    fn meets_deadline(&self, inner: Option<&Self>, time_left: Duration) -> bool {
+        if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.acquisitions()) {
+            self.hold_time.expire();
         }
-        let in_time = self.fits_behind(self.queued_here(), inner, left);
+        let in_time = self.fits_behind(self.queued_here(), inner, time_left);
         if in_time != Some(true) {
             // The estimate rejects a call, or is not reliable enough to do so: take more samples.
-            inner.into_iter().chain([self]).for_each(|gate| gate.slots.recount(SAMPLED_FROM));
+            inner
+                .into_iter()
+                .chain([self])
+                .for_each(|gate| gate.slots.raise_acquisitions(SAMPLED_FROM));
         }
         in_time.unwrap_or(true)
     }
 
     /// Whether a call would finish in time behind `ahead` queued calls. `None` without an estimate.
-    fn fits_behind(&self, ahead: usize, inner: Option<&Self>, left: Duration) -> Option<bool> {
-        let held = self.held.reliable_mean()?;
+    fn fits_behind(&self, ahead: usize, inner: Option<&Self>, time_left: Duration) -> Option<bool> {
+        let hold_time = self.hold_time.reliable_mean()?;
         // A call that has a slot here keeps it while it waits for the outer gate.
-        let beyond = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
-        let turn = hold_time::turn(held.saturating_add(beyond), ahead, self.max_concurrent);
-        let held = inner.and_then(|inner| inner.held.reliable_mean()).unwrap_or(held);
-        Some(left.is_zero() || hold_time::fits(turn.saturating_add(beyond), held, left))
+        let outer_wait = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
+        let expected_wait = hold_time::expected_wait(
+            hold_time.saturating_add(outer_wait),
+            ahead,
+            self.max_concurrent,
+        );
+        let hold_time =
+            inner.and_then(|inner| inner.hold_time.reliable_mean()).unwrap_or(hold_time);
+        Some(
+            time_left.is_zero()
+                || hold_time::fits(expected_wait.saturating_add(outer_wait), hold_time, time_left),
+        )
     }
 
     fn queued_here(&self) -> usize {
@@ -152,14 +165,15 @@ impl Gate {
     /// The expected wait of a new call, if there is an estimate.
     fn wait(&self) -> Duration {
         let full = self.running() >= self.max_concurrent;
-        let held = self.held.reliable_mean().filter(|_| full).unwrap_or_default();
-        hold_time::turn(held, self.queued_here(), self.max_concurrent)
+        let hold_time = self.hold_time.reliable_mean().filter(|_| full).unwrap_or_default();
+        hold_time::expected_wait(hold_time, self.queued_here(), self.max_concurrent)
     }
 
     /// The estimated time until a new call finds a free slot: the total hold time of the queued
     /// calls and the new call, divided by the number of slots.
     pub(super) fn retry_after(&self) -> Duration {
-        let held = self.held.mean().unwrap_or(DEFAULT_HOLD_TIME);
-        hold_time::turn(held, self.queued_here(), self.max_concurrent).clamp(RETRY_MIN, RETRY_MAX)
+        let hold_time = self.hold_time.mean().unwrap_or(DEFAULT_HOLD_TIME);
+        hold_time::expected_wait(hold_time, self.queued_here(), self.max_concurrent)
+            .clamp(RETRY_MIN, RETRY_MAX)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use tokio::sync::{Notify, oneshot};
 
-use super::fair_queue::{FairQueue, Rivals};
+use super::fair_queue::{EvictionScope, FairQueue};
 use super::flow::Flow;
 use crate::sync::Mutex;
 use crate::util::on_drop::OnDrop;
@@ -19,7 +19,7 @@ use crate::util::on_drop::OnDrop;
 const RUNNING_BITS: u32 = 24;
 const WAITING_BITS: u32 = 32;
 const ONE_WAITING: u64 = 1 << RUNNING_BITS;
-const ONE_TAKEN: u64 = 1 << (RUNNING_BITS + WAITING_BITS);
+const ONE_ACQUISITION: u64 = 1 << (RUNNING_BITS + WAITING_BITS);
 
 /// The slots and their queue. A queued call receives a `T` when it gets a slot.
 pub(super) struct CallSlots<T> {
@@ -31,11 +31,11 @@ pub(super) struct CallSlots<T> {
 }
 
 impl<T> CallSlots<T> {
-    /// Creates `capacity` slots. The acquisition count starts at `taken`.
-    pub(super) fn new(capacity: usize, taken: u8) -> Self {
+    /// Creates `capacity` slots. The acquisition count starts at `acquisitions`.
+    pub(super) fn new(capacity: usize, acquisitions: u8) -> Self {
         Self {
             capacity: (capacity as u64).clamp(1, (1 << RUNNING_BITS) - 1),
-            counts: AtomicU64::new(u64::from(taken) * ONE_TAKEN),
+            counts: AtomicU64::new(u64::from(acquisitions) * ONE_ACQUISITION),
             queue: Mutex::new(FairQueue::new()),
             idle: Notify::new(),
             idle_waiters: AtomicUsize::new(0),
@@ -51,18 +51,19 @@ impl<T> CallSlots<T> {
     }
 
     /// The number of calls that have taken a slot, modulo 256.
-    pub(super) fn taken(&self) -> u8 {
-        taken(self.counts.load(SeqCst))
+    pub(super) fn acquisitions(&self) -> u8 {
+        acquisitions(self.counts.load(SeqCst))
     }
 
-    /// Raises the eight-bit [acquisition count](Self::taken) to `to`, unless it is already higher.
-    pub(super) fn recount(&self, to: u8) {
-        let up = |counts| {
-            let up = (counts & (ONE_TAKEN - 1)) | (u64::from(to) * ONE_TAKEN);
-            (counts < up).then_some(up)
+    /// Raises the eight-bit [acquisition count](Self::acquisitions) to `to`, unless it is already
+    /// higher.
+    pub(super) fn raise_acquisitions(&self, to: u8) {
+        let raised = |counts| {
+            let raised = (counts & (ONE_ACQUISITION - 1)) | (u64::from(to) * ONE_ACQUISITION);
+            (counts < raised).then_some(raised)
         };
         // A failed update means that the count is already high enough.
-        let _ = self.counts.fetch_update(SeqCst, SeqCst, up);
+        let _ = self.counts.fetch_update(SeqCst, SeqCst, raised);
     }
 
     /// Takes a slot if one is free. This never jumps the queue: while calls wait, all slots are
@@ -71,12 +72,13 @@ impl<T> CallSlots<T> {
         self.take_counted().is_some()
     }
 
-    /// Takes a slot if one is free, and returns the updated [acquisition count](Self::taken).
+    /// Takes a slot if one is free, and returns the updated [acquisition
+    /// count](Self::acquisitions).
     #[inline]
     pub(super) fn take_counted(&self) -> Option<u8> {
         let take = |counts| (running(counts) < self.capacity).then(|| after_taking(counts));
         let before = self.counts.fetch_update(SeqCst, SeqCst, take).ok()?;
-        Some(taken(after_taking(before)))
+        Some(acquisitions(after_taking(before)))
     }
 
     /// Joins the queue if fewer than `capacity` calls wait. If a slot has become free meanwhile,
@@ -97,8 +99,8 @@ impl<T> CallSlots<T> {
                 Err(changed) => counts = changed,
             }
         }
-        let (give, turn) = oneshot::channel();
-        QueueOutcome::Queued(queue.push(flow, give), turn)
+        let (sender, grant) = oneshot::channel();
+        QueueOutcome::Queued(queue.push(flow, sender), grant)
     }
 
     /// Evicts calls in favour of `flow` until the queue has shrunk to a target length, which
@@ -107,7 +109,7 @@ impl<T> CallSlots<T> {
     pub(super) fn evict_for(
         &self,
         flow: Flow,
-        rivals: Rivals,
+        rivals: EvictionScope,
         allowed: impl FnOnce(usize) -> Option<usize>,
     ) -> bool {
         let mut queue = self.queue.lock();
@@ -132,18 +134,18 @@ impl<T> CallSlots<T> {
         }
     }
 
-    /// Releases a slot, or hands it to the head of the queue. `turn` creates the value for that
-    /// call, and `taken_back` receives the value if the call was dropped.
+    /// Releases a slot, or hands it to the head of the queue. `grant` creates the value for that
+    /// call, and `reclaim` receives the value if the call was dropped.
     #[inline]
-    pub(super) fn give_back(&self, turn: impl Fn() -> T, taken_back: impl Fn(T)) {
-        if !self.set_free() {
-            self.hand_over(turn, taken_back);
+    pub(super) fn release(&self, grant: impl Fn() -> T, reclaim: impl Fn(T)) {
+        if !self.free_if_no_waiter() {
+            self.grant_to_waiter(grant, reclaim);
         }
     }
 
     /// Frees a slot if no call waits for one.
     #[inline]
-    fn set_free(&self) -> bool {
+    fn free_if_no_waiter(&self) -> bool {
         let free = |counts| (waiting(counts) == 0).then_some(counts.wrapping_sub(1));
         let Ok(before) = self.counts.fetch_update(SeqCst, SeqCst, free) else { return false };
         if running(before) == 1 && self.idle_waiters.load(SeqCst) > 0 {
@@ -154,22 +156,22 @@ impl<T> CallSlots<T> {
 
     /// Passes a slot to the first call that still waits, or frees it if there is none.
     #[cold]
-    fn hand_over(&self, turn: impl Fn() -> T, taken_back: impl Fn(T)) {
+    fn grant_to_waiter(&self, grant: impl Fn() -> T, reclaim: impl Fn(T)) {
         loop {
             let first = {
                 let mut queue = self.queue.lock();
                 let first = queue.pop_oldest();
                 if first.is_some() {
-                    self.counts.fetch_add(ONE_TAKEN.wrapping_sub(ONE_WAITING), SeqCst);
+                    self.counts.fetch_add(ONE_ACQUISITION.wrapping_sub(ONE_WAITING), SeqCst);
                 }
                 first
             };
-            match first.map(|first| first.send(turn())) {
+            match first.map(|first| first.send(grant())) {
                 Some(Ok(())) => return,
-                Some(Err(unwanted)) => taken_back(unwanted),
+                Some(Err(unclaimed)) => reclaim(unclaimed),
                 None => {}
             }
-            if self.set_free() {
+            if self.free_if_no_waiter() {
                 return;
             }
         }
@@ -178,7 +180,7 @@ impl<T> CallSlots<T> {
     /// Waits until no call holds a slot or waits for one.
     pub(super) async fn idle(&self) {
         self.idle_waiters.fetch_add(1, SeqCst);
-        let _idler = OnDrop::new(|| _ = self.idle_waiters.fetch_sub(1, SeqCst));
+        let _waiter_guard = OnDrop::new(|| _ = self.idle_waiters.fetch_sub(1, SeqCst));
         loop {
             let mut free = std::pin::pin!(self.idle.notified());
             free.as_mut().enable();
@@ -204,8 +206,8 @@ fn running(counts: u64) -> u64 {
     counts & (ONE_WAITING - 1)
 }
 
-fn taken(counts: u64) -> u8 {
-    (counts / ONE_TAKEN) as u8
+fn acquisitions(counts: u64) -> u8 {
+    (counts / ONE_ACQUISITION) as u8
 }
 
 fn waiting(counts: u64) -> u64 {
@@ -213,5 +215,5 @@ fn waiting(counts: u64) -> u64 {
 }
 
 fn after_taking(counts: u64) -> u64 {
-    counts.wrapping_add(1).wrapping_add(ONE_TAKEN)
+    counts.wrapping_add(1).wrapping_add(ONE_ACQUISITION)
 }

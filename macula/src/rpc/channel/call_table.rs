@@ -29,9 +29,9 @@ type CallMap<T> = std::collections::HashMap<u64, T, BuildHasherDefault<IdHasher>
 #[derive(Debug)]
 enum CallTableEntry<W, E> {
     Waiting(W, Waker),
-    /// Temporary state between `Waiting` and `Ended`.
-    Ending,
-    Ended(E),
+    /// Temporary state between `Waiting` and `Completed`.
+    Completing,
+    Completed(E),
 }
 
 /// A table above this capacity frees its memory when it becomes empty.
@@ -42,23 +42,29 @@ impl<W, E> CallTable<W, E> {
         Self { next: 2, calls: CallMap::default(), waiting: 0, unclaimed: 0, closed: false }
     }
 
-    /// Adds a request and returns its id, or `None` if the table is closed. `alone` means that the
-    /// request is sent on a dedicated stream. `waker` is woken when the call completes.
-    pub(crate) fn insert(&mut self, waiter: W, alone: bool, waker: Waker) -> Option<u64> {
+    /// Adds a request and returns its id, or `None` if the table is closed. `has_dedicated_stream`
+    /// means that the request is sent on a dedicated stream. `waker` is woken when the call
+    /// completes.
+    pub(crate) fn insert(
+        &mut self,
+        waiter: W,
+        has_dedicated_stream: bool,
+        waker: Waker,
+    ) -> Option<u64> {
         if self.closed {
             return None;
         }
-        let id = self.next + u64::from(alone);
+        let id = self.next + u64::from(has_dedicated_stream);
         self.next += 2;
         self.calls.insert(id, CallTableEntry::Waiting(waiter, waker));
         self.waiting += 1;
         Some(id)
     }
 
-    /// Completes the call with the result of `end`. Returns the caller's waker, to be woken after
-    /// the table is unlocked, or `None` if no call with this id is pending.
-    pub(crate) fn complete(&mut self, id: u64, end: impl FnOnce(W) -> E) -> Option<Waker> {
-        let waker = self.end(id, end);
+    /// Completes the call with the result of `to_result`. Returns the caller's waker, to be woken
+    /// after the table is unlocked, or `None` if no call with this id is pending.
+    pub(crate) fn complete(&mut self, id: u64, to_result: impl FnOnce(W) -> E) -> Option<Waker> {
+        let waker = self.try_complete(id, to_result);
         if waker.is_none() {
             self.unclaimed += 1;
         }
@@ -86,12 +92,12 @@ impl<W, E> CallTable<W, E> {
     /// its waker. Returns `Ready(None)` for an unknown id.
     pub(crate) fn poll(&mut self, id: u64, waker: &Waker) -> Poll<Option<E>> {
         match self.calls.get_mut(&id) {
-            Some(CallTableEntry::Waiting(_, known)) => {
-                known.clone_from(waker);
+            Some(CallTableEntry::Waiting(_, stored_waker)) => {
+                stored_waker.clone_from(waker);
                 Poll::Pending
             }
             _ => match self.remove(id) {
-                Some(CallTableEntry::Ended(end)) => Poll::Ready(Some(end)),
+                Some(CallTableEntry::Completed(result)) => Poll::Ready(Some(result)),
                 _ => Poll::Ready(None),
             },
         }
@@ -100,26 +106,26 @@ impl<W, E> CallTable<W, E> {
     /// Removes a call that its caller has abandoned. Returns `false` if the call has already
     /// completed.
     pub(crate) fn forget(&mut self, id: u64) -> bool {
-        let waited = matches!(self.remove(id), Some(CallTableEntry::Waiting(..)));
-        self.waiting -= usize::from(waited);
-        waited
+        let was_pending = matches!(self.remove(id), Some(CallTableEntry::Waiting(..)));
+        self.waiting -= usize::from(was_pending);
+        was_pending
     }
 
     /// Completes the pending calls for which `matches` is true, in id order, and returns their ids
     /// and wakers.
-    pub(crate) fn end_if(
+    pub(crate) fn complete_if(
         &mut self,
         matches: impl Fn(&W) -> bool,
-        mut end: impl FnMut(W) -> E,
+        mut to_result: impl FnMut(W) -> E,
     ) -> Vec<(u64, Waker)> {
         let matching = self.waiting_ids(matches).into_iter();
-        matching.filter_map(|id| Some((id, self.end(id, &mut end)?))).collect()
+        matching.filter_map(|id| Some((id, self.try_complete(id, &mut to_result)?))).collect()
     }
 
     /// Completes all calls and closes the table. Returns the ids and wakers of the calls.
-    pub(crate) fn close(&mut self, end: impl FnMut(W) -> E) -> Vec<(u64, Waker)> {
+    pub(crate) fn close(&mut self, to_result: impl FnMut(W) -> E) -> Vec<(u64, Waker)> {
         self.closed = true;
-        self.end_if(|_| true, end)
+        self.complete_if(|_| true, to_result)
     }
 
     /// Closes the table if no call is pending, and returns whether it did.
@@ -132,7 +138,7 @@ impl<W, E> CallTable<W, E> {
     pub(crate) fn pending(&self) -> impl Iterator<Item = &W> {
         self.calls.values().filter_map(|state| match state {
             CallTableEntry::Waiting(waiter, _) => Some(waiter),
-            CallTableEntry::Ending | CallTableEntry::Ended(_) => None,
+            CallTableEntry::Completing | CallTableEntry::Completed(_) => None,
         })
     }
 
@@ -140,7 +146,7 @@ impl<W, E> CallTable<W, E> {
     pub(crate) fn wakers(&self) -> Vec<Waker> {
         let waker = |id| match self.calls.get(&id)? {
             CallTableEntry::Waiting(_, waker) => Some(waker.clone()),
-            CallTableEntry::Ending | CallTableEntry::Ended(_) => None,
+            CallTableEntry::Completing | CallTableEntry::Completed(_) => None,
         };
         self.waiting_ids(|_| true).into_iter().filter_map(waker).collect()
     }
@@ -156,15 +162,15 @@ impl<W, E> CallTable<W, E> {
     }
 
     #[inline]
-    fn end(&mut self, id: u64, end: impl FnOnce(W) -> E) -> Option<Waker> {
+    fn try_complete(&mut self, id: u64, to_result: impl FnOnce(W) -> E) -> Option<Waker> {
         let state =
             self.calls.get_mut(&id).filter(|state| matches!(state, CallTableEntry::Waiting(..)))?;
         let CallTableEntry::Waiting(waiter, waker) =
-            std::mem::replace(state, CallTableEntry::Ending)
+            std::mem::replace(state, CallTableEntry::Completing)
         else {
             return None;
         };
-        *state = CallTableEntry::Ended(end(waiter));
+        *state = CallTableEntry::Completed(to_result(waiter));
         self.waiting -= 1;
         Some(waker)
     }
@@ -185,10 +191,10 @@ impl<W, E> CallTable<W, E> {
         }
     }
 
-    /// The ids of the pending calls for which `which` is true, in ascending order.
-    fn waiting_ids(&self, which: impl Fn(&W) -> bool) -> Vec<u64> {
-        let waits = |state: &CallTableEntry<W, E>| matches!(state, CallTableEntry::Waiting(w, _) if which(w));
-        let calls = self.calls.iter().filter(|(_, state)| waits(state));
+    /// The ids of the pending calls for which `predicate` is true, in ascending order.
+    fn waiting_ids(&self, predicate: impl Fn(&W) -> bool) -> Vec<u64> {
+        let is_match = |state: &CallTableEntry<W, E>| matches!(state, CallTableEntry::Waiting(w, _) if predicate(w));
+        let calls = self.calls.iter().filter(|(_, state)| is_match(state));
         let mut waiting_ids: Vec<_> = calls.map(|(id, _)| *id).collect();
         waiting_ids.sort();
         waiting_ids
@@ -261,7 +267,7 @@ mod tests {
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
     enum Known {
         Waiting,
-        Ended,
+        Completed,
         Gone,
     }
 
@@ -277,29 +283,29 @@ mod tests {
             let end = |number: u64| number + 1000;
             for step in steps {
                 match step {
-                    Step::Insert(alone) => {
-                        let number = 2 * (calls.len() as u64 + 1) + u64::from(alone);
+                    Step::Insert(has_dedicated_stream) => {
+                        let number = 2 * (calls.len() as u64 + 1) + u64::from(has_dedicated_stream);
                         let woken = Arc::<WakeCounter>::default();
-                        let id = table.insert(number, alone, woken.clone().into());
+                        let id = table.insert(number, has_dedicated_stream, woken.clone().into());
                         prop_assert_eq!(id, Some(number));
                         calls.insert(number, (Known::Waiting, woken));
                     }
                     Step::Complete(id) => {
                         let waker = table.complete(id, end);
                         let call = calls.get_mut(&id);
-                        let waited = call.filter(|(known, _)| *known == Known::Waiting);
-                        prop_assert_eq!(waker.is_some(), waited.is_some());
+                        let was_pending = call.filter(|(known, _)| *known == Known::Waiting);
+                        prop_assert_eq!(waker.is_some(), was_pending.is_some());
                         unclaimed += u64::from(waker.is_none());
-                        if let (Some(waker), Some((known, woken))) = (waker, waited) {
+                        if let (Some(waker), Some((known, woken))) = (waker, was_pending) {
                             waker.wake();
-                            *known = Known::Ended;
+                            *known = Known::Completed;
                             prop_assert_eq!(woken.0.load(Ordering::Relaxed), 1, "woke the waker of another call");
                         }
                     }
                     Step::Forget(id) => {
                         let known = calls.get_mut(&id).map(|(known, _)| known);
-                        let waited = known.as_ref().is_some_and(|known| **known == Known::Waiting);
-                        prop_assert_eq!(table.forget(id), waited);
+                        let was_pending = known.as_ref().is_some_and(|known| **known == Known::Waiting);
+                        prop_assert_eq!(table.forget(id), was_pending);
                         if let Some(known) = known {
                             *known = Known::Gone;
                         }
@@ -312,7 +318,7 @@ mod tests {
                                 *waker = woken;
                                 Poll::Pending
                             }
-                            Some((known @ Known::Ended, _)) => {
+                            Some((known @ Known::Completed, _)) => {
                                 *known = Known::Gone;
                                 Poll::Ready(Some(end(id)))
                             }
@@ -321,18 +327,18 @@ mod tests {
                         prop_assert_eq!(polled, expected);
                     }
                     Step::Find(id) => {
-                        let waits = matches!(calls.get(&id), Some((Known::Waiting, _)));
-                        prop_assert_eq!(table.find(id).copied(), waits.then_some(id));
-                        unclaimed += u64::from(!waits);
+                        let is_pending = matches!(calls.get(&id), Some((Known::Waiting, _)));
+                        prop_assert_eq!(table.find(id).copied(), is_pending.then_some(id));
+                        unclaimed += u64::from(!is_pending);
                     }
                     Step::EndEven => {
-                        let ended = table.end_if(|number| number % 2 == 0, end);
+                        let ended = table.complete_if(|number| number % 2 == 0, end);
                         let ended: Vec<_> = ended.into_iter().map(|(id, _)| id).collect();
                         let mut expected = Vec::new();
                         for (id, (known, _)) in &mut calls {
                             if id % 2 == 0 && *known == Known::Waiting {
                                 expected.push(*id);
-                                *known = Known::Ended;
+                                *known = Known::Completed;
                             }
                         }
                         prop_assert_eq!(ended, expected, "calls complete sorted by id");

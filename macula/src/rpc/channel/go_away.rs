@@ -17,15 +17,16 @@ use crate::wire::{Message, ReplyStatus};
 
 /// Tolerated difference between the caller's deadline and the local deadline.
 const DEADLINE_TOLERANCE: Duration = Duration::from_secs(5);
-/// Interval for polling whether all calls have finished, only while a connection closes. Idleness has
-/// no event: it combines four counts, and notifying at their changes would slow down every call.
+/// Interval for polling whether all calls have finished, only while a connection closes. Idleness
+/// has no event: it combines four counts, and notifying at their changes would slow down every
+/// call.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// State of a graceful close.
 #[derive(Debug, Default)]
 pub(super) struct GracefulClose {
     /// New incoming requests are rejected.
-    begun: AtomicBool,
+    is_closing: AtomicBool,
     /// The connection is closing because this node considered the peer dead.
     held_for_dead: AtomicBool,
     /// The latest time until which the caller of an unanswered request may still be waiting, in
@@ -40,7 +41,7 @@ impl Channel {
     /// peer is considered dead (`held_for_dead`).
     pub(crate) fn go_away(&self, held_for_dead: bool) {
         self.go_away.held_for_dead.store(held_for_dead, Ordering::SeqCst);
-        self.go_away.begun.store(true, Ordering::SeqCst);
+        self.go_away.is_closing.store(true, Ordering::SeqCst);
     }
 
     /// The rejection status for new requests, if the channel is closing. Call this after counting
@@ -48,7 +49,7 @@ impl Channel {
     pub(in crate::rpc) fn going_away(&self) -> Option<ReplyStatus> {
         let held_for_dead = || self.go_away.held_for_dead.load(Ordering::SeqCst);
         self.go_away
-            .begun
+            .is_closing
             .load(Ordering::SeqCst)
             .then(|| if held_for_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced })
     }
@@ -118,7 +119,7 @@ pub(super) struct LastCallTime {
     /// A call was made since the last check.
     used: AtomicBool,
     /// When a check last observed a call, in milliseconds since the link was created.
-    at: AtomicU64,
+    last_call_ms: AtomicU64,
 }
 
 impl Channel {
@@ -130,25 +131,25 @@ impl Channel {
     /// The time since the last call, measured from the first check after that call.
     pub(crate) fn unused(&self) -> Duration {
         if self.usage.used.swap(false, Ordering::Relaxed) || !self.is_idle() {
-            self.usage.at.store(self.link.age_ms(), Ordering::Relaxed);
+            self.usage.last_call_ms.store(self.link.age_ms(), Ordering::Relaxed);
         }
-        let at = self.usage.at.load(Ordering::Relaxed);
-        Duration::from_millis(self.link.age_ms().saturating_sub(at))
+        let last_call_ms = self.usage.last_call_ms.load(Ordering::Relaxed);
+        Duration::from_millis(self.link.age_ms().saturating_sub(last_call_ms))
     }
 
     /// Whether nothing is in flight in either direction: no call, no message that may start a call,
     /// and no ping.
     pub(crate) fn is_idle(&self) -> bool {
-        self.is_quiet() && self.calls().len() == 0
+        self.has_no_incoming_work() && self.calls().len() == 0
     }
 
     /// Closes the channel to outgoing requests if it is idle in both directions, and returns
     /// whether it was idle. Incoming requests may still start.
-    pub(crate) fn shut_if_idle(&self) -> bool {
-        self.is_quiet() && self.calls().close_if_empty()
+    pub(crate) fn close_outgoing_if_idle(&self) -> bool {
+        self.has_no_incoming_work() && self.calls().close_if_empty()
     }
 
-    fn is_quiet(&self) -> bool {
+    fn has_no_incoming_work(&self) -> bool {
         // A request is counted as running before it stops being counted as arriving, so checking in
         // this order cannot miss it.
         self.link.is_idle() && self.running.count() == 0

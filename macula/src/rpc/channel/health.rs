@@ -4,7 +4,7 @@
 //! slowly because it must be certain, whereas a call only needs to know that another node is a
 //! better choice. So the peer is pinged when calls are pending and nothing is received.
 //!
-//! A peer that does not answer is marked unresponsive (`silent`): it is chosen last, and idempotent
+//! A peer that does not answer is marked unresponsive: it is chosen last, and idempotent
 //! calls fail over to another node. A ping stays pending even if the calls have meanwhile hit short
 //! deadlines. Time is counted in local ticks, so that a pause of this process is not blamed on the
 //! peer.
@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-/// The interval at which [`SilenceDetector::tick`] must be called.
+/// The interval at which [`LivenessDetector::tick`] must be called.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// Ticks without a message before a ping: 150 ms.
@@ -25,68 +25,73 @@ const PING_RETRY_TICKS: u32 = 20;
 
 /// Detector state for one connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SilenceDetector {
-    quiet: u32,
-    silent: bool,
+pub(crate) struct LivenessDetector {
+    quiet_ticks: u32,
+    is_unresponsive: bool,
 }
 
 /// The result of a tick.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum SilenceEvent {
+pub(crate) enum LivenessEvent {
     None,
     Ping,
-    FellSilent,
+    BecameUnresponsive,
     Recovered,
 }
 
-impl SilenceDetector {
+impl LivenessDetector {
     /// Called when a call has timed out or another peer was lost. Returns `true` if the peer must
     /// be pinged now; any later message counts as its answer.
     pub(crate) fn needs_ping(&mut self) -> bool {
-        let asks = !self.silent && self.quiet < PING_AFTER_TICKS;
-        if asks {
-            self.quiet = PING_AFTER_TICKS;
+        let must_ping = !self.is_unresponsive && self.quiet_ticks < PING_AFTER_TICKS;
+        if must_ping {
+            self.quiet_ticks = PING_AFTER_TICKS;
         }
-        asks
+        must_ping
     }
 
     /// Whether the peer has been pinged and has not answered yet.
     pub(crate) const fn awaits_answer(&self) -> bool {
-        !self.silent && self.quiet > PING_AFTER_TICKS
+        !self.is_unresponsive && self.quiet_ticks > PING_AFTER_TICKS
     }
 
-    /// Advances by one tick. `busy`: calls with the peer are pending. `heard`: something was
+    /// Advances by one tick. `busy`: calls with the peer are pending. `has_received`: something was
     /// received from the peer since the last tick. `round_trip`: the measured RTT.
-    pub(crate) fn tick(&mut self, busy: bool, heard: bool, round_trip: Duration) -> SilenceEvent {
-        if heard {
-            self.quiet = 0;
-            let recovered = std::mem::take(&mut self.silent);
-            return if recovered { SilenceEvent::Recovered } else { SilenceEvent::None };
+    pub(crate) fn tick(
+        &mut self,
+        busy: bool,
+        has_received: bool,
+        round_trip: Duration,
+    ) -> LivenessEvent {
+        if has_received {
+            self.quiet_ticks = 0;
+            let recovered = std::mem::take(&mut self.is_unresponsive);
+            return if recovered { LivenessEvent::Recovered } else { LivenessEvent::None };
         }
-        if self.silent {
-            self.quiet = self.quiet.wrapping_add(1);
-            return if self.quiet.is_multiple_of(PING_RETRY_TICKS) {
-                SilenceEvent::Ping
+        if self.is_unresponsive {
+            self.quiet_ticks = self.quiet_ticks.wrapping_add(1);
+            return if self.quiet_ticks.is_multiple_of(PING_RETRY_TICKS) {
+                LivenessEvent::Ping
             } else {
-                SilenceEvent::None
+                LivenessEvent::None
             };
         }
-        if !busy && self.quiet < PING_AFTER_TICKS {
-            self.quiet = 0;
-            return SilenceEvent::None;
+        if !busy && self.quiet_ticks < PING_AFTER_TICKS {
+            self.quiet_ticks = 0;
+            return LivenessEvent::None;
         }
-        self.quiet += 1;
-        let four_trips = round_trip.as_millis() * 4 / TICK.as_millis();
-        let silent_after =
-            UNRESPONSIVE_AFTER_TICKS.max(u32::try_from(four_trips).unwrap_or(200).min(200));
-        if self.quiet == PING_AFTER_TICKS {
-            SilenceEvent::Ping
-        } else if self.quiet > silent_after {
-            self.silent = true;
-            self.quiet = 0;
-            SilenceEvent::FellSilent
+        self.quiet_ticks += 1;
+        let four_rtt_ticks = round_trip.as_millis() * 4 / TICK.as_millis();
+        let max_quiet_ticks =
+            UNRESPONSIVE_AFTER_TICKS.max(u32::try_from(four_rtt_ticks).unwrap_or(200).min(200));
+        if self.quiet_ticks == PING_AFTER_TICKS {
+            LivenessEvent::Ping
+        } else if self.quiet_ticks > max_quiet_ticks {
+            self.is_unresponsive = true;
+            self.quiet_ticks = 0;
+            LivenessEvent::BecameUnresponsive
         } else {
-            SilenceEvent::None
+            LivenessEvent::None
         }
     }
 }
@@ -98,64 +103,67 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(1);
 
     fn ticks(
-        health: &mut SilenceDetector,
+        health: &mut LivenessDetector,
         n: u32,
         busy: bool,
-        trip: Duration,
-    ) -> Vec<SilenceEvent> {
+        rtt: Duration,
+    ) -> Vec<LivenessEvent> {
         (0..n)
-            .map(|_| health.tick(busy, false, trip))
-            .filter(|p| *p != SilenceEvent::None)
+            .map(|_| health.tick(busy, false, rtt))
+            .filter(|p| *p != LivenessEvent::None)
             .collect()
     }
 
     #[test]
     fn silence_detector_pings_a_quiet_peer_and_reports_its_silence_and_recovery() {
-        let mut health = SilenceDetector::default();
+        let mut health = LivenessDetector::default();
         assert_eq!(
             ticks(&mut health, 11, true, SHORT),
-            [SilenceEvent::Ping, SilenceEvent::FellSilent]
+            [LivenessEvent::Ping, LivenessEvent::BecameUnresponsive]
         );
-        assert_eq!(ticks(&mut health, 40, false, SHORT), [SilenceEvent::Ping, SilenceEvent::Ping]);
-        assert_eq!(health.tick(false, true, SHORT), SilenceEvent::Recovered);
-        assert_eq!(health.tick(false, true, SHORT), SilenceEvent::None);
+        assert_eq!(
+            ticks(&mut health, 40, false, SHORT),
+            [LivenessEvent::Ping, LivenessEvent::Ping]
+        );
+        assert_eq!(health.tick(false, true, SHORT), LivenessEvent::Recovered);
+        assert_eq!(health.tick(false, true, SHORT), LivenessEvent::None);
     }
 
     #[test]
     fn silence_detector_reports_nothing_when_no_call_or_ping_is_pending() {
-        assert_eq!(ticks(&mut SilenceDetector::default(), 1000, false, SHORT), []);
+        assert_eq!(ticks(&mut LivenessDetector::default(), 1000, false, SHORT), []);
     }
 
     #[test]
     fn silence_detector_reports_an_unanswered_ping_when_no_call_is_pending() {
-        let mut health = SilenceDetector::default();
-        assert_eq!(ticks(&mut health, 3, true, SHORT), [SilenceEvent::Ping]);
-        assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceEvent::FellSilent]);
-        let mut health = SilenceDetector::default();
+        let mut health = LivenessDetector::default();
+        assert_eq!(ticks(&mut health, 3, true, SHORT), [LivenessEvent::Ping]);
+        assert_eq!(ticks(&mut health, 8, false, SHORT), [LivenessEvent::BecameUnresponsive]);
+        let mut health = LivenessDetector::default();
         assert!(health.needs_ping());
         assert!(!health.needs_ping(), "a ping is already pending");
-        assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceEvent::FellSilent]);
+        assert_eq!(ticks(&mut health, 8, false, SHORT), [LivenessEvent::BecameUnresponsive]);
         assert!(!health.needs_ping(), "an unresponsive peer is already pinged periodically");
-        let mut health = SilenceDetector::default();
+        let mut health = LivenessDetector::default();
         assert!(health.needs_ping());
-        assert_eq!(health.tick(false, true, SHORT), SilenceEvent::None);
+        assert_eq!(health.tick(false, true, SHORT), LivenessEvent::None);
         assert_eq!(ticks(&mut health, 100, false, SHORT), []);
     }
 
     #[test]
     fn silence_detector_restarts_its_count_when_something_is_received() {
-        let mut health = SilenceDetector::default();
+        let mut health = LivenessDetector::default();
         for _ in 0..20 {
-            assert_eq!(ticks(&mut health, 9, true, SHORT), [SilenceEvent::Ping]);
-            assert_eq!(health.tick(true, true, SHORT), SilenceEvent::None);
+            assert_eq!(ticks(&mut health, 9, true, SHORT), [LivenessEvent::Ping]);
+            assert_eq!(health.tick(true, true, SHORT), LivenessEvent::None);
         }
     }
 
     #[test]
     fn silence_detector_waits_four_round_trips_on_a_long_path() {
-        let mut health = SilenceDetector::default();
+        let mut health = LivenessDetector::default();
         let long = Duration::from_millis(500);
-        assert_eq!(ticks(&mut health, 40, true, long), [SilenceEvent::Ping]);
-        assert_eq!(health.tick(true, false, long), SilenceEvent::FellSilent);
+        assert_eq!(ticks(&mut health, 40, true, long), [LivenessEvent::Ping]);
+        assert_eq!(health.tick(true, false, long), LivenessEvent::BecameUnresponsive);
     }
 }

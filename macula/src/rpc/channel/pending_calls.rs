@@ -24,7 +24,7 @@ use crate::wire::Message;
 #[derive(Debug)]
 pub(crate) struct PendingCall {
     /// The call may be retried on another node, so it fails when the peer becomes unresponsive.
-    pub(crate) leaves_if_silent: bool,
+    pub(crate) fails_if_unresponsive: bool,
     pub(crate) term: DeadlineBudget,
     /// Tracks the deadline extension.
     pub(crate) moved: Option<DeadlineExtension>,
@@ -32,7 +32,7 @@ pub(crate) struct PendingCall {
 
 /// The result of a request, until its caller polls it.
 #[derive(Debug)]
-pub(crate) struct EndedCall {
+pub(crate) struct CompletedCall {
     pub(crate) response: Response,
     /// The arrival time of the reply, if there was one.
     pub(crate) replied: Option<Instant>,
@@ -40,9 +40,9 @@ pub(crate) struct EndedCall {
 
 impl PendingCall {
     /// Completes the request locally, without a reply from the peer.
-    pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> EndedCall {
+    pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> CompletedCall {
         let response = Response { result, headers: Headers::new(), load: None, term: self.term };
-        EndedCall { response, replied: None }
+        CompletedCall { response, replied: None }
     }
 
     /// Applies the peer's deadline extension, capped by the local budget.
@@ -64,12 +64,12 @@ pub(super) struct DeadlineTimer {
     origin: Instant,
     /// In nanoseconds since the origin.
     due: AtomicU64,
-    earlier: Notify,
+    rescheduled: Notify,
 }
 
 impl DeadlineTimer {
     pub(super) fn new(origin: Instant) -> Self {
-        Self { origin, due: AtomicU64::new(NEVER), earlier: Notify::new() }
+        Self { origin, due: AtomicU64::new(NEVER), rescheduled: Notify::new() }
     }
 
     /// Wakes the timer earlier if `deadline` is before the next check.
@@ -79,7 +79,7 @@ impl DeadlineTimer {
         let nanos = nanos.saturating_add(after.subsec_nanos().into());
         // Most deadlines are later than the next check, so a single load is usually enough.
         if nanos < self.due.load(SeqCst) && nanos < self.due.fetch_min(nanos, SeqCst) {
-            self.earlier.notify_one();
+            self.rescheduled.notify_one();
         }
     }
 
@@ -98,9 +98,9 @@ impl Channel {
     /// Fails expired requests until the connection closes.
     pub(super) async fn enforce_deadlines(self: Arc<Self>) {
         loop {
-            let earlier = self.deadlines.earlier.notified();
+            let rescheduled = self.deadlines.rescheduled.notified();
             let due = self.deadlines.due();
-            let look = async {
+            let next_check = async {
                 match due {
                     Some(due) => sleep_until(due).await,
                     None => std::future::pending().await,
@@ -109,8 +109,8 @@ impl Channel {
             tokio::select! {
                 biased;
                 () = self.link.closed.cancelled() => return,
-                () = earlier => {}
-                () = look => self.fail_expired(),
+                () = rescheduled => {}
+                () = next_check => self.fail_expired(),
             }
         }
     }
@@ -120,21 +120,21 @@ impl Channel {
         // below.
         self.deadlines.due.store(NEVER, SeqCst);
         let now = Instant::now();
-        let (late, next) = {
+        let (expired, next) = {
             let mut calls = self.calls();
-            let late = calls.end_if(
+            let expired = calls.complete_if(
                 |call| call.term.deadline() <= now,
                 |call| call.end(Err(RpcError::Deadline { phase: Phase::Run })),
             );
-            (late, calls.pending().map(|call| call.term.deadline()).min())
+            (expired, calls.pending().map(|call| call.term.deadline()).min())
         };
         if let Some(next) = next {
             self.deadlines.add(next);
         }
-        if late.is_empty() {
+        if expired.is_empty() {
             return;
         }
-        for (id, waker) in late {
+        for (id, waker) in expired {
             // The caller may never poll again, and on the peer the deadline may have been extended.
             // On a closed link there is nothing left to cancel.
             let _ = self.link.lane.push(&Message::Cancel { id });
@@ -151,19 +151,19 @@ const LOAD_VALID_MS: u64 = 2000;
 /// The last reported load of a peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerLoad {
-    all: AtomicU16,
+    total: AtomicU16,
     /// The part of the load that this node did not cause.
-    foreign: AtomicU16,
+    from_other_nodes: AtomicU16,
     /// When the report expires, in milliseconds since the link was created.
     valid_until: AtomicU64,
 }
 
 impl Channel {
-    /// Stores the load that the peer reported while serving `ours` calls from this node.
-    pub(in crate::rpc) fn set_load(&self, load: u16, ours: usize, now: Instant) {
-        let ours = u16::try_from(ours).unwrap_or(u16::MAX);
-        self.load.all.store(load, Ordering::Relaxed);
-        self.load.foreign.store(load.saturating_sub(ours), Ordering::Relaxed);
+    /// Stores the load that the peer reported while serving `local_calls` calls from this node.
+    pub(in crate::rpc) fn set_load(&self, load: u16, local_calls: usize, now: Instant) {
+        let local_calls = u16::try_from(local_calls).unwrap_or(u16::MAX);
+        self.load.total.store(load, Ordering::Relaxed);
+        self.load.from_other_nodes.store(load.saturating_sub(local_calls), Ordering::Relaxed);
         self.load.valid_until.store(self.link.age_at(now) + LOAD_VALID_MS, Ordering::Relaxed);
     }
 
@@ -171,9 +171,9 @@ impl Channel {
     /// ignored, because otherwise it could keep calls away from the peer, and no reply would ever
     /// refresh it.
     pub(crate) fn recent_load(&self) -> Option<(u16, u16)> {
-        let PeerLoad { all, foreign, valid_until } = &self.load;
+        let PeerLoad { total, from_other_nodes, valid_until } = &self.load;
         (self.link.age_ms() < valid_until.load(Ordering::Relaxed))
-            .then(|| (all.load(Ordering::Relaxed), foreign.load(Ordering::Relaxed)))
+            .then(|| (total.load(Ordering::Relaxed), from_other_nodes.load(Ordering::Relaxed)))
     }
 }
 
@@ -191,12 +191,12 @@ mod tests {
         deadlines.add(start + 5 * SECOND);
         assert_eq!(deadlines.due(), Some(start + 5 * SECOND));
         // A later deadline does not notify the timer.
-        deadlines.earlier.notified().await;
+        deadlines.rescheduled.notified().await;
         deadlines.add(start + 7 * SECOND);
-        let notified = tokio::time::timeout(SECOND, deadlines.earlier.notified()).await;
+        let notified = tokio::time::timeout(SECOND, deadlines.rescheduled.notified()).await;
         assert!(notified.is_err());
         deadlines.add(start + SECOND);
-        deadlines.earlier.notified().await;
+        deadlines.rescheduled.notified().await;
         assert_eq!(deadlines.due(), Some(start + SECOND));
     }
 }

@@ -33,31 +33,31 @@ pub(super) enum PortEvidence {
 
 /// The state of the connection in one tick.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LifeSigns {
+pub(super) struct LivenessSignals {
     /// Calls are pending in either direction.
     pub(super) busy: bool,
     /// Something was received from the peer since the last tick.
-    pub(super) heard: bool,
+    pub(super) has_received: bool,
     /// The peer has been pinged and has not answered yet.
     pub(super) unanswered: bool,
     /// The peer has been marked unresponsive.
-    pub(super) silent: bool,
+    pub(super) is_unresponsive: bool,
 }
 
 impl PortEvidence {
     /// Whether a probe must be sent now.
-    pub(super) const fn wants_probe(self, signs: LifeSigns) -> bool {
+    pub(super) const fn wants_probe(self, signals: LivenessSignals) -> bool {
         match self {
             Self::Unknown => true,
-            Self::Local => signs.busy || signs.unanswered || signs.silent,
-            Self::Reliable => signs.unanswered || signs.silent,
+            Self::Local => signals.busy || signals.unanswered || signals.is_unresponsive,
+            Self::Reliable => signals.unanswered || signals.is_unresponsive,
             Self::TestingLocal | Self::Testing(_) | Self::Doubtful(_) | Self::Misleading => false,
         }
     }
 
     /// Whether the last probe can be discarded.
-    pub(super) const fn needs_none(self, signs: LifeSigns) -> bool {
-        !matches!(self, Self::Testing(_)) && !self.wants_probe(signs)
+    pub(super) const fn can_discard_probe(self, signals: LivenessSignals) -> bool {
+        !matches!(self, Self::Testing(_)) && !self.wants_probe(signals)
     }
 
     /// Records that a probe was sent to a local or remote port.
@@ -69,20 +69,20 @@ impl PortEvidence {
 
     /// Advances by one tick. `refused`: a probe was refused since the last tick. Returns `true` if
     /// the peer's process has exited.
-    pub(super) fn tick(&mut self, refused: bool, signs: LifeSigns) -> bool {
+    pub(super) fn tick(&mut self, refused: bool, signals: LivenessSignals) -> bool {
         match self {
             Self::Local => return refused,
             Self::TestingLocal | Self::Testing(_) if refused => *self = Self::Doubtful(0),
             Self::TestingLocal => *self = Self::Local,
             Self::Testing(ticks) if *ticks < TEST_TICKS => *ticks += 1,
-            Self::Testing(_) if signs.heard => *self = Self::Reliable,
+            Self::Testing(_) if signals.has_received => *self = Self::Reliable,
             // A message that arrives just after the refusal may have been sent before it.
-            Self::Doubtful(1..) if signs.heard => *self = Self::Misleading,
+            Self::Doubtful(1..) if signals.has_received => *self = Self::Misleading,
             Self::Doubtful(ticks) => {
                 *ticks = ticks.saturating_add(1);
-                return signs.silent;
+                return signals.is_unresponsive;
             }
-            Self::Reliable if refused && signs.heard => *self = Self::Misleading,
+            Self::Reliable if refused && signals.has_received => *self = Self::Misleading,
             Self::Reliable => return refused,
             Self::Unknown | Self::Testing(_) | Self::Misleading => {}
         }
@@ -94,18 +94,22 @@ impl PortEvidence {
 mod tests {
     use super::*;
 
-    const NONE: LifeSigns =
-        LifeSigns { busy: false, heard: false, unanswered: false, silent: false };
-    const BUSY: LifeSigns = LifeSigns { busy: true, ..NONE };
-    const HEARD: LifeSigns = LifeSigns { heard: true, ..BUSY };
-    const UNANSWERED: LifeSigns = LifeSigns { unanswered: true, ..BUSY };
-    const SILENT: LifeSigns = LifeSigns { silent: true, ..BUSY };
+    const NONE: LivenessSignals = LivenessSignals {
+        busy: false,
+        has_received: false,
+        unanswered: false,
+        is_unresponsive: false,
+    };
+    const BUSY: LivenessSignals = LivenessSignals { busy: true, ..NONE };
+    const HEARD: LivenessSignals = LivenessSignals { has_received: true, ..BUSY };
+    const UNANSWERED: LivenessSignals = LivenessSignals { unanswered: true, ..BUSY };
+    const SILENT: LivenessSignals = LivenessSignals { is_unresponsive: true, ..BUSY };
 
-    fn tested(signs: LifeSigns) -> PortEvidence {
+    fn tested(signals: LivenessSignals) -> PortEvidence {
         let mut port = PortEvidence::default();
         port.sent(false);
         for _ in 0..=TEST_TICKS {
-            assert!(!port.tick(false, signs));
+            assert!(!port.tick(false, signals));
         }
         port
     }

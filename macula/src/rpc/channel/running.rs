@@ -20,7 +20,7 @@ pub(in crate::rpc) struct IncomingCalls {
     count: AtomicUsize,
     cancellations: Mutex<Cancellations>,
     /// Bytes of replies waiting to be sent on dedicated streams.
-    unsent: AtomicUsize,
+    unsent_bytes: AtomicUsize,
 }
 
 /// Maps a peer's cancellations to its requests.
@@ -47,16 +47,16 @@ impl IncomingCalls {
     }
 
     /// Counts a request as finished, and releases its [unsent bytes](Self::add_unsent).
-    pub(in crate::rpc) fn remove(&self, unsent: usize) {
-        if unsent > 0 {
-            self.unsent.fetch_sub(unsent, Ordering::Relaxed);
+    pub(in crate::rpc) fn remove(&self, unsent_bytes: usize) {
+        if unsent_bytes > 0 {
+            self.unsent_bytes.fetch_sub(unsent_bytes, Ordering::Relaxed);
         }
         self.count.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Adds the bytes of an unsent reply, and returns the total of all unsent replies.
     pub(in crate::rpc) fn add_unsent(&self, bytes: usize) -> usize {
-        self.unsent.fetch_add(bytes, Ordering::Relaxed) + bytes
+        self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
 
     /// Registers a request that is still running, so that it can be cancelled.
@@ -90,7 +90,7 @@ impl IncomingCalls {
             let mut cancellations = self.cancellations.lock();
             let control = cancellations.running.remove(&id);
             // A request on the lane arrived before its cancellation, so it has already finished.
-            if control.is_none() && has_own_stream(id) && !cancellations.closed {
+            if control.is_none() && has_dedicated_stream(id) && !cancellations.closed {
                 if cancellations.early.len() == MAX_EARLY_CANCELLATIONS {
                     cancellations.early.pop_front();
                 }
@@ -106,7 +106,7 @@ impl IncomingCalls {
     /// Returns whether the peer cancelled this request before it arrived, and forgets the
     /// cancellation.
     pub(in crate::rpc) fn take_cancelled(&self, id: u64) -> bool {
-        has_own_stream(id) && self.cancellations.lock().take_early(id)
+        has_dedicated_stream(id) && self.cancellations.lock().take_early(id)
     }
 
     /// Cancels all requests, including those registered later. Called when the connection closes.
@@ -123,7 +123,7 @@ impl IncomingCalls {
     /// the previous control with the same id.
     fn register(&self, id: u64, control: CallControl) -> Option<CallControl> {
         let mut cancellations = self.cancellations.lock();
-        if cancellations.closed || (has_own_stream(id) && cancellations.take_early(id)) {
+        if cancellations.closed || (has_dedicated_stream(id) && cancellations.take_early(id)) {
             drop(cancellations);
             control.cancel();
             return None;
@@ -134,13 +134,13 @@ impl IncomingCalls {
 
 impl Cancellations {
     fn take_early(&mut self, id: u64) -> bool {
-        let at = self.early.iter().position(|known| *known == id);
-        at.is_some_and(|at| self.early.remove(at).is_some())
+        let index = self.early.iter().position(|known| *known == id);
+        index.is_some_and(|index| self.early.remove(index).is_some())
     }
 }
 
 /// Whether the request with this id arrives on a dedicated stream, unordered with respect to the
 /// lane.
-const fn has_own_stream(id: u64) -> bool {
+const fn has_dedicated_stream(id: u64) -> bool {
     id % 2 == 1
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Channel;
-use super::health::{SilenceDetector, SilenceEvent};
-use super::port_probe::{LifeSigns, PortEvidence};
+use super::health::{LivenessDetector, LivenessEvent};
+use super::port_probe::{LivenessSignals, PortEvidence};
 use crate::rpc::RpcError;
 use crate::sync::Mutex;
 use crate::transport::endpoint::PortProbe;
@@ -20,8 +20,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 /// The health of a peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerHealth {
-    health: Mutex<SilenceDetector>,
-    silent: AtomicBool,
+    health: Mutex<LivenessDetector>,
+    is_unresponsive: AtomicBool,
     port: Mutex<PortWatch>,
 }
 
@@ -39,75 +39,83 @@ struct PortWatch {
 pub(crate) enum PeerHealthChange {
     None,
     /// The peer has become unresponsive.
-    FellSilent,
+    BecameUnresponsive,
     /// The peer has recovered.
-    Answers,
+    Recovered,
     /// The peer's process has exited.
-    Ended,
+    Exited,
 }
 
 impl Channel {
     /// Whether the peer is unresponsive.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.silence.silent.load(Ordering::Relaxed)
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        self.silence.is_unresponsive.load(Ordering::Relaxed)
     }
 
     /// Checks whether the peer is responsive. Must be called once per [`TICK`](super::TICK).
     pub(crate) fn check_health(&self) -> PeerHealthChange {
         let busy = self.calls().len() > 0 || self.running.count() > 0;
-        let heard = self.link.take_heard();
+        let has_received = self.link.take_received_flag();
         // Reading the RTT takes a lock, and most connections are idle. While calls are pending,
         // acknowledgements can change the RTT even if no message arrives.
-        let trip = if heard || busy { self.link.round_trip() } else { self.link.last_round_trip() };
+        let rtt =
+            if has_received || busy { self.link.round_trip() } else { self.link.last_round_trip() };
         let (event, unanswered) = {
             let mut health = self.silence.health.lock();
-            (health.tick(busy, heard, trip), health.awaits_answer())
+            (health.tick(busy, has_received, rtt), health.awaits_answer())
         };
         match event {
-            SilenceEvent::None => {}
-            SilenceEvent::Ping => {
+            LivenessEvent::None => {}
+            LivenessEvent::Ping => {
                 self.ping();
-                if self.is_silent() {
+                if self.is_unresponsive() {
                     // Fail the calls made since the peer became unresponsive.
                     self.fail_retryable();
                 }
             }
-            SilenceEvent::FellSilent => {
-                self.silence.silent.store(true, Ordering::Relaxed);
+            LivenessEvent::BecameUnresponsive => {
+                self.silence.is_unresponsive.store(true, Ordering::Relaxed);
                 self.fail_retryable();
             }
-            SilenceEvent::Recovered => {
-                self.silence.silent.store(false, Ordering::Relaxed);
+            LivenessEvent::Recovered => {
+                self.silence.is_unresponsive.store(false, Ordering::Relaxed);
             }
         }
-        let signs = LifeSigns { busy, heard, unanswered, silent: self.is_silent() };
+        let signals = LivenessSignals {
+            busy,
+            has_received,
+            unanswered,
+            is_unresponsive: self.is_unresponsive(),
+        };
         match event {
-            _ if self.has_ended(signs, trip) => {
+            _ if self.has_exited(signals, rtt) => {
                 // Unresponsive peers are chosen last.
-                self.silence.silent.store(true, Ordering::Relaxed);
-                PeerHealthChange::Ended
+                self.silence.is_unresponsive.store(true, Ordering::Relaxed);
+                PeerHealthChange::Exited
             }
-            SilenceEvent::FellSilent => PeerHealthChange::FellSilent,
-            SilenceEvent::Recovered => PeerHealthChange::Answers,
-            SilenceEvent::None | SilenceEvent::Ping => PeerHealthChange::None,
+            LivenessEvent::BecameUnresponsive => PeerHealthChange::BecameUnresponsive,
+            LivenessEvent::Recovered => PeerHealthChange::Recovered,
+            LivenessEvent::None | LivenessEvent::Ping => PeerHealthChange::None,
         }
     }
 
     /// Probes the peer's port while the peer is known to be alive, to test whether "connection
     /// refused" errors from that port can be trusted.
     pub(super) fn test_port(&self) {
-        self.has_ended(LifeSigns::default(), Duration::ZERO);
+        self.has_exited(LivenessSignals::default(), Duration::ZERO);
     }
 
     /// Whether port probes show that the peer's process has exited.
-    fn has_ended(&self, signs: LifeSigns, round_trip: Duration) -> bool {
+    fn has_exited(&self, signals: LivenessSignals, round_trip: Duration) -> bool {
         if !self.link.accepts_port_probes() {
             return false;
         }
         let mut port = self.silence.port.lock();
         let mut refused = port.probe.as_ref().is_some_and(PortProbe::is_refused);
         let now = Instant::now();
-        if !refused && port.evidence.wants_probe(signs) && port.next.is_none_or(|next| next <= now)
+        if !refused
+            && port.evidence.wants_probe(signals)
+            && port.next.is_none_or(|next| next <= now)
         {
             match port.probe.as_ref().filter(|probe| probe.is_local()) {
                 Some(probe) => refused = probe.is_refused_again(),
@@ -120,10 +128,10 @@ impl Channel {
                 port.evidence.sent(is_local);
                 port.next = (!is_local).then(|| now + REFUSAL_TIMEOUT + 2 * round_trip);
             }
-        } else if refused || port.evidence.needs_none(signs) {
+        } else if refused || port.evidence.can_discard_probe(signals) {
             port.probe = None;
         }
-        port.evidence.tick(refused, signs)
+        port.evidence.tick(refused, signals)
     }
 
     /// Pings the peer, unless a ping is pending. Called when a call times out, or when other peers
@@ -131,7 +139,7 @@ impl Channel {
     pub(crate) fn check_peer(&self) {
         if self.silence.health.lock().needs_ping() {
             // Messages that arrived before the ping do not answer it.
-            self.link.forget_heard();
+            self.link.clear_received_flag();
             self.ping();
         }
     }
@@ -147,12 +155,12 @@ impl Channel {
     fn fail_retryable(&self) {
         let ended = self
             .calls()
-            .end_if(|call| call.leaves_if_silent, |call| call.end(Err(RpcError::Silent)));
+            .complete_if(|call| call.fails_if_unresponsive, |call| call.end(Err(RpcError::Silent)));
         for (id, waker) in ended {
             waker.wake();
             let _ = self.link.lane.push(&Message::Cancel { id });
         }
-        let staying = self.calls().wakers();
-        staying.into_iter().for_each(Waker::wake);
+        let remaining_callers = self.calls().wakers();
+        remaining_callers.into_iter().for_each(Waker::wake);
     }
 }

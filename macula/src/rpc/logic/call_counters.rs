@@ -21,7 +21,7 @@ pub(crate) struct CallCounters {
     /// [`take_overloads`](Self::take_overloads).
     overloads: AtomicU64,
     /// Latency histogram.
-    times: [AtomicU32; BUCKETS],
+    histogram: [AtomicU32; BUCKETS],
 }
 
 impl Default for CallCounters {
@@ -31,18 +31,18 @@ impl Default for CallCounters {
             failed: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             overloads: AtomicU64::new(0),
-            times: std::array::from_fn(|_| AtomicU32::new(0)),
+            histogram: std::array::from_fn(|_| AtomicU32::new(0)),
         }
     }
 }
 
 impl CallCounters {
-    pub(crate) fn note(&self, took: Duration, has_failed: bool) {
+    pub(crate) fn note(&self, latency: Duration, has_failed: bool) {
         self.ended.fetch_add(1, Relaxed);
         if has_failed {
             self.failed.fetch_add(1, Relaxed);
         }
-        if let Some(bucket) = self.times.get(bucket_index(took)) {
+        if let Some(bucket) = self.histogram.get(bucket_index(latency)) {
             bucket.fetch_add(1, Relaxed);
         }
     }
@@ -73,9 +73,9 @@ impl CallCounters {
         counts.ended += self.ended.load(Relaxed);
         counts.failed += self.failed.load(Relaxed);
         counts.refused += self.refused.load(Relaxed);
-        counts.times.resize(BUCKETS, 0);
-        for (count, more) in counts.times.iter_mut().zip(&self.times) {
-            *count += u64::from(more.load(Relaxed));
+        counts.histogram.resize(BUCKETS, 0);
+        for (count, added) in counts.histogram.iter_mut().zip(&self.histogram) {
+            *count += u64::from(added.load(Relaxed));
         }
     }
 }
@@ -92,22 +92,22 @@ pub struct CallCounts {
     pub failed: u64,
     /// Calls rejected before their handler ran, for example because of overload.
     pub refused: u64,
-    /// The subset of `ended` whose result was an application error. The mesh cannot tell, and leaves
-    /// this at 0.
+    /// The subset of `ended` whose result was an application error. The mesh cannot tell, and
+    /// leaves this at 0.
     pub errors: u64,
-    times: Vec<u64>,
+    histogram: Vec<u64>,
 }
 
 impl CallCounts {
     /// Adds `count` calls that each took this long to `ended`.
     #[inline]
     #[doc(hidden)]
-    pub fn record(&mut self, took: Duration, count: u64) {
-        let bucket = bucket_index(took);
-        if self.times.len() <= bucket {
-            self.times.resize(bucket + 1, 0);
+    pub fn record(&mut self, latency: Duration, count: u64) {
+        let bucket = bucket_index(latency);
+        if self.histogram.len() <= bucket {
+            self.histogram.resize(bucket + 1, 0);
         }
-        self.times[bucket] += count;
+        self.histogram[bucket] += count;
         self.ended += count;
     }
 
@@ -118,8 +118,8 @@ impl CallCounts {
         self.failed += other.failed;
         self.refused += other.refused;
         self.errors += other.errors;
-        self.times.resize(self.times.len().max(other.times.len()), 0);
-        self.times.iter_mut().zip(&other.times).for_each(|(count, more)| *count += more);
+        self.histogram.resize(self.histogram.len().max(other.histogram.len()), 0);
+        self.histogram.iter_mut().zip(&other.histogram).for_each(|(count, added)| *count += added);
     }
 
     /// Returns the counts accumulated since `before`, an earlier snapshot of the same method.
@@ -128,8 +128,8 @@ impl CallCounts {
             // The service was registered again, which reset its counts.
             return self.clone();
         }
-        let since = |(at, count): (usize, &u64)| {
-            let before = before.times.get(at).copied().unwrap_or_default();
+        let since = |(index, count): (usize, &u64)| {
+            let before = before.histogram.get(index).copied().unwrap_or_default();
             // Saturate, because a histogram bucket is 32 bits wide and wraps after 2³² calls.
             count.saturating_sub(before)
         };
@@ -138,50 +138,50 @@ impl CallCounts {
             failed: self.failed.saturating_sub(before.failed),
             refused: self.refused - before.refused,
             errors: self.errors.saturating_sub(before.errors),
-            times: self.times.iter().enumerate().map(since).collect(),
+            histogram: self.histogram.iter().enumerate().map(since).collect(),
         }
     }
 
     /// The latency at the given percentile, accurate to within 12.5%. Zero if there were no calls.
     pub fn percentile(&self, percent: u8) -> Duration {
-        let total: u64 = self.times.iter().sum();
-        let wanted = (total * u64::from(percent.min(100))).div_ceil(100).max(1);
-        let mut seen = 0;
+        let total: u64 = self.histogram.iter().sum();
+        let rank = (total * u64::from(percent.min(100))).div_ceil(100).max(1);
+        let mut cumulative = 0;
         let reaches = |count: &u64| {
-            seen += *count;
-            seen >= wanted
+            cumulative += *count;
+            cumulative >= rank
         };
-        self.times.iter().position(reaches).map_or(Duration::ZERO, bucket_midpoint)
+        self.histogram.iter().position(reaches).map_or(Duration::ZERO, bucket_midpoint)
     }
 }
 
 /// Whether a call that is cancelled at `now` counts as timed out, because less than a tenth of its
 /// time is left. A caller cancels at its own deadline, which can arrive before the server's timer.
 #[doc(hidden)]
-pub fn is_nearly_expired(began: Instant, deadline: Instant, now: Instant) -> bool {
-    deadline.saturating_duration_since(now) <= deadline.saturating_duration_since(began) / 10
+pub fn is_nearly_expired(started_at: Instant, deadline: Instant, now: Instant) -> bool {
+    deadline.saturating_duration_since(now) <= deadline.saturating_duration_since(started_at) / 10
 }
 
 /// Returns the index of a latency's bucket in the log-linear histogram. The first eight buckets are
 /// one microsecond wide. After that, the width doubles every four buckets.
-fn bucket_index(took: Duration) -> usize {
-    let micros = usize::try_from(took.as_micros()).unwrap_or(usize::MAX);
+fn bucket_index(latency: Duration) -> usize {
+    let micros = usize::try_from(latency.as_micros()).unwrap_or(usize::MAX);
     if micros < BUCKETS_PER_DOUBLING {
         return micros;
     }
     let doublings = micros.ilog2() as usize - BUCKETS_PER_DOUBLING.ilog2() as usize;
-    let within = (micros >> doublings) - BUCKETS_PER_DOUBLING;
-    ((doublings + 1) * BUCKETS_PER_DOUBLING + within).min(BUCKETS - 1)
+    let sub_bucket = (micros >> doublings) - BUCKETS_PER_DOUBLING;
+    ((doublings + 1) * BUCKETS_PER_DOUBLING + sub_bucket).min(BUCKETS - 1)
 }
 
 fn bucket_midpoint(bucket: usize) -> Duration {
     let doublings = bucket / BUCKETS_PER_DOUBLING;
-    let within = (bucket % BUCKETS_PER_DOUBLING) as u64;
+    let sub_bucket = (bucket % BUCKETS_PER_DOUBLING) as u64;
     let nanos = match doublings {
-        0 => within * 1000 + 500,
+        0 => sub_bucket * 1000 + 500,
         _ => {
             let width = 1000 << (doublings - 1);
-            (BUCKETS_PER_DOUBLING as u64 + within) * width + width / 2
+            (BUCKETS_PER_DOUBLING as u64 + sub_bucket) * width + width / 2
         }
     };
     Duration::from_nanos(nanos)
@@ -194,15 +194,15 @@ mod tests {
     #[test]
     fn percentiles_are_within_an_eighth_of_the_durations() {
         for exponent in 0..250 {
-            let took = Duration::from_secs_f64(4e-6 * 1.07_f64.powi(exponent));
-            if took > Duration::from_secs(60) {
+            let latency = Duration::from_secs_f64(4e-6 * 1.07_f64.powi(exponent));
+            if latency > Duration::from_secs(60) {
                 break;
             }
             let counters = CallCounters::default();
-            counters.note(took, false);
+            counters.note(latency, false);
             let shown = counters.read().percentile(50);
-            let ratio = shown.as_secs_f64() / took.as_secs_f64();
-            assert!((0.88..=1.13).contains(&ratio), "{took:?} is reported as {shown:?}");
+            let ratio = shown.as_secs_f64() / latency.as_secs_f64();
+            assert!((0.88..=1.13).contains(&ratio), "{latency:?} is reported as {shown:?}");
         }
         let counters = CallCounters::default();
         counters.note(Duration::MAX, true);

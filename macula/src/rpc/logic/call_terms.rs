@@ -29,7 +29,7 @@ pub struct DeadlineBudget {
     /// The remaining extension time. Stored as microseconds to keep the struct small, because it is
     /// copied with every call.
     room: u64,
-    left: u32,
+    extensions_left: u32,
 }
 
 /// The reason why a deadline was not extended.
@@ -58,7 +58,7 @@ impl DeadlineBudget {
     #[inline]
     pub fn new(deadline: Instant, room: Duration, extensions: u32) -> Self {
         let room = micros(room.min(MAX_TIME_LEFT));
-        Self { deadline, room, left: extensions.min(MAX_EXTENSIONS) }
+        Self { deadline, room, extensions_left: extensions.min(MAX_EXTENSIONS) }
     }
 
     /// Creates a budget whose deadline cannot be extended.
@@ -89,7 +89,7 @@ impl DeadlineBudget {
 
     /// The number of extensions that are left.
     pub fn extensions(&self) -> u32 {
-        self.left
+        self.extensions_left
     }
 
     /// Extends the deadline by as much of `by` as the budget allows, and returns the granted
@@ -99,21 +99,21 @@ impl DeadlineBudget {
     ///
     /// Returns why the deadline cannot be extended. No extension is used in that case.
     pub fn extend(&mut self, by: Duration, now: Instant) -> Result<Duration, NotExtended> {
-        let asked = micros(by.min(MAX_TIME_LEFT));
+        let requested = micros(by.min(MAX_TIME_LEFT));
         if now >= self.deadline {
             return Err(NotExtended::Over);
         }
-        if asked == 0 {
+        if requested == 0 {
             return Err(NotExtended::Nothing);
         }
-        if self.left == 0 {
+        if self.extensions_left == 0 {
             return Err(NotExtended::Spent);
         }
-        let granted = asked.min(self.room);
+        let granted = requested.min(self.room);
         if granted == 0 {
             return Err(NotExtended::Latest);
         }
-        self.left -= 1;
+        self.extensions_left -= 1;
         self.room -= granted;
         let granted = Duration::from_micros(granted);
         self.deadline += granted;
@@ -130,15 +130,15 @@ pub(crate) struct ReplyHeaderCollector {
     all: Headers,
     /// The headers to restore if the body is abandoned. `None` until the body sets its first
     /// header.
-    others: Option<Headers>,
-    given_up: bool,
+    without_body: Option<Headers>,
+    is_body_abandoned: bool,
     /// The caller supports [long](Headers::is_long) headers.
-    takes_long: bool,
+    supports_long: bool,
 }
 
 impl ReplyHeaderCollector {
-    pub(crate) fn new(takes_long: bool) -> Self {
-        Self { all: Headers::new(), others: None, given_up: false, takes_long }
+    pub(crate) fn new(supports_long: bool) -> Self {
+        Self { all: Headers::new(), without_body: None, is_body_abandoned: false, supports_long }
     }
 
     /// All headers of the reply.
@@ -149,32 +149,32 @@ impl ReplyHeaderCollector {
     /// Inserts a header that does not come from the body, replacing any with the same key.
     pub(crate) fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         let mut all = self.all.clone();
-        all.insert_for(self.takes_long, key, value)?;
-        if let Some(others) = &mut self.others {
+        all.insert_for(self.supports_long, key, value)?;
+        if let Some(without_body) = &mut self.without_body {
             // The header must also fit if the body's headers are removed, which may restore a
             // longer previous value.
-            others.insert_for(self.takes_long, key, value)?;
+            without_body.insert_for(self.supports_long, key, value)?;
         }
         self.all = all;
         Ok(())
     }
 
     /// Inserts a header of the body. Returns false if the body was abandoned.
-    pub(crate) fn insert_of_body(&mut self, key: &str, value: &str) -> Result<bool, HeaderError> {
-        if self.given_up {
+    pub(crate) fn insert_from_body(&mut self, key: &str, value: &str) -> Result<bool, HeaderError> {
+        if self.is_body_abandoned {
             return Ok(false);
         }
         let before = self.all.clone();
-        self.all.insert_for(self.takes_long, key, value)?;
-        self.others.get_or_insert(before);
+        self.all.insert_for(self.supports_long, key, value)?;
+        self.without_body.get_or_insert(before);
         Ok(true)
     }
 
     /// Abandons the body: its headers are removed, and further ones are ignored.
     pub(crate) fn give_up_body(&mut self) {
-        self.given_up = true;
-        if let Some(others) = self.others.take() {
-            self.all = others;
+        self.is_body_abandoned = true;
+        if let Some(without_body) = self.without_body.take() {
+            self.all = without_body;
         }
     }
 }
@@ -231,13 +231,13 @@ mod tests {
         fn deadline_budget_never_grants_more_time_or_extensions_than_allowed(
             room in 0_u64..5_000_000_000,
             budget in 0_u32..20,
-            asked in prop::collection::vec((0_u64..2_000_000_000, 0_u64..200_000_000), 0..60),
+            requested in prop::collection::vec((0_u64..2_000_000_000, 0_u64..200_000_000), 0..60),
         ) {
             let first = start() + 100 * MS;
             let mut now = start();
             let mut term = DeadlineBudget::new(first, Duration::from_nanos(room), budget);
             let (mut sum, mut times) = (Duration::ZERO, 0);
-            for (by, pause) in asked {
+            for (by, pause) in requested {
                 now += Duration::from_nanos(pause);
                 let (by, before) = (Duration::from_nanos(by), term);
                 match term.extend(by, now) {
@@ -261,13 +261,13 @@ mod tests {
         fn deadline_budgets_of_caller_and_server_grant_the_same_extensions(
             room in 0_u64..1_000_000_000,
             budget in 0_u32..10,
-            asked in prop::collection::vec(0_u64..400_000_000, 0..20),
+            requested in prop::collection::vec(0_u64..400_000_000, 0..20),
         ) {
             let now = start();
             let mut caller = DeadlineBudget::new(now + 100 * MS, Duration::from_nanos(room), budget);
             let told = Duration::from_micros(caller.room().as_micros() as u64);
             let mut server = DeadlineBudget::new(now + 103 * MS, told, caller.extensions());
-            for by in asked {
+            for by in requested {
                 if let Ok(granted) = server.extend(Duration::from_nanos(by), now) {
                     prop_assert_eq!(caller.extend(granted, now), Ok(granted));
                 }
@@ -284,18 +284,18 @@ mod tests {
     fn reply_headers_of_a_body_are_removed_when_it_is_abandoned() {
         let mut headers = ReplyHeaderCollector::new(false);
         headers.insert("first", "plugin").unwrap();
-        assert_eq!(headers.insert_of_body("First", "body"), Err(HeaderError::Key));
+        assert_eq!(headers.insert_from_body("First", "body"), Err(HeaderError::Key));
         for key in ["body", "first", "both"] {
-            assert_eq!(headers.insert_of_body(key, "body"), Ok(true));
+            assert_eq!(headers.insert_from_body(key, "body"), Ok(true));
         }
         headers.insert("both", "plugin").unwrap();
         headers.insert("plugin", "plugin").unwrap();
         let all = [("body", "body"), ("both", "plugin"), ("first", "body"), ("plugin", "plugin")];
         assert_eq!(entries(&headers), all);
         headers.give_up_body();
-        let others = [("both", "plugin"), ("first", "plugin"), ("plugin", "plugin")];
-        assert_eq!(entries(&headers), others);
-        assert_eq!(headers.insert_of_body("late", "body"), Ok(false));
+        let without_body = [("both", "plugin"), ("first", "plugin"), ("plugin", "plugin")];
+        assert_eq!(entries(&headers), without_body);
+        assert_eq!(headers.insert_from_body("late", "body"), Ok(false));
         headers.insert("first", "again").unwrap();
         assert_eq!((entries(&headers).len(), headers.all().get("first")), (3, Some("again")));
     }
@@ -306,10 +306,10 @@ mod tests {
         let (mut old, mut new) =
             (ReplyHeaderCollector::new(false), ReplyHeaderCollector::new(true));
         assert_eq!(old.insert("token", &token), Err(HeaderError::OldRelease));
-        assert_eq!(old.insert_of_body("token", &token), Err(HeaderError::OldRelease));
+        assert_eq!(old.insert_from_body("token", &token), Err(HeaderError::OldRelease));
         assert_eq!(entries(&old), []);
         new.insert("plugin", &token).unwrap();
-        assert_eq!(new.insert_of_body("body", &token), Ok(true));
+        assert_eq!(new.insert_from_body("body", &token), Ok(true));
     }
 
     #[test]
@@ -327,7 +327,7 @@ mod tests {
         for key in ["a", "b", "c"] {
             headers.insert(key, &long).unwrap();
         }
-        assert_eq!(headers.insert_of_body("a", ""), Ok(true));
+        assert_eq!(headers.insert_from_body("a", ""), Ok(true));
         // The header would fit now, but not after the body is abandoned and its headers are
         // removed.
         assert!(headers.insert("d", &long).is_err());
@@ -335,10 +335,10 @@ mod tests {
         for n in headers.all().len()..MAX_HEADERS {
             headers.insert(&format!("k{n}"), "").unwrap();
         }
-        assert_eq!(headers.insert_of_body("z", ""), Err(HeaderError::TooMany));
-        let others = headers.all().len();
+        assert_eq!(headers.insert_from_body("z", ""), Err(HeaderError::TooMany));
+        let without_body = headers.all().len();
         headers.give_up_body();
-        assert_eq!((headers.all().len(), headers.all().get("a")), (others, Some(&*long)));
+        assert_eq!((headers.all().len(), headers.all().get("a")), (without_body, Some(&*long)));
         assert_eq!(headers.all().get("e"), Some("v"));
     }
 }

@@ -33,7 +33,7 @@ impl ServiceTable {
     /// Rejects duplicate service names, duplicate method wire ids, and a service that cannot be
     /// represented in a record.
     pub(crate) fn with(&self, services: &[Arc<Service>]) -> Result<Self, ServeError> {
-        let known: BTreeMap<_, _> =
+        let known_sizes: BTreeMap<_, _> =
             self.services.iter().map(Arc::as_ptr).zip(self.sizes.iter().copied()).collect();
         let mut sizes = Vec::with_capacity(services.len());
         let mut methods: BTreeMap<u64, (Arc<Service>, usize)> = BTreeMap::new();
@@ -42,7 +42,7 @@ impl ServiceTable {
             if !names.insert(&service.name) {
                 return Err(ServeError::DuplicateService(service.name.clone()));
             }
-            sizes.push(match known.get(&Arc::as_ptr(service)) {
+            sizes.push(match known_sizes.get(&Arc::as_ptr(service)) {
                 Some(size) => *size,
                 None => service.record().size()?,
             });
@@ -50,8 +50,11 @@ impl ServiceTable {
                 let path = |service: &Service, method: &Method| {
                     format!("{}/{}", service.name, method.name)
                 };
-                if let Some((other, at)) = methods.insert(method.id, (service.clone(), position)) {
-                    let other = other.methods.get(at).map(|method| path(&other, method));
+                if let Some((other, other_position)) =
+                    methods.insert(method.id, (service.clone(), position))
+                {
+                    let other =
+                        other.methods.get(other_position).map(|method| path(&other, method));
                     let other = other.unwrap_or_default();
                     return Err(ServeError::MethodCollision(other, path(service, method)));
                 }
@@ -74,9 +77,10 @@ impl ServiceTable {
     /// included only if they fit, because they must not prevent a node from starting.
     pub(crate) fn records(&self) -> Vec<ServiceRecord> {
         let advertised = || self.services.iter().filter(|service| service.advertised);
-        let whole: Vec<_> = advertised().map(|service| service.record_with_more_keys()).collect();
-        match postcard::to_stdvec(&whole) {
-            Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => whole,
+        let with_all_hashes: Vec<_> =
+            advertised().map(|service| service.record_with_more_keys()).collect();
+        match postcard::to_stdvec(&with_all_hashes) {
+            Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => with_all_hashes,
             _ => advertised().map(|service| service.record()).collect(),
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct IncomingCall {
     unsent: usize,
 }
 
-enum HandlerEnd {
+enum HandlerOutcome {
     Returned(Result<Answer, HandlerError>),
     Cancelled,
     Expired,
@@ -72,27 +72,27 @@ impl IncomingCall {
         if needs_task && !service.handler.keeps_order() {
             permit.observe(method.id, &self.control);
             self.register()?;
-            let owned = Arc::clone(service);
+            let task_service = Arc::clone(service);
             let call = self.timed(service, position, may_block, |call| async move {
-                call.run(&owned, incoming, permit).await
+                call.run(&task_service, incoming, permit).await
             });
             channel.tasks.start(call, executor);
             return Ok(());
         }
-        let began = *now;
+        let started_at = *now;
         let task = channel.tasks.take();
         let waker = task.as_ref().map_or(Waker::noop(), IdleTask::waker);
         let polled = executor.as_handler(|| begin(service, incoming, self.key, !needs_task, waker));
         *now = Instant::now();
-        let took = *now - began;
+        let elapsed = *now - started_at;
         // Most polls are too short to be recorded.
-        if took > BLOCKING_THRESHOLD {
-            note(service, Some(method), took, false);
+        if elapsed > BLOCKING_THRESHOLD {
+            note(service, Some(method), elapsed, false);
         }
         match polled {
-            Handled::Done(ran) => {
-                let status = self.finish(ran, permit);
-                count(&method.counters, took, status);
+            Handled::Done(result) => {
+                let status = self.finish(result, permit);
+                count(&method.counters, elapsed, status);
                 if let Some(task) = task {
                     channel.tasks.put_back(task);
                 }
@@ -103,7 +103,7 @@ impl IncomingCall {
                 let counters = Arc::clone(&method.counters);
                 let may_expire = !service.handler.passes_calls_on();
                 let call = self.timed(service, position, may_block, |call| {
-                    call.run_on(run, permit, counters, began, may_expire)
+                    call.run_to_completion(run, permit, counters, started_at, may_expire)
                 });
                 channel.tasks.resume(task, call, executor);
             }
@@ -111,34 +111,35 @@ impl IncomingCall {
         Ok(())
     }
 
-    /// Runs the handler when `turn` yields a permit, unless the call terminates first.
+    /// Runs the handler when `permit_grant` yields a permit, unless the call terminates first.
     pub(super) fn queue(
         mut self,
         channel: &Channel,
         service: &Arc<Service>,
         incoming: Incoming,
-        turn: BoxFuture<'static, Result<Permit, Duration>>,
+        permit_grant: BoxFuture<'static, Result<Permit, Duration>>,
     ) -> Result<(), ProtocolViolation> {
         self.register()?;
         let deadline = self.control.deadline();
-        let left = deadline.saturating_duration_since(Instant::now());
-        let last_turn = deadline - rejection_margin(left, self.channel.link.last_round_trip());
-        let owned = Arc::clone(service);
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let queue_deadline =
+            deadline - rejection_margin(time_left, self.channel.link.last_round_trip());
+        let task_service = Arc::clone(service);
         let call = self.timed(service, incoming.method, false, |call| async move {
             let control = call.control.clone();
-            let drains = call.channel.server.drains.clone();
-            let method = owned.methods.get(incoming.method);
+            let drain_started = call.channel.server.drain_started.clone();
+            let method = task_service.methods.get(incoming.method);
             tokio::select! {
                 // If the call terminates just as it gets a permit, the handler does not run.
                 biased;
-                () = control.cancelled().cancelled() => call.dismiss(),
-                () = drains.cancelled() => call.refuse(ReplyStatus::Draining, method),
-                () = sleep_until(last_turn) => {
+                () = control.cancelled().cancelled() => call.finish_without_reply(),
+                () = drain_started.cancelled() => call.refuse(ReplyStatus::Draining, method),
+                () = sleep_until(queue_deadline) => {
                     method.inspect(|method| method.counters.note_overload());
                     call.refuse(ReplyStatus::Expired, method);
                 }
-                turn = turn => match turn {
-                    Ok(permit) => call.run(&owned, incoming, permit).await,
+                permit_grant = permit_grant => match permit_grant {
+                    Ok(permit) => call.run(&task_service, incoming, permit).await,
                     Err(retry_after) => {
                         method.inspect(|method| method.counters.note_overload());
                         call.refuse(ReplyStatus::Overloaded { retry_after }, method);
@@ -155,11 +156,17 @@ impl IncomingCall {
         self,
         service: &Arc<Service>,
         position: usize,
-        blocks_first: bool,
+        first_poll_blocks: bool,
         task: impl FnOnce(Self) -> F,
     ) -> TimedCall {
         let control = self.control.clone();
-        TimedCall::new(Arc::clone(service), position, control, blocks_first, task(self).boxed())
+        TimedCall::new(
+            Arc::clone(service),
+            position,
+            control,
+            first_poll_blocks,
+            task(self).boxed(),
+        )
     }
 
     /// Allows the peer to cancel the call while it runs.
@@ -171,85 +178,86 @@ impl IncomingCall {
     async fn run(self, service: &Arc<Service>, incoming: Incoming, mut permit: Permit) {
         // The call may have been cancelled while its task waited for permission to block a thread.
         if self.control.is_cancelled() {
-            return self.dismiss();
+            return self.finish_without_reply();
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let Some(method) = service.methods.get(incoming.method) else { return };
-        if self.control.deadline() <= began {
+        if self.control.deadline() <= started_at {
             return self.refuse(ReplyStatus::Expired, Some(method));
         }
         permit.observe(method.id, &self.control);
         match begin(service, incoming, self.key, true, Waker::noop()) {
-            Handled::Done(ran) => {
-                let status = self.finish(ran, permit);
-                count(&method.counters, began.elapsed(), status);
+            Handled::Done(result) => {
+                let status = self.finish(result, permit);
+                count(&method.counters, started_at.elapsed(), status);
             }
             Handled::Running(run) => {
-                self.run_on(run, permit, Arc::clone(&method.counters), began, true).await
+                self.run_to_completion(run, permit, Arc::clone(&method.counters), started_at, true)
+                    .await
             }
         }
     }
 
     /// Runs until the handler returns or the caller stops waiting. A call cancelled well before its
     /// deadline is not counted. If `may_expire` is false, the handler enforces the deadline itself.
-    async fn run_on(
+    async fn run_to_completion(
         self,
         mut run: HandlerFuture,
         permit: Permit,
         counters: Arc<CallCounters>,
-        began: Instant,
+        started_at: Instant,
         may_expire: bool,
     ) {
         let control = &self.control;
         let mut token = None;
         // The task pool polls this future at the cancellation and at the deadline.
         let end = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| run.poll_unpin(cx))) {
-            Ok(Poll::Ready(ran)) => Poll::Ready(HandlerEnd::Returned(ran)),
+            Ok(Poll::Ready(result)) => Poll::Ready(HandlerOutcome::Returned(result)),
             // A panic of the handler fails only its own call.
-            Err(panic) => Poll::Ready(HandlerEnd::Returned(Err(panicked(&*panic)))),
+            Err(panic) => Poll::Ready(HandlerOutcome::Returned(Err(panicked(&*panic)))),
             _ if control.poll_cancelled(&mut token, cx).is_ready() => {
-                Poll::Ready(HandlerEnd::Cancelled)
+                Poll::Ready(HandlerOutcome::Cancelled)
             }
-            _ if may_expire && control.expire() => Poll::Ready(HandlerEnd::Expired),
+            _ if may_expire && control.expire() => Poll::Ready(HandlerOutcome::Expired),
             _ => Poll::Pending,
         })
         .await;
         drop(run);
         let status = match end {
-            HandlerEnd::Returned(ran) => self.finish(ran, permit),
-            HandlerEnd::Cancelled => {
-                let is_late = is_nearly_expired(began, control.deadline(), Instant::now())
+            HandlerOutcome::Returned(result) => self.finish(result, permit),
+            HandlerOutcome::Cancelled => {
+                let is_late = is_nearly_expired(started_at, control.deadline(), Instant::now())
                     && !control.has_no_deadline();
-                self.dismiss();
+                self.finish_without_reply();
                 if !is_late {
                     return;
                 }
                 ReplyStatus::Overran
             }
-            HandlerEnd::Expired => {
+            HandlerOutcome::Expired => {
                 control.cancel();
                 self.channel.leave_unanswered(control.deadline());
-                self.dismiss();
+                self.finish_without_reply();
                 ReplyStatus::Overran
             }
         };
-        count(&counters, began.elapsed(), status);
+        count(&counters, started_at.elapsed(), status);
     }
 }
 
-/// How long before its deadline a call with `left` remaining is removed from the queue.
+/// How long before its deadline a call with `time_left` remaining is removed from the queue.
 ///
 /// The margin lets the caller learn in time that the call has not run. The local deadline is half
 /// an RTT later than the caller's, the rejection takes the other half, and both machines may be
 /// busy.
-fn rejection_margin(left: Duration, round_trip: Duration) -> Duration {
-    let slack = (left / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
-    (round_trip * 3 / 2 + slack).min(left / 2)
+fn rejection_margin(time_left: Duration, round_trip: Duration) -> Duration {
+    let slack = (time_left / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
+    (round_trip * 3 / 2 + slack).min(time_left / 2)
 }
 
 /// Counts a call whose handler finished with this status.
-fn count(counters: &CallCounters, took: Duration, status: ReplyStatus) {
-    counters.note(took, !matches!(status, ReplyStatus::Done));
+fn count(counters: &CallCounters, elapsed: Duration, status: ReplyStatus) {
+    counters.note(elapsed, !matches!(status, ReplyStatus::Done));
     if let ReplyStatus::Overloaded { .. } = status {
         counters.note_overload();
     }

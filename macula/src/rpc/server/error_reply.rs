@@ -7,15 +7,15 @@ use crate::rpc::{HandlerError, Phase, RpcError};
 use crate::wire::ReplyStatus;
 
 /// The reply status and body for a handler error.
-pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
-    match fault {
+pub(super) fn handler_error_reply(error: HandlerError) -> (ReplyStatus, Bytes) {
+    match error {
         HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
         HandlerError::Panicked(text) => (ReplyStatus::Panicked, text.into()),
         HandlerError::Unwritable(text) => (ReplyStatus::ReplyUnwritable, text.into()),
-        HandlerError::Denied(why) if why.len() > MAX_DENIED_BYTES => {
+        HandlerError::Denied(reason) if reason.len() > MAX_DENIED_BYTES => {
             (ReplyStatus::Denied, Bytes::new())
         }
-        HandlerError::Denied(why) => (ReplyStatus::Denied, why),
+        HandlerError::Denied(reason) => (ReplyStatus::Denied, reason),
         HandlerError::Overloaded { retry_after } => {
             (ReplyStatus::Overloaded { retry_after }, Bytes::new())
         }
@@ -27,14 +27,14 @@ pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
 
 /// The reply status and body for a failed forwarded call. They preserve what `error` says about
 /// whether the method ran.
-pub(super) fn status_of_forwarded(error: RpcError) -> (ReplyStatus, Bytes) {
+pub(super) fn forwarded_error_reply(error: RpcError) -> (ReplyStatus, Bytes) {
     let status = match error {
-        RpcError::Denied(why) => return status_of(HandlerError::Denied(why)),
-        RpcError::Malformed(why) => return (ReplyStatus::Malformed, why.into()),
-        RpcError::Panicked(why) => return (ReplyStatus::Panicked, why.into()),
-        RpcError::ReplyUnwritable(why) => return (ReplyStatus::ReplyUnwritable, why.into()),
-        RpcError::Input(why) => return (ReplyStatus::InputUnreadable, why.into()),
-        RpcError::OutcomeUnknown(why) => return (ReplyStatus::OutcomeUnknown, why.into()),
+        RpcError::Denied(reason) => return handler_error_reply(HandlerError::Denied(reason)),
+        RpcError::Malformed(reason) => return (ReplyStatus::Malformed, reason.into()),
+        RpcError::Panicked(reason) => return (ReplyStatus::Panicked, reason.into()),
+        RpcError::ReplyUnwritable(reason) => return (ReplyStatus::ReplyUnwritable, reason.into()),
+        RpcError::Input(reason) => return (ReplyStatus::InputUnreadable, reason.into()),
+        RpcError::OutcomeUnknown(reason) => return (ReplyStatus::OutcomeUnknown, reason.into()),
         RpcError::Deadline { phase: Phase::Dial | Phase::Queue } => ReplyStatus::Expired,
         RpcError::Deadline { .. } | RpcError::Disconnected | RpcError::Silent => {
             return (ReplyStatus::OutcomeUnknown, error.to_string().into());
@@ -59,7 +59,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::rpc::client::result_of;
+    use crate::rpc::client::reply_to_result;
 
     #[test]
     fn forwarded_error_preserves_whether_the_method_ran() {
@@ -88,9 +88,9 @@ mod tests {
             RpcError::OutcomeUnknown(text()),
         ];
         for error in deadlines.into_iter().chain(others) {
-            let (status, body) = status_of_forwarded(error.clone());
+            let (status, body) = forwarded_error_reply(error.clone());
             assert_eq!(
-                result_of(status, body).unwrap_err().executed(),
+                reply_to_result(status, body).unwrap_err().executed(),
                 error.executed(),
                 "{error}"
             );

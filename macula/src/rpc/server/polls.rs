@@ -37,31 +37,31 @@ const LOG_THRESHOLD: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(crate) struct BlockingHistory {
     /// The number of upcoming calls to treat as blocking.
-    blocking_next: AtomicU32,
+    blocking_calls_left: AtomicU32,
     /// The longest poll that was logged, in milliseconds.
-    logged: AtomicU64,
+    longest_logged_ms: AtomicU64,
     /// The longest poll that stalled other calls since the last reset, in milliseconds.
-    longest_hold: AtomicU64,
+    longest_stall_ms: AtomicU64,
 }
 
 impl BlockingHistory {
     /// Counts a starting call, and returns whether to treat it as blocking.
     pub(super) fn count_call(&self) -> bool {
-        let next = self.blocking_next.load(Relaxed);
+        let next = self.blocking_calls_left.load(Relaxed);
         if next > 0 {
-            self.blocking_next.store(next - 1, Relaxed);
+            self.blocking_calls_left.store(next - 1, Relaxed);
         }
         next > 0
     }
 
     /// Returns and resets the longest poll that stalled other calls, in milliseconds; 0 if there
     /// was none.
-    pub(crate) fn take_longest_hold(&self) -> u64 {
-        self.longest_hold.swap(0, Relaxed)
+    pub(crate) fn take_longest_stall_ms(&self) -> u64 {
+        self.longest_stall_ms.swap(0, Relaxed)
     }
 
     fn may_block(&self) -> bool {
-        self.blocking_next.load(Relaxed) > 0
+        self.blocking_calls_left.load(Relaxed) > 0
     }
 
     /// Records the duration of a poll. Returns whether to log it: a poll is logged if it took at
@@ -72,12 +72,13 @@ impl BlockingHistory {
         }
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let calls = u32::try_from(millis).unwrap_or(u32::MAX).saturating_mul(CALLS_PER_MILLISECOND);
-        self.blocking_next.fetch_max(calls.min(MAX_TREATED_AS_BLOCKING), Relaxed);
-        let is_news = took >= LOG_THRESHOLD && millis / 2 >= self.logged.load(Relaxed);
-        if is_news {
-            self.logged.store(millis, Relaxed);
+        self.blocking_calls_left.fetch_max(calls.min(MAX_TREATED_AS_BLOCKING), Relaxed);
+        let should_log =
+            took >= LOG_THRESHOLD && millis / 2 >= self.longest_logged_ms.load(Relaxed);
+        if should_log {
+            self.longest_logged_ms.store(millis, Relaxed);
         }
-        is_news
+        should_log
     }
 }
 
@@ -88,23 +89,30 @@ pub(super) struct TimedCall {
     service: Arc<Service>,
     position: usize,
     pub(super) control: CallControl,
-    blocks_first: bool,
+    first_poll_blocks: bool,
     thread: BlockingThread,
 }
 
 impl TimedCall {
     /// Wraps a call to the method at index `position`.
     ///
-    /// `blocks_first` marks the first poll as likely to block, because calls that start before that
-    /// poll may exhaust the `blocking_next` count.
+    /// `first_poll_blocks` marks the first poll as likely to block, because calls that start before
+    /// that poll may exhaust the `blocking_calls_left` count.
     pub(super) fn new(
         service: Arc<Service>,
         position: usize,
         control: CallControl,
-        blocks_first: bool,
+        first_poll_blocks: bool,
         future: BoxFuture<'static, ()>,
     ) -> Self {
-        Self { future, service, position, control, blocks_first, thread: BlockingThread::default() }
+        Self {
+            future,
+            service,
+            position,
+            control,
+            first_poll_blocks,
+            thread: BlockingThread::default(),
+        }
     }
 
     /// Also returns the duration of the poll.
@@ -113,44 +121,49 @@ impl TimedCall {
         // A stream is polled so often that some polls are slow on a busy machine.
         let has_items = self.control.has_items();
         let mut blocks = |method: &Method| {
-            !has_items && (std::mem::take(&mut self.blocks_first) || method.polls.may_block())
+            !has_items && (std::mem::take(&mut self.first_poll_blocks) || method.polls.may_block())
         };
         let may_block = method.is_some_and(|method| method.spawn || blocks(method));
-        let gives_way = may_block && is_multi_threaded();
+        let should_offload = may_block && is_multi_threaded();
         let mut took = Duration::ZERO;
         // Exclude the time spent acquiring another thread.
         let mut timed = poll_fn(|cx| {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let polled = self.future.as_mut().poll(cx);
-            took = began.elapsed();
+            took = started_at.elapsed();
             polled
         });
-        let polled = if gives_way {
+        let polled = if should_offload {
             self.thread.poll(method.map_or(0, |method| method.id), Pin::new(&mut timed), cx)
         } else {
             self.thread.stop_waiting();
             Pin::new(&mut timed).poll(cx)
         };
         if !has_items || took >= LOG_THRESHOLD {
-            note(&self.service, method, took, gives_way);
+            note(&self.service, method, took, should_offload);
         }
         (polled, took)
     }
 }
 
-/// Records a poll's duration. `gave_way` is whether other tasks kept running during the poll.
-pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, gave_way: bool) {
+/// Records a poll's duration. `was_offloaded` is whether other tasks kept running during the poll.
+pub(super) fn note(
+    service: &Service,
+    method: Option<&Method>,
+    took: Duration,
+    was_offloaded: bool,
+) {
     let Some(method) = method else { return };
-    let is_news = method.polls.note(took);
+    let should_log = method.polls.note(took);
     if took < LOG_THRESHOLD {
         return;
     }
     let is_internal = service.handler.is_internal();
-    if !is_internal && !gave_way {
+    if !is_internal && !was_offloaded {
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        method.polls.longest_hold.fetch_max(millis, Relaxed);
+        method.polls.longest_stall_ms.fetch_max(millis, Relaxed);
     }
-    if !is_news {
+    if !should_log {
         return;
     }
     let service = &service.name;
@@ -163,7 +176,7 @@ pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, g
             ?took,
             "internal service blocked its thread; the machine may be busy"
         );
-    } else if gave_way {
+    } else if was_offloaded {
         tracing::info!(
             target: "macula::rpc::server::polls",
             service,

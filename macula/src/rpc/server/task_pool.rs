@@ -32,7 +32,7 @@ const KEEP_ALIVE: Duration = Duration::from_millis(100);
 /// than a shared write saves.
 const SLOW_POLL: Duration = Duration::from_micros(200);
 /// The number of writes to which that applies.
-const PROMPT_WRITES: u32 = 16;
+const UNBATCHED_WRITES: u32 = 16;
 
 #[derive(Default)]
 pub(in crate::rpc) struct TaskPool {
@@ -42,7 +42,7 @@ pub(in crate::rpc) struct TaskPool {
     may_have_idle: AtomicBool,
     /// Read under the lock.
     is_closed: AtomicBool,
-    prompt_writes: AtomicU32,
+    unbatched_writes: AtomicU32,
 }
 
 /// The exclusive right to give a task its next call.
@@ -121,7 +121,9 @@ impl TaskPool {
 
     /// Counts a write, and returns whether it may wait for the handlers that are ready to run.
     pub(in crate::rpc) fn may_delay_write(&self) -> bool {
-        self.prompt_writes.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
+        self.unbatched_writes
+            .fetch_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1))
+            .is_err()
     }
 
     /// Makes all tasks exit as soon as they are idle.
@@ -182,9 +184,9 @@ impl TaskPool {
     ) -> Poll<()> {
         loop {
             let had_fired = timer.is_elapsed();
-            let (polled, took) = call.poll(cx);
-            if took > SLOW_POLL {
-                self.prompt_writes.store(PROMPT_WRITES, Relaxed);
+            let (polled, poll_time) = call.poll(cx);
+            if poll_time > SLOW_POLL {
+                self.unbatched_writes.store(UNBATCHED_WRITES, Relaxed);
             }
             if polled.is_ready() {
                 return Poll::Ready(());

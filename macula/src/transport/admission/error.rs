@@ -6,7 +6,7 @@ use quinn::{Connection, ConnectionError, TransportErrorCode};
 
 use crate::identity::NodeId;
 use crate::text::Safe;
-use crate::transport::{CLOSE_DISTRUSTED, CLOSE_DONE, CLOSE_GAVE_UP, CLOSE_REFUSED};
+use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DISTRUSTED, CLOSE_DONE, CLOSE_REFUSED};
 use crate::trust::CertificateError;
 use crate::trust::policy::Distrust;
 use crate::wire::{VERSIONS, WireError};
@@ -134,7 +134,7 @@ impl From<ConnectionError> for AdmissionError {
         match error {
             ConnectionError::ApplicationClosed(close) => match close.error_code {
                 CLOSE_DONE => Self::Leaving,
-                CLOSE_GAVE_UP => Self::PeerTimedOut,
+                CLOSE_DIAL_TIMEOUT => Self::PeerTimedOut,
                 CLOSE_DISTRUSTED => Self::Distrusted(reason_phrase(&close.reason)),
                 _ => Self::ClosedByPeer,
             },

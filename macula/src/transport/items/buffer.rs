@@ -43,7 +43,7 @@ impl ItemBuffer {
         }
         self.len += written + rest.len();
         if !rest.is_empty() {
-            self.close_last();
+            self.freeze_tail();
             self.chunks.push_back(rest);
         }
         Ok(())
@@ -78,21 +78,21 @@ impl ItemBuffer {
         self.len += 4;
     }
 
-    /// Moves up to `most` bytes from the front into `chunks`, limited by that slice's length.
-    pub(super) fn take(&mut self, most: usize, chunks: &mut [Bytes]) -> usize {
-        self.close_last();
+    /// Moves up to `max_bytes` bytes from the front into `chunks`, limited by that slice's length.
+    pub(super) fn take(&mut self, max_bytes: usize, chunks: &mut [Bytes]) -> usize {
+        self.freeze_tail();
         let mut taken = 0;
-        let mut left = most;
-        for place in chunks {
-            let Some(chunk) = self.chunks.front_mut().filter(|_| left > 0) else { break };
-            *place = chunk.split_to(chunk.len().min(left));
-            left -= place.len();
+        let mut remaining = max_bytes;
+        for slot in chunks {
+            let Some(chunk) = self.chunks.front_mut().filter(|_| remaining > 0) else { break };
+            *slot = chunk.split_to(chunk.len().min(remaining));
+            remaining -= slot.len();
             taken += 1;
             if chunk.is_empty() {
                 self.chunks.pop_front();
             }
         }
-        self.len -= most - left;
+        self.len -= max_bytes - remaining;
         taken
     }
 
@@ -106,7 +106,7 @@ impl ItemBuffer {
 
     /// Takes all bytes as one contiguous buffer.
     pub(super) fn take_all(&mut self) -> Bytes {
-        self.close_last();
+        self.freeze_tail();
         self.len = 0;
         match self.chunks.len() {
             0 | 1 => self.chunks.pop_front().unwrap_or_default(),
@@ -120,11 +120,11 @@ impl ItemBuffer {
         }
     }
 
-    fn close_last(&mut self) {
+    fn freeze_tail(&mut self) {
         if !self.last.is_empty() {
             // The next chunk probably needs the same capacity.
-            let room = Vec::with_capacity(self.last.len().min(FLUSH_THRESHOLD));
-            self.chunks.push_back(std::mem::replace(&mut self.last, room).into());
+            let next_buffer = Vec::with_capacity(self.last.len().min(FLUSH_THRESHOLD));
+            self.chunks.push_back(std::mem::replace(&mut self.last, next_buffer).into());
         }
     }
 }

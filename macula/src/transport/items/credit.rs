@@ -67,7 +67,7 @@ impl SendCredit {
         let now = || match self.granted.load(SeqCst).saturating_sub(sent) {
             _ if self.is_closed.load(SeqCst) => Poll::Ready(Err(ItemsError::Lost)),
             0 => Poll::Pending,
-            left => Poll::Ready(Ok(left)),
+            remaining => Poll::Ready(Ok(remaining)),
         };
         let first = now();
         if first.is_ready() {
@@ -91,12 +91,13 @@ impl Default for WindowBudget {
 impl WindowBudget {
     /// Takes `bytes`, capped at a quarter of the remainder so that other windows can grow too.
     fn take(&self, bytes: u64) -> u64 {
-        let part = |left: u64| bytes.min(left / 4);
-        let taken = self.0.fetch_update(SeqCst, SeqCst, |left| Some(left - part(left)));
-        taken.map_or(0, part)
+        let share = |remaining: u64| bytes.min(remaining / 4);
+        let taken =
+            self.0.fetch_update(SeqCst, SeqCst, |remaining| Some(remaining - share(remaining)));
+        taken.map_or(0, share)
     }
 
-    pub(super) fn give_back(&self, bytes: u64) {
+    pub(super) fn release(&self, bytes: u64) {
         self.0.fetch_add(bytes, SeqCst);
     }
 }
@@ -137,11 +138,11 @@ impl ReceiveWindow {
     /// any of it is consumed and the grant interval has passed.
     pub(super) fn grant(&mut self, budget: &WindowBudget, now: Instant) -> Option<u64> {
         // A sender that violates the protocol may have exceeded its credit.
-        let left = self.granted.saturating_sub(self.read);
-        if left == self.size {
+        let remaining = self.granted.saturating_sub(self.read);
+        if remaining == self.size {
             return None;
         }
-        if left <= self.size / 2 {
+        if remaining <= self.size / 2 {
             if self.read > 0 {
                 self.size += budget.take(self.size.min(MAX_ITEM_WINDOW.saturating_sub(self.size)));
             }
@@ -149,12 +150,12 @@ impl ReceiveWindow {
             return None;
         }
         self.granted_at = now;
-        self.granted += self.size - left;
-        Some(self.size - left)
+        self.granted += self.size - remaining;
+        Some(self.size - remaining)
     }
 
     /// Whether any credit has been granted.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn has_started(&self) -> bool {
         self.granted > 0
     }
 
@@ -181,9 +182,9 @@ mod tests {
             assert!(window.grant(&budget, now) >= Some(credit));
         }
         assert!(window.size >= ITEM_WINDOW_BUDGET / 5 && window.size <= MAX_ITEM_WINDOW);
-        let left = budget.0.load(SeqCst);
-        assert!(left >= ITEM_WINDOW_BUDGET / 4);
-        budget.give_back(window.extra());
+        let remaining = budget.0.load(SeqCst);
+        assert!(remaining >= ITEM_WINDOW_BUDGET / 4);
+        budget.release(window.extra());
         assert_eq!(budget.0.load(SeqCst), ITEM_WINDOW_BUDGET);
         let credit = window.granted - window.read;
         assert_eq!(

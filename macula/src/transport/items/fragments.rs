@@ -34,7 +34,7 @@ impl ItemFragments {
         if bytes.len() < MIN_CHUNK {
             return self.last.extend_from_slice(&bytes);
         }
-        self.close_last();
+        self.freeze_tail();
         self.chunks.push_back(bytes);
     }
 
@@ -42,7 +42,7 @@ impl ItemFragments {
     /// reader would then have to copy.
     pub(super) fn take(&mut self, starts_item: bool) -> Option<Bytes> {
         if self.chunks.is_empty() {
-            self.close_last();
+            self.freeze_tail();
         }
         let chunk = self.chunks.front_mut()?;
         let prefix = chunk.first_chunk().filter(|_| starts_item);
@@ -55,7 +55,7 @@ impl ItemFragments {
         Some(taken)
     }
 
-    fn close_last(&mut self) {
+    fn freeze_tail(&mut self) {
         if !self.last.is_empty() {
             self.chunks.push_back(std::mem::take(&mut self.last).freeze());
         }

@@ -101,7 +101,7 @@ struct ExpectedItems {
     reader: Waker,
     /// The start of a streamed response, until it is taken.
     first: Option<FirstItems>,
-    has_begun: bool,
+    has_started: bool,
     /// The stream with the items, until it is taken.
     stream: Option<Box<ArrivedStream>>,
     fragments: Option<Box<ItemFragments>>,
@@ -123,13 +123,13 @@ impl ItemStreams {
         let expected = ExpectedItems {
             reader,
             first: None,
-            has_begun: false,
+            has_started: false,
             stream: None,
             fragments: None,
             is_aborted: false,
         };
-        if let Some(former) = state.receiving.insert(id, expected) {
-            state.fragment_bytes -= former.fragments.map_or(0, |it| it.len());
+        if let Some(previous) = state.receiving.insert(id, expected) {
+            state.fragment_bytes -= previous.fragments.map_or(0, |it| it.len());
         }
         let expected = u32::try_from(state.receiving.len()).unwrap_or(u32::MAX);
         drop(state);
@@ -171,7 +171,7 @@ impl ItemStreams {
 
     /// Whether this response is still expected and has not started.
     pub(crate) fn is_awaited(&self, id: ItemStreamId) -> bool {
-        self.state.lock().receiving.get(&id).is_some_and(|expected| !expected.has_begun)
+        self.state.lock().receiving.get(&id).is_some_and(|expected| !expected.has_started)
     }
 
     /// Resolves when the peer has started streaming a response.
@@ -261,9 +261,9 @@ impl ItemStreams {
 
     /// Handles the start or the abort of a streamed response.
     pub(super) fn begin(&self, call: u64, state: StreamReplyState, headers: Headers, items: Bytes) {
-        self.arrive(ItemStreamId { call, is_input: false }, |expected| match state {
-            StreamReplyState::Open if !expected.has_begun => {
-                expected.has_begun = true;
+        self.deliver(ItemStreamId { call, is_input: false }, |expected| match state {
+            StreamReplyState::Open if !expected.has_started => {
+                expected.has_started = true;
                 expected.first = Some(FirstItems { headers, items });
             }
             _ => expected.is_aborted = true,
@@ -272,10 +272,10 @@ impl ItemStreams {
 
     /// Handles a stream opened by the peer. Returns `false` if the stream is unexpected.
     pub(super) fn open(&self, id: ItemStreamId, stream: ArrivedStream) -> bool {
-        self.arrive(id, |expected| expected.stream = Some(Box::new(stream)))
+        self.deliver(id, |expected| expected.stream = Some(Box::new(stream)))
     }
 
-    fn arrive(&self, id: ItemStreamId, put: impl FnOnce(&mut ExpectedItems)) -> bool {
+    fn deliver(&self, id: ItemStreamId, put: impl FnOnce(&mut ExpectedItems)) -> bool {
         let mut state = self.state.lock();
         let Some(expected) = state.receiving.get_mut(&id) else { return false };
         put(expected);

@@ -114,9 +114,9 @@ impl ItemReader {
             };
             let mut frames = arrived.frames;
             // Data that arrived with the stream's first message counts against the window, too.
-            let more = frames.take_rest();
-            self.count(more.len())?;
-            self.frames.push(more);
+            let buffered = frames.take_rest();
+            self.count(buffered.len())?;
+            self.frames.push(buffered);
             self.stream = Some(arrived.stream);
         }
     }
@@ -131,7 +131,7 @@ impl ItemReader {
         };
         self.chunks.extend(chunks.into_iter().take(read));
         let bytes: usize = self.chunks.iter().map(Bytes::len).sum();
-        self.link.note_heard();
+        self.link.note_received();
         Poll::Ready(self.count(bytes))
     }
 
@@ -145,7 +145,7 @@ impl ItemReader {
     /// timeout.
     fn end(&mut self) {
         let had_ended = std::mem::replace(&mut self.has_ended, true);
-        if self.id.is_input && self.window.has_begun() && !had_ended {
+        if self.id.is_input && self.window.has_started() && !had_ended {
             // On a closed link, no caller is waiting for the notification.
             let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes: 0 });
         }
@@ -162,7 +162,7 @@ impl ItemReader {
 impl Drop for ItemReader {
     fn drop(&mut self) {
         self.end();
-        self.link.items.budget.give_back(self.window.extra());
+        self.link.items.budget.release(self.window.extra());
         self.link.items.forget(self.id);
     }
 }

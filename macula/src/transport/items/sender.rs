@@ -100,8 +100,9 @@ impl ItemWriter {
     ) -> Poll<Result<(), ItemsError>> {
         loop {
             match &mut self.state {
-                ItemWriterState::Opening(busy) | ItemWriterState::Writing(busy) => {
-                    self.state = match ready!(busy.poll_unpin(cx)) {
+                ItemWriterState::Opening(pending_write)
+                | ItemWriterState::Writing(pending_write) => {
+                    self.state = match ready!(pending_write.poll_unpin(cx)) {
                         Ok(_) if self.has_moved => ItemWriterState::OnLane(None),
                         Ok(stream) => ItemWriterState::Open(stream),
                         Err(error) => ItemWriterState::Failed(error),
@@ -227,14 +228,14 @@ impl ItemWriter {
         };
     }
 
-    /// Writes up to `most` bytes.
-    fn write(&mut self, items: &mut ItemBuffer, most: usize) {
+    /// Writes up to `max_bytes` bytes.
+    fn write(&mut self, items: &mut ItemBuffer, max_bytes: usize) {
         let lost = ItemWriterState::Failed(ItemsError::Lost);
         let ItemWriterState::Open(mut stream) = std::mem::replace(&mut self.state, lost) else {
             return;
         };
         let mut chunks: [Bytes; CHUNKS] = Default::default();
-        let taken = items.take(most, &mut chunks);
+        let taken = items.take(max_bytes, &mut chunks);
         let bytes = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
         let chunks = chunks.get_mut(..taken).unwrap_or_default();
         let before = bytes(chunks);
@@ -252,7 +253,7 @@ impl ItemWriter {
             None => {
                 // The stream is blocked: write the next bytes when it has capacity.
                 let mut first = [Bytes::new()];
-                items.take(most, &mut first);
+                items.take(max_bytes, &mut first);
                 let [first] = first;
                 self.sent += first.len() as u64;
                 ItemWriterState::Writing(write(Arc::clone(&self.link), stream, first).boxed())

@@ -34,7 +34,7 @@ pub(crate) struct BulkQueue {
 struct LargeFrame {
     /// What is not taken yet.
     chunks: VecDeque<Bytes>,
-    has_begun: bool,
+    has_started: bool,
     taken: oneshot::Sender<()>,
 }
 
@@ -42,17 +42,17 @@ impl LargeFrame {
     /// Appends the next fragment to `out`, and returns the number of the frame's bytes in it.
     fn take(&mut self, fragment: &LinkMessage, out: &mut VecDeque<Bytes>) -> usize {
         let start = out.len();
-        let mut left = FRAGMENT;
-        while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= left) {
-            left -= chunk.len();
+        let mut remaining = FRAGMENT;
+        while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= remaining) {
+            remaining -= chunk.len();
             out.push_back(chunk);
         }
-        if let Some(chunk) = self.chunks.front_mut().filter(|_| left > 0) {
-            out.push_back(chunk.split_to(std::mem::take(&mut left)));
+        if let Some(chunk) = self.chunks.front_mut().filter(|_| remaining > 0) {
+            out.push_back(chunk.split_to(std::mem::take(&mut remaining)));
         }
-        out.insert(start, fragment.frame(FRAGMENT - left));
-        self.has_begun = true;
-        FRAGMENT - left
+        out.insert(start, fragment.frame(FRAGMENT - remaining));
+        self.has_started = true;
+        FRAGMENT - remaining
     }
 }
 
@@ -68,7 +68,7 @@ impl BulkQueue {
             self.waiting.retain(|frame| !frame.taken.is_closed());
         }
         let (taken, receiver) = oneshot::channel();
-        self.waiting.push_back(LargeFrame { chunks: chunks.into(), has_begun: false, taken });
+        self.waiting.push_back(LargeFrame { chunks: chunks.into(), has_started: false, taken });
         receiver
     }
 
@@ -98,7 +98,7 @@ impl BulkQueue {
         {
             let fragment = LinkMessage::BodyFragment { slot, bytes: Bytes::new() };
             if frame.taken.is_closed() {
-                out.extend(frame.has_begun.then(|| fragment.frame(0)));
+                out.extend(frame.has_started.then(|| fragment.frame(0)));
                 continue;
             }
             bytes += frame.take(&fragment, out);

@@ -39,7 +39,7 @@ fn push_wakes_the_writer_only_while_it_waits() {
     assert_eq!((woken.0.load(Ordering::Relaxed), poll()), (1, Poll::Ready(true)));
     lane.take(&mut Vec::new());
     assert!(poll().is_pending());
-    lane.writes_next();
+    lane.clear_writer_waker();
     lane.push(&Message::Goodbye).unwrap();
     assert_eq!((woken.0.load(Ordering::Relaxed), poll()), (1, Poll::Ready(true)));
     lane.take(&mut Vec::new());
@@ -51,35 +51,35 @@ fn push_wakes_the_writer_only_while_it_waits() {
 #[test]
 fn full_lane_has_capacity_again_when_its_batch_is_taken() {
     let lane = LaneSender::with_initial_bytes(Vec::new());
-    assert!(lane.has_room());
+    assert!(lane.has_capacity());
     lane.push(&Message::Record(vec![0; limits::LANE_HIGH_WATER].into())).unwrap();
-    assert!(!lane.has_room());
+    assert!(!lane.has_capacity());
     lane.take(&mut Vec::new());
-    assert!(lane.has_room());
+    assert!(lane.has_capacity());
     lane.close();
-    assert!(!lane.has_room());
+    assert!(!lane.has_capacity());
 }
 
 #[test]
 fn lane_frees_capacity_that_it_does_not_need() {
     let lane = LaneSender::with_initial_bytes(Vec::new());
-    let room = || {
+    let allocation = || {
         let buffer = lane.buffer.lock();
         (buffer.bytes.capacity(), buffer.spare.capacity())
     };
     *lane.buffer.lock() = LaneBuffer {
         bytes: Vec::with_capacity(64 << 10),
         spare: Vec::with_capacity(MIN_CAPACITY / 2),
-        longest: 20 << 10,
+        longest_batch: 20 << 10,
         ..LaneBuffer::default()
     };
     lane.trim();
-    assert!(room().0 >= 64 << 10, "capacity used since the last trim is kept");
+    assert!(allocation().0 >= 64 << 10, "capacity used since the last trim is kept");
     lane.trim();
-    assert!(room().0 + room().1 <= 2 * MIN_CAPACITY);
+    assert!(allocation().0 + allocation().1 <= 2 * MIN_CAPACITY);
     lane.push(&Message::Record(vec![0; 4 << 10].into())).unwrap();
     lane.trim();
-    assert!(room().0 >= 4 << 10, "queued bytes are kept");
+    assert!(allocation().0 >= 4 << 10, "queued bytes are kept");
 }
 
 #[test]

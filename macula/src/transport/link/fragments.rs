@@ -91,16 +91,16 @@ impl PartialFrame {
     fn begin<R: LinkHandler>(
         slot: u8,
         first: &mut Bytes,
-        receiver: &R,
+        handler: &R,
     ) -> Result<Self, ProtocolViolation> {
         if slot >= BODY_SLOTS {
             return Err(WireError::BadField.into());
         }
-        let limit = receiver.max_frame();
+        let limit = handler.max_frame();
         let mut head = FrameDecoder::new(limit);
         head.push(first.clone());
         let length = first.try_get_u32_le().map_err(|_| WireError::Truncated)? as usize;
-        let is_rejected = receiver.rejects(&mut head)?;
+        let is_rejected = handler.rejects(&mut head)?;
         if length > limit && !is_rejected {
             return Err(WireError::FrameTooLong { length, limit }.into());
         }
@@ -111,8 +111,8 @@ impl PartialFrame {
         let missing = self.missing.checked_sub(bytes.len()).ok_or(WireError::Trailing)?;
         if let Some(content) = &mut self.content {
             if content.capacity() - content.len() < bytes.len() {
-                let most = (content.len() + bytes.len()).saturating_mul(MAX_RESERVE_FACTOR);
-                content.reserve_exact(self.missing.min(most));
+                let max_reserve = (content.len() + bytes.len()).saturating_mul(MAX_RESERVE_FACTOR);
+                content.reserve_exact(self.missing.min(max_reserve));
             }
             content.extend_from_slice(bytes);
         }
@@ -160,14 +160,14 @@ impl PeerLink {
         &self,
         message: Message,
         partial: &mut PartialFrames,
-        receiver: &R,
+        handler: &R,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
-        let Message::Link(message) = message else { return self.dispatch(message, receiver, now) };
+        let Message::Link(message) = message else { return self.dispatch(message, handler, now) };
         match message {
             LinkMessage::BodyFragment { slot, bytes } => {
                 self.socket.note_load(bytes.len());
-                self.on_fragment(slot, bytes, partial, receiver)
+                self.on_fragment(slot, bytes, partial, handler)
             }
             LinkMessage::ItemFragment { id, follows_stream, bytes } => {
                 self.items.on_fragment(id, follows_stream, bytes)
@@ -176,7 +176,7 @@ impl PeerLink {
                 self.socket.on_decline(socket);
                 Ok(())
             }
-            LinkMessage::Offer(_) => receiver.message(Message::Link(message), now),
+            LinkMessage::Offer(_) => handler.message(Message::Link(message), now),
             LinkMessage::Switch { .. } | LinkMessage::Resume { .. } | LinkMessage::Ack { .. } => {
                 Err(ProtocolViolation::Unexpected("link message out of place"))
             }
@@ -188,14 +188,14 @@ impl PeerLink {
         slot: u8,
         mut bytes: Bytes,
         partial: &mut PartialFrames,
-        receiver: &R,
+        handler: &R,
     ) -> Result<(), ProtocolViolation> {
         let is_abandoned = bytes.is_empty();
         let mut frame = match partial.frames.iter().position(|frame| frame.slot == slot) {
             Some(at) => partial.frames.swap_remove(at),
             None => {
-                let frame = PartialFrame::begin(slot, &mut bytes, receiver)?;
-                self.arriving.fetch_add(1, Ordering::SeqCst);
+                let frame = PartialFrame::begin(slot, &mut bytes, handler)?;
+                self.incoming_bodies.fetch_add(1, Ordering::SeqCst);
                 frame
             }
         };
@@ -204,7 +204,7 @@ impl PeerLink {
             frame.missing = 0;
             frame.content = None;
         }
-        self.keep_or_dispatch(frame, partial, receiver)
+        self.keep_or_dispatch(frame, partial, handler)
     }
 
     /// Handles the fragment that is read directly, if it is complete.
@@ -213,7 +213,7 @@ impl PeerLink {
         &self,
         socket: &SocketReader,
         partial: &mut PartialFrames,
-        receiver: &R,
+        handler: &R,
     ) -> Result<(), ProtocolViolation> {
         let is_complete = |read: &mut Box<DirectRead>| read.content.len() == read.range.end;
         let Some(read) = partial.direct.take_if(is_complete) else { return Ok(()) };
@@ -222,24 +222,24 @@ impl PeerLink {
         self.socket.note_load(range.len());
         let missing = frame.missing - range.len();
         let frame = PartialFrame { missing, content: Some(content), ..frame };
-        self.keep_or_dispatch(frame, partial, receiver)
+        self.keep_or_dispatch(frame, partial, handler)
     }
 
     fn keep_or_dispatch<R: LinkHandler>(
         &self,
         frame: PartialFrame,
         partial: &mut PartialFrames,
-        receiver: &R,
+        handler: &R,
     ) -> Result<(), ProtocolViolation> {
         if frame.missing > 0 {
             partial.frames.push(frame);
             return Ok(());
         }
         // A request is counted as running before it stops being counted as arriving.
-        let _arriving = OnDrop::new(|| _ = self.arriving.fetch_sub(1, Ordering::SeqCst));
+        let _in_flight = OnDrop::new(|| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
         match frame.content {
             Some(content) => {
-                self.dispatch(self.decode(content.into())?, receiver, &mut Instant::now())
+                self.dispatch(self.decode(content.into())?, handler, &mut Instant::now())
             }
             None => Ok(()),
         }

@@ -13,23 +13,23 @@ use crate::sync::Mutex;
 
 impl PeerLink {
     /// Returns and clears the flag that records whether anything was received from the peer.
-    pub(crate) fn take_heard(&self) -> bool {
-        let heard = self.heard.swap(false, Ordering::Relaxed);
-        if heard {
-            self.heard_at.store(self.age_ms(), Ordering::Relaxed);
+    pub(crate) fn take_received_flag(&self) -> bool {
+        let has_received = self.has_received.swap(false, Ordering::Relaxed);
+        if has_received {
+            self.last_received_ms.store(self.age_ms(), Ordering::Relaxed);
         }
-        heard
+        has_received
     }
 
     /// Clears the received flag, so that only data received from now on proves liveness.
-    pub(crate) fn forget_heard(&self) {
-        self.heard.store(false, Ordering::Relaxed);
+    pub(crate) fn clear_received_flag(&self) {
+        self.has_received.store(false, Ordering::Relaxed);
     }
 
     /// The time since anything was received from the peer, as of the last
-    /// [`take_heard`](Self::take_heard).
+    /// [`take_received_flag`](Self::take_received_flag).
     pub(crate) fn time_since_received(&self) -> Duration {
-        let at = self.heard_at.load(Ordering::Relaxed);
+        let at = self.last_received_ms.load(Ordering::Relaxed);
         Duration::from_millis(self.age_ms().saturating_sub(at))
     }
 
@@ -48,7 +48,7 @@ impl PeerLink {
 
     /// Whether no large incoming message is in flight and no ping is outstanding.
     pub(crate) fn is_idle(&self) -> bool {
-        self.arriving.load(Ordering::SeqCst) == 0 && self.pings.is_empty()
+        self.incoming_bodies.load(Ordering::SeqCst) == 0 && self.pings.is_empty()
     }
 }
 

@@ -32,19 +32,19 @@ const MESSAGES_PER_TURN: u32 = 32;
 /// The number of turns after which the task yields to the runtime.
 const TURNS_PER_YIELD: u32 = 8;
 /// Maximum number of reads from the socket after the QUIC stream has ended.
-const LAST_READS: usize = 64;
+const MAX_FINAL_READS: usize = 64;
 
 /// Alternates a lane's reader and writer within one poll of their task, because yielding to the
 /// runtime would wake another worker thread.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(AtomicBool);
+pub(crate) struct ReadWriteHandoff(AtomicBool);
 
-impl Turns {
+impl ReadWriteHandoff {
     /// Lets the other half run.
-    pub(crate) async fn pass(&self) {
-        let mut has_passed = false;
+    pub(crate) async fn switch(&self) {
+        let mut has_yielded = false;
         poll_fn(|_| {
-            if std::mem::replace(&mut has_passed, true) {
+            if std::mem::replace(&mut has_yielded, true) {
                 return Poll::Ready(());
             }
             self.0.store(true, Relaxed);
@@ -97,11 +97,11 @@ impl PeerLink {
     pub(super) async fn run_lane<R: LinkHandler>(
         &self,
         (send, recv): (SendStream, RecvStream),
-        receiver: &R,
+        handler: &R,
     ) -> Result<(), ProtocolViolation> {
-        let turns = Turns::default();
-        let mut read = pin!(self.read_lane(recv, receiver, &turns));
-        let mut write = pin!(self.write_lane(send, receiver, &turns));
+        let handoff = ReadWriteHandoff::default();
+        let mut read = pin!(self.read_lane(recv, handler, &handoff));
+        let mut write = pin!(self.write_lane(send, handler, &handoff));
         poll_fn(|cx| {
             for _ in 0..TURNS_PER_YIELD {
                 // The reader does not wake the writer, so the writer must be polled after it.
@@ -111,7 +111,7 @@ impl PeerLink {
                 if write.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(Ok(()));
                 }
-                if !turns.0.swap(false, Relaxed) {
+                if !handoff.0.swap(false, Relaxed) {
                     return Poll::Pending;
                 }
             }
@@ -124,20 +124,20 @@ impl PeerLink {
     async fn write_lane<R: LinkHandler>(
         &self,
         stream: SendStream,
-        receiver: &R,
-        turns: &Turns,
+        handler: &R,
+        handoff: &ReadWriteHandoff,
     ) -> Result<(), WriteError> {
         let timer = pin!(sleep_until(self.since));
         let mut stream = LaneWriter::new(stream, &self.connection, &self.send_buffer, timer);
-        let more = || receiver.is_busy();
-        while self.lane.drive(&mut stream, more).await? == LaneStop::Interrupted {
+        let expects_more = || handler.is_busy();
+        while self.lane.drive(&mut stream, expects_more).await? == LaneStop::Interrupted {
             let Some(mut writer) = self.socket.take_writer() else { continue };
             let socket = writer.number();
             // Boxed, so that a connection without a socket has no memory for it.
             let on_socket = Box::pin(async {
                 let switch = LinkMessage::Switch { socket }.frame(0);
                 self.lane.write_chunks(&mut stream, &mut [switch].into()).await?;
-                let end = writer.run(&self.lane, &self.connection, turns, more).await;
+                let end = writer.run(&self.lane, &self.connection, handoff, expects_more).await;
                 self.socket.on_left(socket, end);
                 self.lane.write_chunks(&mut stream, &mut writer.into_retransmission()).await
             });
@@ -149,8 +149,8 @@ impl PeerLink {
     async fn read_lane<R: LinkHandler>(
         &self,
         mut stream: RecvStream,
-        receiver: &R,
-        turns: &Turns,
+        handler: &R,
+        handoff: &ReadWriteHandoff,
     ) -> Result<(), ProtocolViolation> {
         let mut frames = FrameDecoder::new(limits::LANE_FRAME);
         let mut lane = IncomingLane::default();
@@ -167,10 +167,10 @@ impl PeerLink {
                 Some(Ok(Some(chunk))) => chunk,
                 Some(_) => break,
                 None => {
-                    while self.handle_socket_frames(&mut lane, receiver)? {
-                        turns.pass().await;
+                    while self.handle_socket_frames(&mut lane, handler)? {
+                        handoff.switch().await;
                     }
-                    turns.pass().await;
+                    handoff.switch().await;
                     continue;
                 }
             };
@@ -178,7 +178,7 @@ impl PeerLink {
             frames.push(chunk.bytes);
             let mut clock = ReadClock::new();
             while let Some(frame) = frames.next_frame()? {
-                self.handle_quic_frame(frame, &mut lane, receiver, clock.next())?;
+                self.handle_quic_frame(frame, &mut lane, handler, clock.next())?;
             }
             since_yield += clock.messages;
             if since_yield >= MESSAGES_PER_YIELD {
@@ -188,19 +188,19 @@ impl PeerLink {
             }
         }
         // The peer's last messages may have arrived together with the close.
-        for _ in 0..LAST_READS {
+        for _ in 0..MAX_FINAL_READS {
             if poll_fn(|cx| Poll::Ready(self.poll_socket(&mut lane, cx))).await.is_pending() {
                 break;
             }
-            while self.handle_socket_frames(&mut lane, receiver)? {}
+            while self.handle_socket_frames(&mut lane, handler)? {}
         }
         Ok(())
     }
 
     fn begin_read(&self) {
-        self.note_heard();
+        self.note_received();
         // This task also writes the lane, so pushes need not wake the writer.
-        self.lane.writes_next();
+        self.lane.clear_writer_waker();
     }
 
     /// Resolves when bytes have arrived on the socket to which the peer has switched.
@@ -217,11 +217,11 @@ impl PeerLink {
     fn handle_socket_frames<R: LinkHandler>(
         &self,
         lane: &mut IncomingLane,
-        receiver: &R,
+        handler: &R,
     ) -> Result<bool, ProtocolViolation> {
         let Some(socket) = &mut lane.socket else { return Ok(false) };
         self.begin_read();
-        self.finish_direct_read(socket, &mut lane.partial, receiver)?;
+        self.finish_direct_read(socket, &mut lane.partial, handler)?;
         let mut clock = ReadClock::new();
         while let Some(frame) = socket.next_frame()? {
             let length = frame.len();
@@ -229,7 +229,7 @@ impl PeerLink {
                 Message::Link(LinkMessage::Ack { offset }) => socket.on_ack(offset),
                 message => {
                     socket.count(length);
-                    self.dispatch_lane(message, &mut lane.partial, receiver, clock.next())?;
+                    self.dispatch_lane(message, &mut lane.partial, handler, clock.next())?;
                 }
             }
             if clock.messages == MESSAGES_PER_TURN {
@@ -244,7 +244,7 @@ impl PeerLink {
         &self,
         frame: Bytes,
         lane: &mut IncomingLane,
-        receiver: &R,
+        handler: &R,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let bad_offset = ProtocolViolation::Unexpected("lane resumes at an invalid offset");
@@ -265,7 +265,7 @@ impl PeerLink {
             (_, Some(_)) => {
                 return Err(ProtocolViolation::Unexpected("message on QUIC after a switch"));
             }
-            (message, None) => self.dispatch_lane(message, &mut lane.partial, receiver, now)?,
+            (message, None) => self.dispatch_lane(message, &mut lane.partial, handler, now)?,
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ impl PeerLink {
         self.socket.note_load(length);
         length <= limits::LANE_THRESHOLD
             || (length <= limits::LANE_BODY
-                && self.lane.has_room()
+                && self.lane.has_capacity()
                 && (self.socket.is_open() || {
                     let stats = self.connection.stats();
                     self.lane_budget.take(
@@ -83,7 +83,7 @@ impl PeerLink {
     pub(super) async fn read_streams<R: LinkHandler>(
         self: &Arc<Self>,
         streams: &TaskTracker,
-        receiver: &Arc<R>,
+        handler: &Arc<R>,
     ) -> ProtocolViolation {
         // A channel would also work, but costs two kilobytes per peer.
         let first = Arc::new(SetOnce::new());
@@ -97,10 +97,10 @@ impl PeerLink {
                         self.connection.set_max_concurrent_uni_streams(limit);
                     }
                     let link = self.clone();
-                    let receiver = receiver.clone();
+                    let handler = handler.clone();
                     let first = first.clone();
                     streams.spawn(async move {
-                        if let Err(violation) = link.read_stream(stream, &*receiver).await {
+                        if let Err(violation) = link.read_stream(stream, &*handler).await {
                             // Only the first violation matters.
                             let _ = first.set(violation);
                         }
@@ -115,29 +115,29 @@ impl PeerLink {
     async fn read_stream<R: LinkHandler>(
         &self,
         mut stream: RecvStream,
-        receiver: &R,
+        handler: &R,
     ) -> Result<(), ProtocolViolation> {
-        self.arriving.fetch_add(1, Ordering::SeqCst);
-        let _arriving = OnDrop::new(|| _ = self.arriving.fetch_sub(1, Ordering::SeqCst));
-        let mut frames = FrameDecoder::new(receiver.max_frame());
+        self.incoming_bodies.fetch_add(1, Ordering::SeqCst);
+        let _in_flight = OnDrop::new(|| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
+        let mut frames = FrameDecoder::new(handler.max_frame());
         loop {
             let read = stream.read_chunk(usize::MAX, true);
             let Ok(Ok(Some(chunk))) = tokio::time::timeout(limits::BODY_TIMEOUT, read).await else {
                 return Ok(());
             };
-            self.note_heard();
+            self.note_received();
             frames.push(chunk.bytes);
             if frames.len() < HEAD_BYTES {
                 continue;
             }
-            if receiver.rejects(&mut frames)? {
+            if handler.rejects(&mut frames)? {
                 // The message is rejected, so it does not matter if the stream has already ended.
                 let _ = stream.stop(CLOSE_DONE);
                 return Ok(());
             }
             if let Some(frame) = frames.next_frame()? {
                 self.socket.note_load(frame.len());
-                return self.dispatch(self.decode(frame)?, receiver, &mut Instant::now());
+                return self.dispatch(self.decode(frame)?, handler, &mut Instant::now());
             }
         }
     }
@@ -176,8 +176,8 @@ impl PeerLink {
     }
 
     /// Records that data was received from the peer.
-    pub(crate) fn note_heard(&self) {
-        self.heard.store(true, Ordering::Relaxed);
+    pub(crate) fn note_received(&self) {
+        self.has_received.store(true, Ordering::Relaxed);
     }
 
     /// Accepts the peer's item streams until the connection closes.
@@ -213,7 +213,7 @@ impl PeerLink {
                 Err(_) => return false,
             }
             let Ok(Some(chunk)) = stream.read_chunk(usize::MAX, true).await else { return false };
-            self.note_heard();
+            self.note_received();
             frames.push(chunk.bytes);
         };
         let Ok(Message::Items(id)) = Message::decode(first) else { return false };

@@ -34,7 +34,7 @@ pub(super) struct DatagramQueue {
     datagrams: BTreeMap<(Option<Instant>, u64), Datagram>,
     sent: u64,
     /// Delivery is suspended, even for overdue datagrams.
-    held: bool,
+    paused: bool,
     timer: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
 }
@@ -59,15 +59,15 @@ impl SocketInbox {
         Self::wake(queue);
     }
 
-    /// Holds all datagrams back while `held` is true.
-    pub(super) fn hold(&self, held: bool) {
+    /// Holds all datagrams back while `paused` is true.
+    pub(super) fn set_paused(&self, paused: bool) {
         let mut queue = self.lock();
-        queue.held = held;
+        queue.paused = paused;
         Self::wake(queue);
     }
 
-    pub(super) fn is_held(&self) -> bool {
-        self.lock().held
+    pub(super) fn is_paused(&self) -> bool {
+        self.lock().paused
     }
 
     fn wake(mut queue: MutexGuard<'_, DatagramQueue>) {
@@ -85,7 +85,7 @@ impl SocketInbox {
 
 impl DatagramQueue {
     pub(super) fn pop_due(&mut self) -> Option<Datagram> {
-        if self.held {
+        if self.paused {
             return None;
         }
         let first = self.datagrams.first_entry()?;
@@ -100,7 +100,7 @@ impl DatagramQueue {
                 return Poll::Ready(datagram);
             }
             self.waker = Some(cx.waker().clone());
-            let first = self.datagrams.keys().next().filter(|_| !self.held);
+            let first = self.datagrams.keys().next().filter(|_| !self.paused);
             let Some((Some(due), _)) = first.copied() else {
                 self.timer = None;
                 return Poll::Pending;

@@ -50,16 +50,16 @@ pub struct Faults {
 /// Per-datagram probabilities of entering and leaving a loss burst.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct BurstLoss {
-    begins: f64,
-    ends: f64,
+    enter_probability: f64,
+    exit_probability: f64,
 }
 
 /// The mean duration of an outage, and the mean time between outages.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct MeanOutageTimes {
-    bad: Duration,
+    downtime: Duration,
     /// `None` if the outage is permanent.
-    good: Option<Duration>,
+    uptime: Option<Duration>,
 }
 
 impl Faults {
@@ -83,14 +83,14 @@ impl Faults {
     /// between two bursts: 90% loss requires bursts of 9.
     pub fn burst_loss(self, share: f64, length: f64) -> Self {
         let share = probability(share);
-        let ends = if length > 1.0 { 1.0 / length } else { 1.0 };
-        let begins = ends * share / (1.0 - share);
+        let exit_probability = if length > 1.0 { 1.0 / length } else { 1.0 };
+        let enter_probability = exit_probability * share / (1.0 - share);
         let burst = if share >= 1.0 {
-            BurstLoss { begins: 1.0, ends: 0.0 }
-        } else if begins > 1.0 {
-            BurstLoss { begins: 1.0, ends: (1.0 - share) / share }
+            BurstLoss { enter_probability: 1.0, exit_probability: 0.0 }
+        } else if enter_probability > 1.0 {
+            BurstLoss { enter_probability: 1.0, exit_probability: (1.0 - share) / share }
         } else {
-            BurstLoss { begins, ends }
+            BurstLoss { enter_probability, exit_probability }
         };
         Self { burst, ..self }
     }
@@ -104,13 +104,13 @@ impl Faults {
     pub fn outages(self, share: f64, length: Duration) -> Self {
         let share = probability(share);
         let outages = if share >= 1.0 {
-            MeanOutageTimes { bad: Duration::MAX, good: None }
+            MeanOutageTimes { downtime: Duration::MAX, uptime: None }
         } else if share <= 0.0 || length.is_zero() {
             MeanOutageTimes::default()
         } else {
-            let good = length.as_secs_f64() * (1.0 - share) / share;
-            let good = Duration::try_from_secs_f64(good).unwrap_or(Duration::MAX);
-            MeanOutageTimes { bad: length, good: Some(good) }
+            let uptime = length.as_secs_f64() * (1.0 - share) / share;
+            let uptime = Duration::try_from_secs_f64(uptime).unwrap_or(Duration::MAX);
+            MeanOutageTimes { downtime: length, uptime: Some(uptime) }
         };
         Self { outages, ..self }
     }
@@ -120,10 +120,10 @@ impl Faults {
         Self { delay, ..self }
     }
 
-    /// Adds a random delay to each copy of a datagram, uniform from zero to `most`. This can
+    /// Adds a random delay to each copy of a datagram, uniform from zero to `max`. This can
     /// reorder datagrams.
-    pub fn jitter(self, most: Duration) -> Self {
-        Self { jitter: most, ..self }
+    pub fn jitter(self, max: Duration) -> Self {
+        Self { jitter: max, ..self }
     }
 
     /// Delivers this fraction of datagrams twice.
@@ -155,8 +155,10 @@ impl Faults {
 
     /// Whether every datagram is lost.
     pub fn is_total(&self) -> bool {
-        let never_good = !self.outages.bad.is_zero() && self.outages.good.is_none();
-        self.loss >= 1.0 || never_good || (self.burst.begins >= 1.0 && self.burst.ends <= 0.0)
+        let is_permanent_outage = !self.outages.downtime.is_zero() && self.outages.uptime.is_none();
+        self.loss >= 1.0
+            || is_permanent_outage
+            || (self.burst.enter_probability >= 1.0 && self.burst.exit_probability <= 0.0)
     }
 }
 
@@ -173,29 +175,30 @@ pub(super) struct SimulatedPath {
     outage: Option<(bool, Instant)>,
     outage_rng: StdRng,
     /// The time at which all earlier datagrams have been transmitted.
-    free: Option<Instant>,
+    idle_at: Option<Instant>,
 }
 
 impl SimulatedPath {
     pub(super) fn new(seed: u64, from: SocketAddr, to: SocketAddr) -> Self {
-        let seeded_rng = |what| {
-            let name = format!("{seed} {from} {to} {what}");
+        let seeded_rng = |purpose| {
+            let name = format!("{seed} {from} {to} {purpose}");
             StdRng::from_seed(blake3::hash(name.as_bytes()).into())
         };
         let rng = seeded_rng("datagrams");
         let outage_rng = seeded_rng("outages");
-        Self { rng, in_burst: false, outage: None, outage_rng, free: None }
+        Self { rng, in_burst: false, outage: None, outage_rng, idle_at: None }
     }
 
     /// Returns the delays of the next datagram, which has `bytes` bytes and is sent `now`.
     pub(super) fn next(&mut self, faults: &Faults, bytes: usize, now: Instant) -> ArrivalDelays {
         // Always draw all random values, so that enabling one fault does not shift the random
         // sequence of another.
-        let [burst, loss, twice, held, first, second] =
+        let [burst, loss, duplicate_draw, reorder_draw, first, second] =
             std::array::from_fn(|_| self.rng.random_range(0.0..1.0));
-        let BurstLoss { begins, ends } = faults.burst;
-        self.in_burst = if self.in_burst { burst >= ends } else { burst < begins };
-        if begins <= 0.0 {
+        let BurstLoss { enter_probability, exit_probability } = faults.burst;
+        self.in_burst =
+            if self.in_burst { burst >= exit_probability } else { burst < enter_probability };
+        if enter_probability <= 0.0 {
             self.in_burst = false;
         }
         if self.is_in_outage(&faults.outages, now) || self.in_burst || loss < faults.loss {
@@ -203,55 +206,57 @@ impl SimulatedPath {
         }
         let Some(queued) = self.queue(faults.bandwidth, bytes, now) else { return [None, None] };
         let mut delay = faults.delay.saturating_add(queued);
-        if held < faults.reorder.0 {
+        if reorder_draw < faults.reorder.0 {
             delay = delay.saturating_add(faults.reorder.1);
         }
         let arrives = |draw| delay.saturating_add(faults.jitter.mul_f64(draw));
-        [Some(arrives(first)), (twice < faults.duplicate).then(|| arrives(second))]
+        [Some(arrives(first)), (duplicate_draw < faults.duplicate).then(|| arrives(second))]
     }
 
     /// Whether there is an outage now.
     fn is_in_outage(&mut self, outages: &MeanOutageTimes, now: Instant) -> bool {
-        let MeanOutageTimes { bad, good: Some(good) } = *outages else {
+        let MeanOutageTimes { downtime, uptime: Some(uptime) } = *outages else {
             self.outage = None;
-            return !outages.bad.is_zero();
+            return !outages.downtime.is_zero();
         };
         let rng = &mut self.outage_rng;
         let mut draw = |mean: Duration| {
-            let times: f64 = -(1.0 - rng.random_range(0.0..1.0f64)).ln();
-            let time = Duration::try_from_secs_f64(mean.as_secs_f64() * times);
+            let factor: f64 = -(1.0 - rng.random_range(0.0..1.0f64)).ln();
+            let time = Duration::try_from_secs_f64(mean.as_secs_f64() * factor);
             time.unwrap_or(Duration::MAX)
         };
         let never = now + NEVER;
         let after = |begin: Instant, time| begin.checked_add(time).unwrap_or(never);
-        let (mut out, mut until) = self.outage.unwrap_or_else(|| (false, after(now, draw(good))));
+        let (mut is_down, mut until) =
+            self.outage.unwrap_or_else(|| (false, after(now, draw(uptime))));
         // After a long idle period, the path's state is independent of its previous state.
-        let forgotten = bad.saturating_add(good).saturating_mul(MAX_SIMULATED_OUTAGES);
-        if now.saturating_duration_since(until) > forgotten {
-            out = false;
-            until = after(now, draw(good));
+        let max_simulated_time =
+            downtime.saturating_add(uptime).saturating_mul(MAX_SIMULATED_OUTAGES);
+        if now.saturating_duration_since(until) > max_simulated_time {
+            is_down = false;
+            until = after(now, draw(uptime));
         }
         while until <= now {
-            out = !out;
-            until = after(until, draw(if out { bad } else { good }));
+            is_down = !is_down;
+            until = after(until, draw(if is_down { downtime } else { uptime }));
         }
-        self.outage = Some((out, until));
-        out
+        self.outage = Some((is_down, until));
+        is_down
     }
 
     /// The datagram's queueing and transmission delay, or `None` if it would be queued too long.
     fn queue(&mut self, bandwidth: u64, bytes: usize, now: Instant) -> Option<Duration> {
         if bandwidth == 0 {
-            self.free = None;
+            self.idle_at = None;
             return Some(Duration::ZERO);
         }
-        let begin = self.free.map_or(now, |free| free.max(now));
+        let begin = self.idle_at.map_or(now, |idle_at| idle_at.max(now));
         if begin - now > MAX_QUEUE_DELAY {
             return None;
         }
-        let passed = begin + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);
-        self.free = Some(passed);
-        Some(passed - now)
+        let transmitted_at = begin + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);
+        self.idle_at = Some(transmitted_at);
+        Some(transmitted_at - now)
     }
 }
 

@@ -34,7 +34,7 @@ impl MemoryNetwork {
     /// until [`heal`](Self::heal). A link that has lost data does not recover. Datagrams and the
     /// TCP connections to relays are unaffected.
     pub fn block_tcp_links(&self, from: SocketAddr) {
-        self.state.lock().without_links.insert(from);
+        self.state.lock().links_blocked.insert(from);
     }
 
     /// Accepts links at `addr` until the stream is dropped.
@@ -65,16 +65,16 @@ impl MemoryNetwork {
             reset: reset.clone(),
             is_black_hole: false,
         };
-        let (near, far) = duplex(BUFFER);
+        let (client, server) = duplex(BUFFER);
         let listener = listener.ok_or(ErrorKind::ConnectionRefused)?;
-        listener.send(end((to, from), far)).or(Err(ErrorKind::ConnectionRefused))?;
-        Ok(end((from, to), near))
+        listener.send(end((to, from), server)).or(Err(ErrorKind::ConnectionRefused))?;
+        Ok(end((from, to), client))
     }
 
     /// Whether neither direction between two addresses has a fault.
-    pub(crate) fn is_flawless(&self, a: SocketAddr, b: SocketAddr) -> bool {
+    pub(crate) fn is_fault_free(&self, a: SocketAddr, b: SocketAddr) -> bool {
         let state = self.state.lock();
-        [(a, b), (b, a)].iter().all(|direction| *state.faults_of(direction) == Faults::none())
+        [(a, b), (b, a)].iter().all(|direction| *state.faults_for(direction) == Faults::none())
     }
 }
 
@@ -106,10 +106,10 @@ impl AsyncWrite for MemoryLink {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let (from, to) = self.direction;
-        if self.reset.is_cancelled() || !self.network.is_flawless(from, to) {
+        if self.reset.is_cancelled() || !self.network.is_fault_free(from, to) {
             return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
         }
-        let is_blocked = self.network.state.lock().without_links.contains(&from);
+        let is_blocked = self.network.state.lock().links_blocked.contains(&from);
         self.is_black_hole |= is_blocked || !self.network.is_open(from, to);
         let written = if self.is_black_hole {
             bufs.iter().map(|buf| buf.len()).sum()

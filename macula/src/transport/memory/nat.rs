@@ -26,11 +26,11 @@ pub(super) struct Nat {
     outside: IpAddr,
     inside: BTreeSet<SocketAddr>,
     mapping: NatMapping,
-    keeps_addrs: bool,
+    is_firewall: bool,
     /// External ports by internal address, and by destination if the mapping depends on it.
     ports: BTreeMap<(SocketAddr, Option<SocketAddr>), u16>,
     /// The internal address behind each port.
-    inner: BTreeMap<u16, SocketAddr>,
+    internal: BTreeMap<u16, SocketAddr>,
     /// The destinations of outbound packets, by port.
     permitted: BTreeSet<(u16, SocketAddr)>,
     next_port: u16,
@@ -42,9 +42,9 @@ impl Nat {
             outside,
             inside: inside.iter().copied().collect(),
             mapping,
-            keeps_addrs: false,
+            is_firewall: false,
             ports: BTreeMap::new(),
-            inner: BTreeMap::new(),
+            internal: BTreeMap::new(),
             permitted: BTreeSet::new(),
             next_port: FIRST_PORT,
         }
@@ -53,14 +53,14 @@ impl Nat {
     /// Creates a firewall: a NAT that filters without translating addresses.
     pub(super) fn firewall(inside: SocketAddr) -> Self {
         let mut firewall = Self::new(inside.ip(), &[inside], NatMapping::EndpointIndependent);
-        firewall.keeps_addrs = true;
+        firewall.is_firewall = true;
         firewall
     }
 
     /// Clears all state, as a restart would. Later packets get different ports.
     pub(super) fn restart(&mut self) {
         self.ports.clear();
-        self.inner.clear();
+        self.internal.clear();
         self.permitted.clear();
     }
 
@@ -73,27 +73,27 @@ impl Nat {
     }
 
     /// Translates the source address of an outbound packet.
-    fn leave(&mut self, from: SocketAddr, to: SocketAddr) -> SocketAddr {
+    fn translate_outbound(&mut self, from: SocketAddr, to: SocketAddr) -> SocketAddr {
         let destination = match self.mapping {
             NatMapping::EndpointIndependent => None,
             NatMapping::AddressAndPortDependent => Some(to),
         };
         let next_port = &mut self.next_port;
-        if self.keeps_addrs {
+        if self.is_firewall {
             self.ports.insert((from, destination), from.port());
         }
         let port = *self.ports.entry((from, destination)).or_insert_with(|| {
             *next_port = next_port.checked_add(1).unwrap_or(FIRST_PORT);
             *next_port
         });
-        self.inner.insert(port, from);
+        self.internal.insert(port, from);
         self.permitted.insert((port, to));
         SocketAddr::new(self.outside, port)
     }
 
     /// The internal destination of an inbound packet, if the filter permits it.
-    fn enter(&self, from: SocketAddr, port: u16) -> Option<SocketAddr> {
-        self.permitted.contains(&(port, from)).then(|| self.inner.get(&port).copied())?
+    fn translate_inbound(&self, from: SocketAddr, port: u16) -> Option<SocketAddr> {
+        self.permitted.contains(&(port, from)).then(|| self.internal.get(&port).copied())?
     }
 }
 
@@ -103,14 +103,14 @@ pub(super) fn translate(
     from: SocketAddr,
     to: SocketAddr,
 ) -> Option<(SocketAddr, SocketAddr)> {
-    let inner = nats.iter_mut().find(|nat| nat.has_inside(&from));
-    let from = match inner {
+    let internal = nats.iter_mut().find(|nat| nat.has_inside(&from));
+    let from = match internal {
         Some(nat) if nat.has_inside(&to) => return Some((from, to)),
-        Some(nat) => nat.leave(from, to),
+        Some(nat) => nat.translate_outbound(from, to),
         None => from,
     };
     if let Some(nat) = nats.iter().find(|nat| nat.is_at(to.ip())) {
-        return nat.enter(from, to.port()).map(|to| (from, to));
+        return nat.translate_inbound(from, to.port()).map(|to| (from, to));
     }
     // Internal addresses are not routable from outside.
     (!nats.iter().any(|nat| nat.has_inside(&to))).then_some((from, to))
@@ -134,28 +134,28 @@ mod tests {
     #[test]
     fn nat_admits_only_return_traffic() {
         let mut nats = nats(NatMapping::EndpointIndependent);
-        let (inner, public) = (addr("10.0.0.1:7"), addr("9.9.9.9:1"));
-        assert_eq!(translate(&mut nats, public, inner), None);
-        let (outer, _) = translate(&mut nats, inner, public).unwrap();
+        let (internal, public) = (addr("10.0.0.1:7"), addr("9.9.9.9:1"));
+        assert_eq!(translate(&mut nats, public, internal), None);
+        let (outer, _) = translate(&mut nats, internal, public).unwrap();
         assert_eq!(outer.ip(), "1.1.1.1".parse::<IpAddr>().unwrap());
-        assert_eq!(translate(&mut nats, public, outer), Some((public, inner)));
+        assert_eq!(translate(&mut nats, public, outer), Some((public, internal)));
         assert_eq!(translate(&mut nats, addr("9.9.9.9:2"), outer), None);
         nats[0].restart();
         assert_eq!(translate(&mut nats, public, outer), None);
-        assert_ne!(translate(&mut nats, inner, public).unwrap().0, outer);
+        assert_ne!(translate(&mut nats, internal, public).unwrap().0, outer);
     }
 
     #[test]
     fn two_nats_open_for_each_other_only_if_ports_do_not_depend_on_the_destination() {
         for mapping in [NatMapping::EndpointIndependent, NatMapping::AddressAndPortDependent] {
             let mut nats = nats(mapping);
-            let inner = [addr("10.0.0.1:7"), addr("10.0.0.2:7")];
-            let outer =
-                inner.map(|inner| translate(&mut nats, inner, addr("9.9.9.9:1")).unwrap().0);
-            translate(&mut nats, inner[0], outer[1]);
-            translate(&mut nats, inner[1], outer[0]);
-            let arrives = translate(&mut nats, inner[0], outer[1]).map(|(_, to)| to);
-            let expected = (mapping == NatMapping::EndpointIndependent).then_some(inner[1]);
+            let internal = [addr("10.0.0.1:7"), addr("10.0.0.2:7")];
+            let outer = internal
+                .map(|internal| translate(&mut nats, internal, addr("9.9.9.9:1")).unwrap().0);
+            translate(&mut nats, internal[0], outer[1]);
+            translate(&mut nats, internal[1], outer[0]);
+            let arrives = translate(&mut nats, internal[0], outer[1]).map(|(_, to)| to);
+            let expected = (mapping == NatMapping::EndpointIndependent).then_some(internal[1]);
             assert_eq!(arrives, expected, "{mapping:?}");
         }
     }

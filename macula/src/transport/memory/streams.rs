@@ -22,7 +22,7 @@ const BUFFER: usize = 32 << 10;
 const SEGMENT: usize = 4 << 10;
 const MAX_SEGMENTS_IN_FLIGHT: usize = 256;
 /// Interval at which a stalled connection checks whether its path has recovered.
-const STALL_CHECK: Duration = Duration::from_millis(100);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection, and the socket that opened it.
 type Accepted = (DuplexStream, SocketAddr);
@@ -48,7 +48,7 @@ impl MemoryNetwork {
     /// TCP-only network. Its node can still reach relays that have a [TCP
     /// port](crate::MeshBuilder::relay_tcp).
     pub fn block_udp(&self, addr: SocketAddr) {
-        self.state.lock().without_udp.insert(addr);
+        self.state.lock().udp_blocked.insert(addr);
     }
 
     /// Resets all TCP connections, as proxies do with long-lived connections. New connections still
@@ -57,16 +57,16 @@ impl MemoryNetwork {
         std::mem::take(&mut self.state.lock().tcp_reset).cancel();
     }
 
-    /// Listens at `addr` on behalf of the socket at `own`.
-    pub(crate) fn listen(&self, own: SocketAddr, addr: SocketAddr) -> io::Result<MemoryListener> {
+    /// Listens at `addr` on behalf of the socket at `owner`.
+    pub(crate) fn listen(&self, owner: SocketAddr, addr: SocketAddr) -> io::Result<MemoryListener> {
         let mut state = self.state.lock();
         state.listeners.retain(|_, (sender, _)| !sender.is_closed());
-        let addr = if addr.ip().is_unspecified() { (own.ip(), addr.port()).into() } else { addr };
+        let addr = if addr.ip().is_unspecified() { (owner.ip(), addr.port()).into() } else { addr };
         if state.listeners.contains_key(&addr) {
             return Err(ErrorKind::AddrInUse.into());
         }
         let (sender, receiver) = mpsc::unbounded_channel();
-        state.listeners.insert(addr, (sender, own));
+        state.listeners.insert(addr, (sender, owner));
         Ok(MemoryListener(receiver))
     }
 
@@ -80,32 +80,32 @@ impl MemoryNetwork {
         let (listener, to) = listener.ok_or(ErrorKind::ConnectionRefused)?;
         for direction in [(from, to), (to, from)] {
             self.until_open(direction).await;
-            self.travel(direction).await;
+            self.sleep_for_latency(direction).await;
         }
-        let (near, near_end) = duplex(BUFFER);
-        let (far, far_end) = duplex(BUFFER);
-        listener.send((far, from)).or(Err(ErrorKind::ConnectionRefused))?;
-        let (near_reader, near_writer) = split(near_end);
-        let (far_reader, far_writer) = split(far_end);
+        let (client, client_end) = duplex(BUFFER);
+        let (server, server_end) = duplex(BUFFER);
+        listener.send((server, from)).or(Err(ErrorKind::ConnectionRefused))?;
+        let (client_reader, client_writer) = split(client_end);
+        let (server_reader, server_writer) = split(server_end);
         let network = self.clone();
         let reset = self.state.lock().tcp_reset.clone();
         let forward_bytes = async move {
             tokio::select! {
-                () = network.forward_bytes((from, to), near_reader, far_writer) => {}
-                () = network.forward_bytes((to, from), far_reader, near_writer) => {}
+                () = network.forward_bytes((from, to), client_reader, server_writer) => {}
+                () = network.forward_bytes((to, from), server_reader, client_writer) => {}
                 () = reset.cancelled() => {}
             }
         };
         tokio::spawn(forward_bytes.boxed());
-        Ok(near)
+        Ok(client)
     }
 
-    fn delay_of(&self, direction: LinkDirection) -> Duration {
-        self.state.lock().faults_of(&direction).fixed_delay()
+    fn latency(&self, direction: LinkDirection) -> Duration {
+        self.state.lock().faults_for(&direction).fixed_delay()
     }
 
-    async fn travel(&self, direction: LinkDirection) {
-        let delay = self.delay_of(direction);
+    async fn sleep_for_latency(&self, direction: LinkDirection) {
+        let delay = self.latency(direction);
         if !delay.is_zero() {
             sleep(delay).await;
         }
@@ -113,7 +113,7 @@ impl MemoryNetwork {
 
     async fn until_open(&self, (from, to): LinkDirection) {
         while !self.is_open(from, to) {
-            sleep(STALL_CHECK).await;
+            sleep(STALL_CHECK_INTERVAL).await;
         }
     }
 
@@ -124,22 +124,22 @@ impl MemoryNetwork {
         mut reader: ReadHalf<DuplexStream>,
         mut writer: WriteHalf<DuplexStream>,
     ) {
-        let (sender, mut on_the_way) = mpsc::channel(MAX_SEGMENTS_IN_FLIGHT);
+        let (sender, mut in_flight) = mpsc::channel(MAX_SEGMENTS_IN_FLIGHT);
         let send = async move {
-            let mut room = vec![0; SEGMENT];
-            while let Ok(len @ 1..) = reader.read(&mut room).await {
-                let sending = self.state.lock().faults_of(&direction).sending_time(len);
+            let mut buffer = vec![0; SEGMENT];
+            while let Ok(len @ 1..) = reader.read(&mut buffer).await {
+                let sending = self.state.lock().faults_for(&direction).sending_time(len);
                 if !sending.is_zero() {
                     sleep(sending).await;
                 }
-                let due = deadline_after(self.delay_of(direction));
-                if sender.send((due, room[..len].to_vec())).await.is_err() {
+                let due = deadline_after(self.latency(direction));
+                if sender.send((due, buffer[..len].to_vec())).await.is_err() {
                     return;
                 }
             }
         };
         let deliver = async move {
-            while let Some((due, bytes)) = on_the_way.recv().await {
+            while let Some((due, bytes)) = in_flight.recv().await {
                 if due > Instant::now() {
                     sleep_until(due).await;
                 }

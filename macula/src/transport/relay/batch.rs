@@ -76,7 +76,7 @@ pub(super) fn remove_headers(packets: &mut [u8], stride: usize) -> usize {
         let length = packet.len();
         packets.copy_within(packet, to);
         from = end;
-        to = to + length;
+        to += length;
     }
     to
 }

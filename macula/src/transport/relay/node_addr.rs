@@ -56,16 +56,16 @@ impl NodeIdPrefix {
     }
 
     /// The node that a virtual address represents, or `None` for any other address.
-    pub(crate) fn at(addr: &SocketAddr) -> Option<Self> {
-        Self::with(addr, NODE_PORT)
+    pub(crate) fn from_addr(addr: &SocketAddr) -> Option<Self> {
+        Self::from_addr_with_port(addr, NODE_PORT)
     }
 
     /// The relay that a virtual address identifies, or `None` for any other address.
-    pub(crate) fn relay_at(addr: &SocketAddr) -> Option<Self> {
-        Self::with(addr, RELAY_PORT)
+    pub(crate) fn from_relay_addr(addr: &SocketAddr) -> Option<Self> {
+        Self::from_addr_with_port(addr, RELAY_PORT)
     }
 
-    fn with(addr: &SocketAddr, port: u16) -> Option<Self> {
+    fn from_addr_with_port(addr: &SocketAddr, port: u16) -> Option<Self> {
         // Fast path: this runs for every outgoing packet, and most packets go to other ports.
         if addr.port() != port {
             return None;
@@ -87,13 +87,16 @@ mod tests {
         let prefix = NodeIdPrefix([7; NodeIdPrefix::BYTES]);
         let (node, relay) = (prefix.addr(), prefix.relay_addr());
         assert_eq!(node.to_string(), "[fd6d:707:707:707:707:707:707:707]:1");
-        assert_eq!((NodeIdPrefix::at(&node), NodeIdPrefix::relay_at(&node)), (Some(prefix), None));
         assert_eq!(
-            (NodeIdPrefix::at(&relay), NodeIdPrefix::relay_at(&relay)),
+            (NodeIdPrefix::from_addr(&node), NodeIdPrefix::from_relay_addr(&node)),
+            (Some(prefix), None)
+        );
+        assert_eq!(
+            (NodeIdPrefix::from_addr(&relay), NodeIdPrefix::from_relay_addr(&relay)),
             (None, Some(prefix))
         );
         for other in ["10.0.0.1:1", "[fd6e::1]:1", "[::1]:1"] {
-            assert_eq!(NodeIdPrefix::at(&other.parse().unwrap()), None, "{other}");
+            assert_eq!(NodeIdPrefix::from_addr(&other.parse().unwrap()), None, "{other}");
         }
     }
 }

@@ -34,7 +34,7 @@ const MAX_READS: usize = 32;
 #[derive(Debug)]
 pub(crate) struct RelaySocket {
     udp: Arc<dyn AsyncUdpSocket>,
-    me: NodeIdPrefix,
+    local_prefix: NodeIdPrefix,
     /// The UDP socket is IPv4-only. QUIC sees IPv4-mapped IPv6 addresses, because virtual addresses
     /// are IPv6.
     is_v4: bool,
@@ -49,7 +49,7 @@ pub(crate) struct RelaySocket {
     dropped: AtomicU64,
     /// Notified when a node's source address changes, or when packets arrive for an unconnected
     /// node.
-    pub(crate) table_has_news: Notify,
+    pub(crate) table_changed: Notify,
 }
 
 impl RelaySocket {
@@ -57,20 +57,20 @@ impl RelaySocket {
     /// is a relay.
     pub(crate) fn new(
         udp: Arc<dyn AsyncUdpSocket>,
-        me: NodeIdPrefix,
+        local_prefix: NodeIdPrefix,
         bytes_per_second: Option<u64>,
     ) -> io::Result<Self> {
         Ok(Self {
             is_v4: udp.local_addr()?.is_ipv4(),
             udp,
-            me,
+            local_prefix,
             bytes_per_second,
             table: Mutex::default(),
             probes: Mutex::default(),
             received: ReceivedPacketQueue::default(),
             forwarded: TrafficCounter::default(),
             dropped: AtomicU64::new(0),
-            table_has_news: Notify::new(),
+            table_changed: Notify::new(),
         })
     }
 
@@ -79,11 +79,12 @@ impl RelaySocket {
         (self.forwarded.sent(), self.dropped.load(Relaxed))
     }
 
-    /// Requests this node's externally observed address from the node at `of`. Only relays answer.
-    pub(crate) fn request_addr(&self, of: SocketAddr) -> oneshot::Receiver<SocketAddr> {
+    /// Requests this node's externally observed address from the node at `relay`. Only relays
+    /// answer.
+    pub(crate) fn request_addr(&self, relay: SocketAddr) -> oneshot::Receiver<SocketAddr> {
         let token = rand::random();
         let observed = self.probes.lock().request_addr(token);
-        self.send_frame(of.into(), &RelayFrame::AddrRequest { token });
+        self.send_frame(relay.into(), &RelayFrame::AddrRequest { token });
         observed
     }
 
@@ -91,7 +92,7 @@ impl RelaySocket {
     /// is not reached.
     pub(crate) fn probe(&self, link: LinkToken, addr: impl Into<PeerAddr>) {
         if self.probes.lock().may_probe(link) {
-            self.send_frame(addr.into(), &RelayFrame::Probe { link, from: self.me });
+            self.send_frame(addr.into(), &RelayFrame::Probe { link, from: self.local_prefix });
         }
     }
 
@@ -164,15 +165,15 @@ impl RelaySocket {
 
     /// Handles a buffer with frames. Returns whether it has packets for QUIC.
     fn handle_buffer(&self, buf: &mut [u8], info: &mut RecvMeta) -> bool {
-        let runs = packet_batches(buf, info);
-        let is_one = runs.len() == 1;
-        for PacketBatch { kind, range } in runs {
+        let batches = packet_batches(buf, info);
+        let is_single_batch = batches.len() == 1;
+        for PacketBatch { kind, range } in batches {
             let Some(packets) = buf.get_mut(range) else { continue };
             match kind {
                 PacketKind::ToRelay(link, to) => self.forward(packets, info, link, to),
                 PacketKind::Control => {
                     for datagram in packets.chunks(info.stride.max(1)) {
-                        self.handle_control(datagram, sender_of(info));
+                        self.handle_control(datagram, sender_addr(info));
                     }
                 }
                 PacketKind::Quic => self.received.push(*info, info.stride, packets),
@@ -183,12 +184,16 @@ impl RelaySocket {
                     let length = remove_headers(packets, info.stride);
                     let stride = info.stride - HEADER_BYTES;
                     let addr = from.addr();
-                    if is_one {
+                    if is_single_batch {
                         *info = RecvMeta { addr, len: length, stride, dst_ip: None, ..*info };
                         return true;
                     }
-                    let of_node = RecvMeta { addr, dst_ip: None, ..*info };
-                    self.received.push(of_node, stride, packets.get(..length).unwrap_or_default());
+                    let node_meta = RecvMeta { addr, dst_ip: None, ..*info };
+                    self.received.push(
+                        node_meta,
+                        stride,
+                        packets.get(..length).unwrap_or_default(),
+                    );
                 }
             }
         }
@@ -203,7 +208,7 @@ impl RelaySocket {
         let forwarding = {
             let mut table = self.table.lock();
             if table.note_addr(link, info.addr) {
-                self.table_has_news.notify_one();
+                self.table_changed.notify_one();
             }
             table.forward(link, to, packets.len(), bytes_per_second, Instant::now())
         };
@@ -211,8 +216,8 @@ impl RelaySocket {
             Forwarding::To { addr, link, from } => (addr, frame::from_relay(link, from)),
             Forwarding::NoRoute => {
                 self.dropped.fetch_add(count as u64, Relaxed);
-                self.table_has_news.notify_one();
-                return self.send_frame(sender_of(info), &RelayFrame::NoRoute { link, to });
+                self.table_changed.notify_one();
+                return self.send_frame(sender_addr(info), &RelayFrame::NoRoute { link, to });
             }
             Forwarding::Drop => {
                 self.dropped.fetch_add(count as u64, Relaxed);
@@ -247,7 +252,10 @@ impl RelaySocket {
             }
             Some(RelayFrame::Probe { link, from }) => {
                 let Some(is_found) = self.probes.lock().is_found(link, from) else { return };
-                self.send_frame(from_addr, &RelayFrame::ProbeReply { link, from: self.me });
+                self.send_frame(
+                    from_addr,
+                    &RelayFrame::ProbeReply { link, from: self.local_prefix },
+                );
                 // Probe back, because the peer may stop probing before this node has found the
                 // path.
                 if !is_found {
@@ -267,7 +275,7 @@ impl RelaySocket {
 }
 
 /// The sender of a datagram, and the address of this node to which it was sent.
-fn sender_of(info: &RecvMeta) -> PeerAddr {
+fn sender_addr(info: &RecvMeta) -> PeerAddr {
     PeerAddr { remote: info.addr, local: info.dst_ip }
 }
 
@@ -282,7 +290,7 @@ impl AsyncUdpSocket for RelaySocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match NodeIdPrefix::at(&transmit.destination) {
+        match NodeIdPrefix::from_addr(&transmit.destination) {
             Some(node) => self.send_to_node(node, transmit),
             None if self.is_v4 => self.udp.try_send(&Transmit {
                 destination: self.udp_addr(transmit.destination),
@@ -302,7 +310,7 @@ impl AsyncUdpSocket for RelaySocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         for _ in 0..MAX_READS {
-            if self.received.has_some() {
+            if self.received.has_packets() {
                 return Poll::Ready(Ok(self.received.pop(bufs, meta)));
             }
             let received = ready!(self.udp.poll_recv(cx, bufs, meta))?;
@@ -340,7 +348,7 @@ impl AsyncUdpSocket for RelaySocket {
 pub(super) struct ReceivedPacketQueue {
     queue: Mutex<VecDeque<(RecvMeta, Vec<u8>)>>,
     /// Read without the lock, because the queue is usually empty.
-    has_some: AtomicBool,
+    has_packets: AtomicBool,
 }
 
 impl ReceivedPacketQueue {
@@ -348,13 +356,13 @@ impl ReceivedPacketQueue {
     pub(super) fn push(&self, info: RecvMeta, stride: usize, packets: &[u8]) {
         let info = RecvMeta { len: packets.len(), stride, ..info };
         self.queue.lock().push_back((info, packets.to_vec()));
-        self.has_some.store(true, Ordering::Release);
+        self.has_packets.store(true, Ordering::Release);
     }
 
     /// Whether any packets are queued. There is a single consumer task.
     #[inline]
-    pub(super) fn has_some(&self) -> bool {
-        self.has_some.load(Ordering::Acquire)
+    pub(super) fn has_packets(&self) -> bool {
+        self.has_packets.load(Ordering::Acquire)
     }
 
     /// Fills `bufs` and returns the number filled. The packets fit, because they arrived in buffers
@@ -368,7 +376,7 @@ impl ReceivedPacketQueue {
             *info = arrived;
             count += 1;
         }
-        self.has_some.store(!queue.is_empty(), Ordering::Release);
+        self.has_packets.store(!queue.is_empty(), Ordering::Release);
         count
     }
 }

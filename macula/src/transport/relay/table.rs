@@ -250,27 +250,27 @@ const BURST: Duration = Duration::from_millis(100);
 /// Token bucket for the bytes that a relay forwards for one node.
 #[derive(Debug)]
 pub(super) struct RelayQuota {
-    left: f64,
+    remaining: f64,
     at: Instant,
 }
 
 impl RelayQuota {
     /// Creates a full bucket.
     pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self { left: burst(bytes_per_second), at: now }
+        Self { remaining: burst(bytes_per_second), at: now }
     }
 
     /// Takes `bytes` tokens, or returns `false` if there are too few. QUIC sees the drop as packet
     /// loss and slows down.
     pub(super) fn take(&mut self, bytes: usize, bytes_per_second: u64, now: Instant) -> bool {
-        let earned = now.saturating_duration_since(self.at).as_secs_f64() * bytes_per_second as f64;
-        self.left = (self.left + earned).min(burst(bytes_per_second));
+        let refill = now.saturating_duration_since(self.at).as_secs_f64() * bytes_per_second as f64;
+        self.remaining = (self.remaining + refill).min(burst(bytes_per_second));
         self.at = now;
-        let has_room = self.left >= bytes as f64;
-        if has_room {
-            self.left -= bytes as f64;
+        let has_capacity = self.remaining >= bytes as f64;
+        if has_capacity {
+            self.remaining -= bytes as f64;
         }
-        has_room
+        has_capacity
     }
 }
 
@@ -330,9 +330,9 @@ impl PendingProbes {
     /// Consumes one probe from the search's budget, and returns whether the probe may be sent.
     pub(super) fn may_probe(&mut self, link: LinkToken) -> bool {
         let Some(search) = self.searches.get_mut(&link) else { return false };
-        let left = search.probes_left.checked_sub(1);
-        search.probes_left = left.unwrap_or_default();
-        left.is_some()
+        let remaining = search.probes_left.checked_sub(1);
+        search.probes_left = remaining.unwrap_or_default();
+        remaining.is_some()
     }
 
     pub(crate) fn end(&mut self, link: LinkToken) {

@@ -164,7 +164,7 @@ impl SocketConfig {
         link: &'a PeerLink,
         socket: u64,
     ) -> Option<BoxStream<'a, Handshake<'a>>> {
-        let listener = or_tcp(super::unix::listen(&self.unix_name(link, socket)?))?;
+        let listener = ok_or_log(super::unix::listen(&self.unix_name(link, socket)?))?;
         let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
         let handshakes = until_error(accepted).map(move |accepted| {
             Box::pin(async move {
@@ -177,13 +177,13 @@ impl SocketConfig {
 
     fn connect_unix(&self, link: &PeerLink, socket: u64) -> Option<Stream> {
         let stream = super::unix::connect(&self.unix_name(link, socket)?);
-        Some(Box::new(or_tcp(stream.and_then(super::unix::UnixSocket::from_same_user))?))
+        Some(Box::new(ok_or_log(stream.and_then(super::unix::UnixSocket::from_same_user))?))
     }
 }
 
 /// Discards the error of a Unix socket, which usually means that the peer is on another machine.
 #[cfg(target_os = "linux")]
-fn or_tcp<T>(result: io::Result<T>) -> Option<T> {
+fn ok_or_log<T>(result: io::Result<T>) -> Option<T> {
     let log = |error: &io::Error| {
         tracing::debug!(target: "macula::transport::socket", %error, "cannot use a Unix link");
     };
@@ -206,8 +206,8 @@ fn until_error<T>(
     accepted: impl futures_util::Stream<Item = io::Result<T>>,
 ) -> impl futures_util::Stream<Item = io::Result<T>> {
     accepted.scan(false, |has_failed, next| {
-        let is_over = std::mem::replace(has_failed, next.is_err());
-        std::future::ready((!is_over).then_some(next))
+        let should_stop = std::mem::replace(has_failed, next.is_err());
+        std::future::ready((!should_stop).then_some(next))
     })
 }
 
@@ -225,8 +225,8 @@ async fn authenticate(
 ) -> io::Result<Socket> {
     let dialler = link.export(DIALLER_LABEL, number)?;
     let listener = link.export(LISTENER_LABEL, number)?;
-    for (proof, is_own) in [(dialler, link.dialled), (listener, !link.dialled)] {
-        if is_own {
+    for (proof, is_local) in [(dialler, link.dialled), (listener, !link.dialled)] {
+        if is_local {
             stream.write_all(proof.as_bytes()).await?;
             stream.flush().await?;
             continue;

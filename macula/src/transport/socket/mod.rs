@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 
 use self::policy::{SocketAction, SocketPolicy, SocketState};
 pub(super) use self::reader::SocketReader;
-pub(super) use self::writer::{SocketEnd, SocketWriter};
+pub(super) use self::writer::{SocketCloseReason, SocketWriter};
 use super::tunnel::ByteStream;
 use crate::sync::Mutex;
 
@@ -82,12 +82,12 @@ pub(super) struct SocketProgress {
     /// The bytes of this node's lane that the peer has handled.
     acked: AtomicU64,
     /// Why the writer must return to QUIC.
-    end: std::sync::OnceLock<SocketEnd>,
+    end: std::sync::OnceLock<SocketCloseReason>,
 }
 
 impl SocketProgress {
     /// Makes the writer return to QUIC when it is next polled. The first reason counts.
-    fn end(&self, reason: SocketEnd) {
+    fn end(&self, reason: SocketCloseReason) {
         let _ = self.end.set(reason);
     }
 }
@@ -114,7 +114,7 @@ struct SlotState {
     writer: Option<Box<SocketWriter>>,
     waiting_reader: Option<Waker>,
     /// Why the last socket closed, until that is reported.
-    ended: Option<SocketEnd>,
+    close_reason: Option<SocketCloseReason>,
 }
 
 impl SocketSlot {
@@ -142,14 +142,14 @@ impl SocketSlot {
         };
         let action = state.policy.tick(self.load.swap(0, Relaxed), socket);
         if let (Some(SocketAction::Close), Some(current)) = (action, &state.current) {
-            current.end(SocketEnd::Idle);
+            current.end(SocketCloseReason::Idle);
         }
         action == Some(SocketAction::Offer)
     }
 
     /// Takes the reason why the last socket closed.
-    pub(crate) fn take_ended(&self) -> Option<SocketEnd> {
-        self.state.lock().ended.take()
+    pub(crate) fn take_close_reason(&self) -> Option<SocketCloseReason> {
+        self.state.lock().close_reason.take()
     }
 
     /// Starts a negotiation. Returns `false` if one is in progress.
@@ -184,8 +184,8 @@ impl SocketSlot {
         let (reader, writer) = tokio::io::split(stream);
         state.reader = Some(Box::new(SocketReader::new(reader, Arc::clone(&progress))));
         state.writer = Some(Box::new(SocketWriter::new(writer, Arc::clone(&progress))));
-        if let Some(former) = state.current.replace(progress) {
-            former.end(SocketEnd::PeerLeft);
+        if let Some(previous) = state.current.replace(progress) {
+            previous.end(SocketCloseReason::PeerLeft);
         }
         self.is_open.store(true, Relaxed);
         state.waiting_reader.take().inspect(|reader| reader.wake_by_ref());
@@ -208,16 +208,16 @@ impl SocketSlot {
     /// Makes the writer leave this socket, because the peer has.
     pub(super) fn on_resume(&self, number: u64) {
         if let Some(current) = self.state.lock().current.as_ref().filter(|it| it.number == number) {
-            current.end(SocketEnd::PeerLeft);
+            current.end(SocketCloseReason::PeerLeft);
         }
     }
 
     /// Records that the writer has left this socket.
-    pub(super) fn on_left(&self, number: u64, reason: SocketEnd) {
+    pub(super) fn on_left(&self, number: u64, reason: SocketCloseReason) {
         let mut state = self.state.lock();
         if state.current.take_if(|current| current.number == number).is_some() {
             state.reader = None;
-            state.ended = Some(reason);
+            state.close_reason = Some(reason);
             self.is_open.store(false, Relaxed);
         }
     }

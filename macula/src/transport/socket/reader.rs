@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, ReadHalf};
 
 use super::buffers::BufferPool;
-use super::{SocketEnd, SocketProgress};
+use super::{SocketCloseReason, SocketProgress};
 use crate::limits::LANE_FRAME;
 use crate::transport::tunnel::ByteStream;
 use crate::wire::{LinkMessage, WireError};
@@ -53,8 +53,8 @@ impl SocketReader {
             self.pool.refill(&mut self.buffer);
         }
         let mut buffer = std::mem::take(&mut self.buffer);
-        let most = end - buffer.len();
-        let polled = self.poll_fill((&mut buffer).limit(most), cx);
+        let max_bytes = end - buffer.len();
+        let polled = self.poll_fill((&mut buffer).limit(max_bytes), cx);
         self.buffer = buffer;
         polled
     }
@@ -66,8 +66,8 @@ impl SocketReader {
         end: usize,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        let most = end.saturating_sub(body.len());
-        self.poll_fill(body.limit(most), cx)
+        let max_bytes = end.saturating_sub(body.len());
+        self.poll_fill(body.limit(max_bytes), cx)
     }
 
     fn poll_fill(&mut self, mut into: impl BufMut, cx: &mut Context<'_>) -> Poll<()> {
@@ -86,7 +86,7 @@ impl SocketReader {
                 Poll::Ready(Err(error)) => error.kind(),
             };
             self.half = None;
-            self.progress.end(SocketEnd::from(error));
+            self.progress.end(SocketCloseReason::from(error));
         }
         polled
     }

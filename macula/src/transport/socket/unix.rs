@@ -43,8 +43,8 @@ pub(super) struct UnixSocket {
 impl UnixSocket {
     /// Fails unless the peer's process has the same effective user as this one.
     pub(super) fn from_same_user(stream: UnixStream) -> io::Result<Self> {
-        let own = UnixStream::pair()?.0.peer_cred()?.uid();
-        if stream.peer_cred()?.uid() != own {
+        let local_uid = UnixStream::pair()?.0.peer_cred()?.uid();
+        if stream.peer_cred()?.uid() != local_uid {
             return Err(io::Error::new(ErrorKind::PermissionDenied, "peer runs as another user"));
         }
         let writer = stream.into_std()?;

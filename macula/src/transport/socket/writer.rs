@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::SocketProgress;
 use crate::transport::lane::LaneSender;
-use crate::transport::link::Turns;
+use crate::transport::link::ReadWriteHandoff;
 use crate::transport::tunnel::ByteStream;
 use crate::wire::LinkMessage;
 
@@ -44,7 +44,7 @@ const CHUNKS: usize = 64;
 
 /// Why a lane returned to QUIC.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-pub(crate) enum SocketEnd {
+pub(crate) enum SocketCloseReason {
     #[error("link is idle")]
     Idle,
     #[error("connection is closing")]
@@ -54,18 +54,18 @@ pub(crate) enum SocketEnd {
     #[error("peer acknowledged nothing for 120 ms")]
     Stalled,
     #[error("no QUIC packets arrive")]
-    QuicSilent,
+    QuicUnresponsive,
     #[error("{0}")]
     Failed(ErrorKind),
 }
 
-impl SocketEnd {
+impl SocketCloseReason {
     pub(crate) const fn is_failure(self) -> bool {
-        matches!(self, Self::Stalled | Self::QuicSilent | Self::Failed(_))
+        matches!(self, Self::Stalled | Self::QuicUnresponsive | Self::Failed(_))
     }
 }
 
-impl From<ErrorKind> for SocketEnd {
+impl From<ErrorKind> for SocketCloseReason {
     fn from(error: ErrorKind) -> Self {
         // The end of the stream may overtake the peer's `Resume`.
         if error == ErrorKind::UnexpectedEof { Self::PeerLeft } else { Self::Failed(error) }
@@ -119,20 +119,20 @@ impl SocketWriter {
         self.progress.number
     }
 
-    /// Writes the lane until it must return to QUIC. `more` returns whether other tasks are about
-    /// to append messages.
+    /// Writes the lane until it must return to QUIC. `expects_more` returns whether other tasks are
+    /// about to append messages.
     pub(crate) async fn run(
         &mut self,
         lane: &LaneSender,
         quic: &Connection,
-        turns: &Turns,
-        more: impl Fn() -> bool,
-    ) -> SocketEnd {
+        handoff: &ReadWriteHandoff,
+        expects_more: impl Fn() -> bool,
+    ) -> SocketCloseReason {
         loop {
             if let Err(end) = poll_fn(|cx| self.poll_ready(lane, quic, cx)).await {
                 return end;
             }
-            if more() && lane.is_batch_short() {
+            if expects_more() && lane.is_batch_short() {
                 tokio::task::yield_now().await;
             }
             let has_more = lane.take_chunks(&mut self.unwritten);
@@ -142,7 +142,7 @@ impl SocketWriter {
                 self.push_ack();
             }
             if has_more {
-                turns.pass().await;
+                handoff.switch().await;
             }
         }
     }
@@ -159,13 +159,13 @@ impl SocketWriter {
         lane: &LaneSender,
         quic: &Connection,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), SocketEnd>> {
+    ) -> Poll<Result<(), SocketCloseReason>> {
         if let Some(end) = self.progress.end.get() {
             return Poll::Ready(Err(*end));
         }
         self.release();
         self.poll_timer(quic, cx)?;
-        let has_data = lane.poll_open(cx).map_err(|_| SocketEnd::Closing)?.is_ready();
+        let has_data = lane.poll_open(cx).map_err(|_| SocketCloseReason::Closing)?.is_ready();
         ready!(self.poll_write(cx))?;
         if self.is_ack_due || self.unreported() >= ACK_ALONE {
             self.push_ack();
@@ -198,8 +198,8 @@ impl SocketWriter {
         }
     }
 
-    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SocketEnd>> {
-        let failed = |error: std::io::Error| SocketEnd::Failed(error.kind());
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SocketCloseReason>> {
+        let failed = |error: std::io::Error| SocketCloseReason::Failed(error.kind());
         while let Some(first) = self.unwritten.front() {
             let half = Pin::new(&mut self.half);
             let written = if self.unwritten.len() == 1 {
@@ -212,7 +212,7 @@ impl SocketWriter {
                 half.poll_write_vectored(cx, &slices[..self.unwritten.len().min(CHUNKS)])
             };
             match ready!(written).map_err(failed)? {
-                0 => return Poll::Ready(Err(SocketEnd::Failed(ErrorKind::WriteZero))),
+                0 => return Poll::Ready(Err(SocketCloseReason::Failed(ErrorKind::WriteZero))),
                 written => advance(&mut self.unwritten, written),
             }
             self.needs_flush = true;
@@ -225,7 +225,11 @@ impl SocketWriter {
     }
 
     /// Runs the ticks and heartbeats that are due.
-    fn poll_timer(&mut self, quic: &Connection, cx: &mut Context<'_>) -> Result<(), SocketEnd> {
+    fn poll_timer(
+        &mut self,
+        quic: &Connection,
+        cx: &mut Context<'_>,
+    ) -> Result<(), SocketCloseReason> {
         let is_active = self.sent > self.acked || self.unreported() > 0;
         if is_active && !self.is_ticking {
             self.is_ticking = true;
@@ -235,7 +239,7 @@ impl SocketWriter {
             let now = Instant::now();
             self.stalled_ticks += u32::from(self.sent > self.acked);
             if self.stalled_ticks > STALL_TICKS {
-                return Err(SocketEnd::Stalled);
+                return Err(SocketCloseReason::Stalled);
             }
             if now >= self.next_heartbeat {
                 self.next_heartbeat = now + HEARTBEAT;
@@ -249,14 +253,14 @@ impl SocketWriter {
         Ok(())
     }
 
-    fn heartbeat(&mut self, quic: &Connection) -> Result<(), SocketEnd> {
+    fn heartbeat(&mut self, quic: &Connection) -> Result<(), SocketCloseReason> {
         let packets = quic.stats().udp_rx.datagrams;
         let is_missed = std::mem::replace(&mut self.quic_packets, packets) == packets;
         self.missed_heartbeats = if is_missed { self.missed_heartbeats + 1 } else { 0 };
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
-            return Err(SocketEnd::QuicSilent);
+            return Err(SocketCloseReason::QuicUnresponsive);
         }
-        quic.send_datagram(Bytes::new()).map_err(|_| SocketEnd::Closing)
+        quic.send_datagram(Bytes::new()).map_err(|_| SocketCloseReason::Closing)
     }
 }
 

@@ -1,5 +1,5 @@
-//! [`TunnelListener`], a relay's TCP listener. It speaks TLS, and on the same port plain HTTP for an
-//! ingress that terminates TLS. The QUIC connection inside a tunnel is encrypted either way.
+//! [`TunnelListener`], a relay's TCP listener. It speaks TLS, and on the same port plain HTTP for
+//! an ingress that terminates TLS. The QUIC connection inside a tunnel is encrypted either way.
 
 use std::io;
 use std::net::SocketAddr;
@@ -50,8 +50,8 @@ impl TunnelListener {
     pub(crate) fn bind(socket: &Arc<TunnelSocket>, addr: SocketAddr) -> Result<Self, StartError> {
         let bind = || match &socket.memory {
             Some(network) => {
-                let own = quinn::AsyncUdpSocket::local_addr(&**socket)?;
-                Ok((addr.port(), Listener::Memory(network.listen(own, addr)?)))
+                let local_addr = quinn::AsyncUdpSocket::local_addr(&**socket)?;
+                Ok((addr.port(), Listener::Memory(network.listen(local_addr, addr)?)))
             }
             None => {
                 let listener = tcp_listener(addr)?;
@@ -81,14 +81,14 @@ impl TunnelListener {
         let socket = Arc::clone(&self.socket);
         let tls = self.tls.clone();
         let serve = async move {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let time = socket.limits.admission_timeout;
             // Boxed, so that an open tunnel does not retain the memory of its handshake.
             match timeout(time, upgrade(&socket, &tls, stream, peer).boxed()).await {
                 Ok(Ok((open, stream))) => {
                     tokio::select! {
                         () = open.serve(stream, permit) => {}
-                        () = open.until_unneeded(time.saturating_sub(began.elapsed())) => {}
+                        () = open.until_unneeded(time.saturating_sub(started_at.elapsed())) => {}
                     }
                 }
                 Ok(Err(error)) => tracing::debug!(
@@ -170,7 +170,7 @@ async fn upgrade(
 impl OpenTunnel {
     /// An admitted node's tunnel outlives its TCP connection, because the node may reconnect.
     async fn serve(&self, stream: Box<dyn ByteStream>, permit: OwnedSemaphorePermit) {
-        let error = self.carry(stream).await;
+        let error = self.forward_datagrams(stream).await;
         drop(permit);
         tracing::debug!(
             target: "macula::transport::tunnel::accept",

@@ -123,20 +123,20 @@ impl TunnelSocket {
     }
 
     /// Connects through the proxy, if there is one, and races that against a direct connection,
-    /// since the proxy variable may be meant for another network. `former` is the handshake of the
-    /// connection to replace.
+    /// since the proxy variable may be meant for another network. `previous` is the handshake of
+    /// the connection to replace.
     fn connect<'a>(
         &'a self,
         target: &'a TunnelTarget,
-        former: Option<Handshake>,
+        previous: Option<Handshake>,
     ) -> BoxFuture<'a, io::Result<Connected>> {
         Box::pin(async move {
             let time = self.limits.dial_timeout;
             let deadline = Instant::now() + time;
             let attempt = |route| {
-                let upgraded = timeout_at(deadline, self.upgrade(target, route, former));
-                let late = move |_| Err(io::Error::other(format!("timed out after {time:?}")));
-                upgraded.map(move |done| done.unwrap_or_else(late)).boxed()
+                let upgraded = timeout_at(deadline, self.upgrade(target, route, previous));
+                let timed_out = move |_| Err(io::Error::other(format!("timed out after {time:?}")));
+                upgraded.map(move |done| done.unwrap_or_else(timed_out)).boxed()
             };
             let proxy = self.proxy(&target.host);
             let is_usable = AtomicBool::new(false);
@@ -175,10 +175,10 @@ impl TunnelSocket {
         &self,
         target: &TunnelTarget,
         route: Route<'_>,
-        former: Option<Handshake>,
+        previous: Option<Handshake>,
     ) -> io::Result<Connected> {
         let opened = self.connect_tls(target, route).await?;
-        if let Some(handshake) = former {
+        if let Some(handshake) = previous {
             return handshake.perform(opened, target).await;
         }
         // The ids differ, so that the slower connection cannot replace the faster one.
@@ -208,8 +208,8 @@ impl TunnelSocket {
         let stream = match &self.memory {
             None => for_datagrams(TcpStream::connect(addr).await?),
             Some(network) => {
-                let own = quinn::AsyncUdpSocket::local_addr(self)?;
-                Box::new(network.connect_stream(own, addr).await?)
+                let local_addr = quinn::AsyncUdpSocket::local_addr(self)?;
+                Box::new(network.connect_stream(local_addr, addr).await?)
             }
         };
         Ok((stream, addr))
@@ -277,7 +277,7 @@ impl OpenTunnel {
             }
             let next = Instant::now() + backoff.next_delay();
             let error = match connected {
-                Ok(connected) => self.carry(connected.stream).await,
+                Ok(connected) => self.forward_datagrams(connected.stream).await,
                 Err(error) => error,
             };
             tracing::debug!(

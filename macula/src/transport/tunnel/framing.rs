@@ -20,15 +20,15 @@ pub(crate) fn first_datagram(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// The total length of the leading complete datagrams, or `None` if a length prefix is invalid.
 pub(crate) fn complete_len(bytes: &[u8]) -> Option<usize> {
-    let mut left = bytes;
-    while let Some(len) = left.first_chunk() {
+    let mut remaining = bytes;
+    while let Some(len) = remaining.first_chunk() {
         if !(1..=TUNNEL_DATAGRAM).contains(&u16::from_le_bytes(*len)) {
             return None;
         }
-        let Some((_, rest)) = first_datagram(left) else { break };
-        left = rest;
+        let Some((_, rest)) = first_datagram(remaining) else { break };
+        remaining = rest;
     }
-    Some(bytes.len() - left.len())
+    Some(bytes.len() - remaining.len())
 }
 
 #[cfg(test)]

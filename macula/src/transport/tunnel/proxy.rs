@@ -71,12 +71,14 @@ impl Proxy {
             Some((scheme, rest)) => scheme.eq_ignore_ascii_case("http").then_some(rest)?,
             None => url,
         };
-        let (login, place) = rest.rsplit_once('@').map_or((None, rest), |(it, at)| (Some(it), at));
-        let place = place.split('/').next()?;
-        let (host, port) = match place.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().ok()?),
-            None => (place, DEFAULT_PORT),
-        };
+        let (login, host_and_port) =
+            rest.rsplit_once('@').map_or((None, rest), |(it, at)| (Some(it), at));
+        let host_and_port = host_and_port.split('/').next()?;
+        let (host, port) =
+            match host_and_port.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
+                Some((host, port)) => (host, port.parse().ok()?),
+                None => (host_and_port, DEFAULT_PORT),
+            };
         let credentials = login.map(|login| {
             let colon = (!login.contains(':')).then_some(b':');
             STANDARD.encode(percent_decode_str(login).chain(colon).collect::<Vec<u8>>())
@@ -86,7 +88,8 @@ impl Proxy {
     }
 }
 
-/// Whether an entry of `no_proxy` applies: `*`, a domain with its subdomains, an address, or a network.
+/// Whether an entry of `no_proxy` applies: `*`, a domain with its subdomains, an address, or a
+/// network.
 fn covers(exception: &str, host: &str) -> bool {
     let exception = exception.trim_matches(['.', '[', ']']);
     if exception == "*" {

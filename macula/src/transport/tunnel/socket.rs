@@ -25,7 +25,7 @@ use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
 
 /// Grace period for the packets with which QUIC closes a connection.
-const LAST_PACKETS_TIME: Duration = Duration::from_millis(200);
+const CLOSE_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 /// A tunnel's address, and complete length-prefixed datagrams received through it.
 type Arrival = (SocketAddr, Bytes);
@@ -50,7 +50,7 @@ struct Inbox {
     /// The unread remainder of the last received batch.
     rest: Option<Arrival>,
     /// Set after a read from tunnels, so that the next read polls UDP first for fairness.
-    is_turn_of_udp: bool,
+    polls_udp_first: bool,
 }
 
 /// One end of a tunnel.
@@ -86,7 +86,7 @@ impl TunnelSocket {
         limits: Limits,
     ) -> Self {
         let (to_inbox, arrivals) = mpsc::channel(TUNNEL_READS);
-        let inbox = Mutex::new(Inbox { arrivals, rest: None, is_turn_of_udp: false });
+        let inbox = Mutex::new(Inbox { arrivals, rest: None, polls_udp_first: false });
         let proxy_failure = watch::Sender::new(None);
         Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox, proxy_failure }
     }
@@ -105,11 +105,11 @@ impl TunnelSocket {
             replaced: CancellationToken::new(),
         };
         let mut tunnels = self.tunnels.lock();
-        if let Some(former) = tunnels.get(&tunnel.addr) {
-            former.replaced.cancel();
-            tunnel.is_admitted = AtomicBool::new(former.is_admitted());
-            tunnel.ended = former.ended.clone();
-            tunnel.unsent = Mutex::new(std::mem::take(&mut *former.unsent.lock()));
+        if let Some(previous) = tunnels.get(&tunnel.addr) {
+            previous.replaced.cancel();
+            tunnel.is_admitted = AtomicBool::new(previous.is_admitted());
+            tunnel.ended = previous.ended.clone();
+            tunnel.unsent = Mutex::new(std::mem::take(&mut *previous.unsent.lock()));
         }
         let tunnel = Arc::new(tunnel);
         tunnels.insert(tunnel.addr, Arc::clone(&tunnel));
@@ -145,12 +145,12 @@ impl Tunnel {
     /// Queues datagrams. A full queue drops them, like a router, so that QUIC slows down.
     fn send(&self, transmit: &Transmit<'_>) {
         let is_congested = self.is_congested.load(Relaxed);
-        let room =
+        let capacity =
             if self.is_admitted() && !is_congested { TUNNEL_QUEUE } else { SHORT_TUNNEL_QUEUE };
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut unsent = self.unsent.lock();
         for datagram in transmit.contents.chunks(size) {
-            if unsent.len() + datagram.len() <= room {
+            if unsent.len() + datagram.len() <= capacity {
                 put_datagram(&mut unsent, datagram);
             }
         }
@@ -178,7 +178,7 @@ impl OpenTunnel {
             let has_ended = timeout(time_to_admit, tunnel.ended.cancelled()).await.is_ok();
             if has_ended || tunnel.is_admitted() {
                 tunnel.ended.cancelled().await;
-                sleep(LAST_PACKETS_TIME).await;
+                sleep(CLOSE_GRACE_PERIOD).await;
             }
         };
         tunnel.replaced.run_until_cancelled(unneeded).await;
@@ -260,15 +260,15 @@ impl AsyncUdpSocket for TunnelSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let mut inbox = self.inbox.lock();
-        let is_turn_of_udp = std::mem::take(&mut inbox.is_turn_of_udp);
-        if is_turn_of_udp && let ready @ Poll::Ready(_) = self.udp.poll_recv(cx, bufs, meta) {
+        let polls_udp_first = std::mem::take(&mut inbox.polls_udp_first);
+        if polls_udp_first && let ready @ Poll::Ready(_) = self.udp.poll_recv(cx, bufs, meta) {
             return ready;
         }
         match inbox.read(cx, bufs, meta) {
-            0 if is_turn_of_udp => Poll::Pending,
+            0 if polls_udp_first => Poll::Pending,
             0 => self.udp.poll_recv(cx, bufs, meta),
             count => {
-                inbox.is_turn_of_udp = true;
+                inbox.polls_udp_first = true;
                 Poll::Ready(Ok(count))
             }
         }

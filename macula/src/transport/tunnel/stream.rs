@@ -43,12 +43,12 @@ pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
 
 impl OpenTunnel {
     /// Forwards datagrams in both directions, and returns why the stream closed.
-    pub(super) async fn carry(&self, stream: Box<dyn ByteStream>) -> io::Error {
+    pub(super) async fn forward_datagrams(&self, stream: Box<dyn ByteStream>) -> io::Error {
         let (reader, writer) = tokio::io::split(stream);
         let Err(error) = tokio::select! {
             biased;
-            ended = self.write(writer) => ended,
-            ended = self.read(reader) => ended,
+            result = self.write(writer) => result,
+            result = self.read(reader) => result,
         };
         error
     }
@@ -74,8 +74,8 @@ impl OpenTunnel {
         loop {
             // The buffer is on the stack, so that an idle tunnel holds no read buffer.
             let read = poll_fn(|cx| {
-                let mut room = [MaybeUninit::uninit(); READ_BYTES];
-                let mut buf = ReadBuf::uninit(&mut room);
+                let mut storage = [MaybeUninit::uninit(); READ_BYTES];
+                let mut buf = ReadBuf::uninit(&mut storage);
                 ready!(Pin::new(&mut reader).poll_read(cx, &mut buf))?;
                 received.extend_from_slice(buf.filled());
                 Poll::Ready(io::Result::Ok(buf.filled().len()))

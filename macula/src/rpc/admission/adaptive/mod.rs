@@ -38,7 +38,7 @@ use self::controller::Controller;
 use self::detector::{Collapse, Detector};
 use self::pause::Pause;
 use self::tally::Tally;
-use super::fair_queue::{FairQueue, Rivals};
+use super::fair_queue::{EvictionScope, FairQueue};
 use super::flow::Flow;
 
 /// The highest coefficient of variation of the latencies of calls that share a long queue.
@@ -67,8 +67,8 @@ pub(super) struct Ticket {
 
 impl Ticket {
     /// Classifies a call that ends now. Returns `outcome`, unless the call has reached its
-    /// deadline, which may have been `extended`. A cancellation just before the deadline also counts
-    /// as a miss, because the caller's timer can fire slightly early.
+    /// deadline, which may have been `extended`. A cancellation just before the deadline also
+    /// counts as a miss, because the caller's timer can fire slightly early.
     pub(super) fn outcome(
         &self,
         now: Duration,
@@ -256,7 +256,7 @@ impl<T> Limiter<T> {
             return true;
         }
         controller.note_shed();
-        let rival = self.queue.victims(flow, 1, Rivals::Any).and_then(|mut all| all.pop());
+        let rival = self.queue.victims(flow, 1, EvictionScope::Any).and_then(|mut all| all.pop());
         let victim = rival.or_else(|| self.queue.oldest_in(flow));
         let Some(victim) = victim.and_then(|victim| self.leave(victim)) else { return false };
         self.evicted.push(victim);

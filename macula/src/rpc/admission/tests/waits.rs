@@ -2,11 +2,11 @@
 
 use super::*;
 
-/// Runs enough calls to fill a new gate's initial sample. Each call holds its slot for `held`.
-async fn sample_hold_time(gate: &Arc<Gate>, held: Duration) {
+/// Runs enough calls to fill a new gate's initial sample. Each call holds its slot for `hold_time`.
+async fn sample_hold_time(gate: &Arc<Gate>, hold_time: Duration) {
     for _ in SAMPLED_FROM..=255 {
         let running = admitted(gate);
-        tokio::time::advance(held).await;
+        tokio::time::advance(hold_time).await;
         drop(running);
     }
 }
@@ -111,7 +111,7 @@ async fn nested_gates_add_their_expected_waits() {
     sample_hold_time(&quick, 10 * MS).await;
     sample_hold_time(&service, 100 * MS).await;
     // The quick calls also passed through the service's gate.
-    (0..1000).for_each(|_| service.held.add(100 * MS));
+    (0..1000).for_each(|_| service.hold_time.add(100 * MS));
     let waits = |gate: &Arc<Gate>, left: Duration| match gate.enter_for(move || left) {
         Entry::Queued(waiting) => Some(waiting),
         Entry::Refused { .. } => None,

@@ -25,7 +25,11 @@ async fn only_a_short_path_suits_a_socket() {
         network.delay(Duration::from_millis(delay));
         let (server, client) = (Peer::new(&network, 1, &[]), Peer::new(&network, 2, &[]));
         let (accepted, dialled) = tokio::join!(server.accept(), client.dial(&server));
-        assert_eq!([accepted, dialled].map(|it| it.link.suits_socket()), [suits; 2], "{delay} ms");
+        assert_eq!(
+            [accepted, dialled].map(|it| it.link.is_eligible_for_socket()),
+            [suits; 2],
+            "{delay} ms"
+        );
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::IncomingCall;
 use crate::limits::UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
-use crate::rpc::server::error_reply::{status_of, status_of_forwarded};
+use crate::rpc::server::error_reply::{forwarded_error_reply, handler_error_reply};
 use crate::rpc::{Answer, HandlerError, HeaderError, Method, REASON_HEADER, StopReason};
 use crate::wire::{Message, ReplyStatus, total_len};
 
@@ -15,10 +15,10 @@ impl IncomingCall {
     /// Sends the reply. Returns its status.
     pub(super) fn finish(
         self,
-        ran: Result<Answer, HandlerError>,
+        result: Result<Answer, HandlerError>,
         mut permit: Permit,
     ) -> ReplyStatus {
-        if ran.is_ok() {
+        if result.is_ok() {
             permit.complete();
         }
         // Before the reply, or the caller's next call could be rejected because of this one.
@@ -26,16 +26,16 @@ impl IncomingCall {
         let headers = self.control.end();
         let tail = self.control.take_reply_tail();
         let limit = self.channel.server.limits.max_body;
-        let (status, answer) = match ran {
+        let (status, answer) = match result {
             Ok(answer) if answer.body.len() + total_len(&tail) > limit => {
                 (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
             }
             // The caller has already seen the end of the stream.
             Ok(_) if self.control.replies_with_items() => {
-                self.dismiss();
+                self.finish_without_reply();
                 return ReplyStatus::Done;
             }
-            Ok(answer) if !self.channel.link.takes(&answer.headers) => {
+            Ok(answer) if !self.channel.link.accepts_headers(&answer.headers) => {
                 let reason = Bytes::from(HeaderError::OldRelease.to_string());
                 (ReplyStatus::ReplyUnwritable, reason.into())
             }
@@ -43,25 +43,26 @@ impl IncomingCall {
                 self.reply_vectored(ReplyStatus::Done, answer, tail);
                 return ReplyStatus::Done;
             }
-            Err(fault) => {
-                if matches!(fault, HandlerError::Panicked(_)) {
+            Err(error) => {
+                if matches!(error, HandlerError::Panicked(_)) {
                     self.control.cancel();
                 }
                 let (status, body) = match self.control.take_stop_reason() {
                     Some(StopReason::Closing) => (ReplyStatus::Aborted, Bytes::new()),
                     Some(StopReason::Input(text)) => (ReplyStatus::InputUnreadable, text.into()),
                     Some(StopReason::Idle) => (ReplyStatus::Idle, Bytes::new()),
-                    Some(StopReason::PassedOn(error)) => status_of_forwarded(error),
-                    None => status_of(fault),
+                    Some(StopReason::PassedOn(error)) => forwarded_error_reply(error),
+                    None => handler_error_reply(error),
                 };
                 let link = &self.channel.link;
                 if status == ReplyStatus::OutcomeUnknown && !link.supports_unknown_outcome() {
-                    return self.end_unknown_for_old_release();
+                    return self.finish_unknown_for_old_release();
                 }
                 self.channel.server.rejections.note(status);
                 let mut answer = Answer::from(body);
-                if let (ReplyStatus::Draining, Some(why)) = (status, headers.get(REASON_HEADER)) {
-                    answer.headers.insert_optional(REASON_HEADER, why);
+                if let (ReplyStatus::Draining, Some(reason)) = (status, headers.get(REASON_HEADER))
+                {
+                    answer.headers.insert_optional(REASON_HEADER, reason);
                 }
                 (status, answer)
             }
@@ -75,12 +76,12 @@ impl IncomingCall {
     /// Every status in that release states that the method either did or did not start. So no reply
     /// is sent, and the caller reports "may have run" at its deadline. A call that is already
     /// streaming has no deadline, but streaming proves that the method started.
-    fn end_unknown_for_old_release(self) -> ReplyStatus {
+    fn finish_unknown_for_old_release(self) -> ReplyStatus {
         if self.control.has_no_deadline() {
             self.reply(ReplyStatus::Aborted, Answer::default());
         } else {
             self.channel.leave_unanswered(self.control.deadline());
-            self.dismiss();
+            self.finish_without_reply();
         }
         ReplyStatus::OutcomeUnknown
     }
@@ -160,7 +161,7 @@ impl IncomingCall {
     }
 
     /// Finishes without a reply, because the caller has stopped waiting.
-    pub(super) fn dismiss(mut self) {
+    pub(super) fn finish_without_reply(mut self) {
         self.answered = true;
     }
 

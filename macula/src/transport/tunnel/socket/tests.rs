@@ -92,19 +92,19 @@ async fn datagrams_are_lost_when_the_queue_is_full() {
 async fn tunnel_closes_when_no_peer_is_admitted_or_its_connection_closes() {
     let (relay, node) = pair(&MemoryNetwork::new(1));
     let limits = Limits::default();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let [stranger, member] = [dial(&node).await.unwrap(), dial(&node).await.unwrap()];
     node.admit(member);
     relay.admit(member);
     let are_open = |addr| [&relay, &node].map(|socket| socket.peer_at(addr).is_some());
-    while began.elapsed() < 3 * limits.idle_timeout {
+    while started_at.elapsed() < 3 * limits.idle_timeout {
         send(&node, stranger, b"ping", 4);
         sleep(limits.admission_timeout + Duration::from_secs(1)).await;
         assert_eq!((are_open(stranger), are_open(member)), ([false; 2], [true; 2]));
     }
     node.end(member);
     relay.end(member);
-    sleep(2 * LAST_PACKETS_TIME).await;
+    sleep(2 * CLOSE_GRACE_PERIOD).await;
     assert_eq!(are_open(member), [false; 2]);
 }
 
