@@ -161,9 +161,9 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
 /// Whether re-encoding the value in `bytes` yields the same bytes, in any order, since the
 /// iteration order of a `HashMap` varies.
 fn round_trips<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
-    let mut again = Vec::with_capacity(bytes.len());
-    encode_into(&decode::<T>(bytes, format)?, format, &mut again)?;
-    Ok(again == bytes || count_bytes(&again) == count_bytes(bytes))
+    let mut reencoded = Vec::with_capacity(bytes.len());
+    encode_into(&decode::<T>(bytes, format)?, format, &mut reencoded)?;
+    Ok(reencoded == bytes || count_bytes(&reencoded) == count_bytes(bytes))
 }
 
 fn count_bytes(bytes: &[u8]) -> [usize; 256] {

@@ -26,9 +26,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Error(Box<ErrorInner>);
 
 struct ErrorInner {
-    sentence: String,
+    message: String,
     /// The message, followed by the attempt log.
-    full: String,
+    detailed: String,
     source: Option<BoxError>,
     /// The typed error that the message came from. It is not exposed as the source, because the
     /// message would be printed twice.
@@ -39,9 +39,14 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Error {
     /// Creates an error from a message.
-    pub fn msg(sentence: impl Into<String>) -> Self {
-        let sentence = sentence.into();
-        Self(Box::new(ErrorInner { full: sentence.clone(), sentence, source: None, origin: None }))
+    pub fn msg(message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self(Box::new(ErrorInner {
+            detailed: message.clone(),
+            message,
+            source: None,
+            origin: None,
+        }))
     }
 
     /// Wraps a typed error, which provides the message and becomes the
@@ -68,9 +73,9 @@ impl Error {
 
     /// Creates an error with the short and the alternate (`{:#}`) message of `error`.
     pub(crate) fn from_display(error: &impl fmt::Display) -> Self {
-        let sentence = error.to_string();
-        let full = format!("{error:#}");
-        Self(Box::new(ErrorInner { sentence, full, source: None, origin: None }))
+        let message = error.to_string();
+        let detailed = format!("{error:#}");
+        Self(Box::new(ErrorInner { message, detailed, source: None, origin: None }))
     }
 
     /// Sets the source.
@@ -92,13 +97,13 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if f.alternate() { &self.0.full } else { &self.0.sentence })
+        f.write_str(if f.alternate() { &self.0.detailed } else { &self.0.message })
     }
 }
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.full)
+        f.write_str(&self.0.detailed)
     }
 }
 

@@ -34,8 +34,10 @@ pub const TARGETS: &[Target] = &[
 ];
 
 fn keys(bytes: &[u8]) {
-    if let Some(again) = exchange::read(bytes).and_then(|read| postcard::to_stdvec(&read).ok()) {
-        assert!(exchange::read(&again).is_some(), "round trip failed");
+    if let Some(round_tripped) =
+        exchange::read(bytes).and_then(|read| postcard::to_stdvec(&read).ok())
+    {
+        assert!(exchange::read(&round_tripped).is_some(), "round trip failed");
     }
     let _ = postcard::from_bytes::<Answer<macula::identity::NodeId>>(bytes);
 }
@@ -49,11 +51,12 @@ fn key_messages() -> Vec<Vec<u8>> {
 fn runtime(bytes: &[u8]) {
     if let Some(runtime) = Runtime::decode(bytes) {
         assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
-        let again = Runtime::decode(&runtime.encode()).expect("round trip failed");
+        let round_tripped = Runtime::decode(&runtime.encode()).expect("round trip failed");
         // The encoder reserves the last 3 of 128 bytes, and shortens the machine's name for them.
-        let is_shortened = bytes.len() > 125 && runtime.machine.starts_with(&*again.machine);
-        assert!(is_shortened || again.machine == runtime.machine, "round trip failed");
-        assert_eq!(again, Runtime { machine: again.machine.clone(), ..runtime });
+        let is_shortened =
+            bytes.len() > 125 && runtime.machine.starts_with(&*round_tripped.machine);
+        assert!(is_shortened || round_tripped.machine == runtime.machine, "round trip failed");
+        assert_eq!(round_tripped, Runtime { machine: round_tripped.machine.clone(), ..runtime });
     }
 }
 
@@ -76,9 +79,12 @@ const FORMATS: [Format; 2] = [Format::Postcard, Format::Cbor];
 fn arguments(bytes: &[u8]) {
     for format in FORMATS {
         if let Ok(args) = FuzzedArgs::decode(bytes, format, NAMES) {
-            let mut again = Vec::new();
-            if args.encode(format, NAMES, &mut again).is_ok() {
-                assert!(FuzzedArgs::decode(&again, format, NAMES).is_ok(), "round trip failed");
+            let mut round_tripped = Vec::new();
+            if args.encode(format, NAMES, &mut round_tripped).is_ok() {
+                assert!(
+                    FuzzedArgs::decode(&round_tripped, format, NAMES).is_ok(),
+                    "round trip failed"
+                );
             }
         }
     }
@@ -102,10 +108,11 @@ fn reply(bytes: &[u8]) {
     for format in FORMATS {
         let read = |bytes: &[u8]| <Shape<true> as ShapeOf<FuzzedReply>>::decode(bytes, format);
         if let Ok(reply) = read(bytes) {
-            let mut again = Vec::new();
-            let written = <Shape<true> as ShapeOf<FuzzedReply>>::encode(&reply, format, &mut again);
+            let mut round_tripped = Vec::new();
+            let written =
+                <Shape<true> as ShapeOf<FuzzedReply>>::encode(&reply, format, &mut round_tripped);
             assert!(written.is_ok());
-            assert_eq!(read(&again), Ok(reply), "round trip failed");
+            assert_eq!(read(&round_tripped), Ok(reply), "round trip failed");
         }
         if let Ok(error) = crate::codec::decode::<crate::remote_error::RemoteError>(bytes, format) {
             assert!(crate::codec::encode_checked(&error, format).is_ok(), "{error:#}");
@@ -152,8 +159,8 @@ fn selector(bytes: &[u8]) {
     match text.parse::<Selector>() {
         Ok(selector) => {
             let written = selector.to_string();
-            if let Ok(again) = written.parse::<Selector>() {
-                assert_eq!(again.to_string(), written, "round trip failed");
+            if let Ok(round_tripped) = written.parse::<Selector>() {
+                assert_eq!(round_tripped.to_string(), written, "round trip failed");
             }
         }
         Err(error) => {

@@ -94,7 +94,7 @@ impl Node {
 
     /// Returns a receiver that is notified when a local service changes status, and when the node
     /// has stopped.
-    pub(crate) fn watch_services_here(&self) -> watch::Receiver<()> {
+    pub(crate) fn watch_local_services(&self) -> watch::Receiver<()> {
         self.server().changes.subscribe()
     }
 
@@ -176,7 +176,7 @@ impl Node {
     }
 
     /// The services on this node.
-    pub(crate) fn served_here(&self) -> Vec<Arc<ServedService>> {
+    pub(crate) fn served_services(&self) -> Vec<Arc<ServedService>> {
         self.shared.calls.slots.all()
     }
 
@@ -193,7 +193,7 @@ impl Node {
     }
 
     /// Runs `work` with the timers of this node's runtime, wherever it is awaited.
-    pub(crate) fn on_own_runtime<'n, T: 'n>(
+    pub(crate) fn run_in_runtime<'n, T: 'n>(
         &self,
         work: BoxFuture<'n, T>,
     ) -> impl Future<Output = T> + use<'n, T> {

@@ -7,7 +7,7 @@ use crate::builtin::watch_providers;
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
 use crate::cluster::instances::{DiscoveryWatch, ServiceInstance};
-use crate::cluster::live::info;
+use crate::cluster::live::node_facts;
 use crate::cluster::{NodeInfo, Routes, RoutesWatch, TopologyConflict};
 use crate::diagnostics::NodeReport;
 use crate::lock::{HeldLock, Leader, LeaderWatch, LockError};
@@ -106,14 +106,14 @@ impl Node {
     pub fn nodes_serving(&self, service: &str) -> Vec<NodeInfo> {
         let snapshot = self.nodes();
         let view = self.mesh().view();
-        let known = |instance: ServiceInstance| {
+        let node_info = |instance: ServiceInstance| {
             snapshot.get(instance.node).or_else(|| {
                 // The node has joined after the snapshot.
                 let record = view.node(&instance.node)?.record.as_ref()?;
-                Some(NodeInfo::new(info(self.mesh(), record, None)))
+                Some(NodeInfo::new(node_facts(self.mesh(), record, None)))
             })
         };
-        self.cluster().instances(service).into_iter().filter_map(known).collect()
+        self.cluster().instances(service).into_iter().filter_map(node_info).collect()
     }
 
     #[deprecated(note = "use `node.cluster().watch(|cluster| cluster.instances(..))`")]

@@ -27,7 +27,7 @@ pub(crate) struct PeriodicNodeMetrics {
     sent: [(Counter, Counter); 3],
     dials: Counter,
     /// Rejected calls, by reason.
-    refused: BTreeMap<&'static str, Counter>,
+    rejected_calls: BTreeMap<&'static str, Counter>,
     /// Gauges of total and queued calls, by service.
     services: BTreeMap<&'static str, (Gauge, Gauge)>,
 }
@@ -60,7 +60,7 @@ impl PeriodicNodeMetrics {
             }),
             link_failures: counter!("nebula_link_failures_total", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
-            refused: BTreeMap::new(),
+            rejected_calls: BTreeMap::new(),
             services: BTreeMap::new(),
             sent,
             node,
@@ -93,7 +93,7 @@ impl PeriodicNodeMetrics {
         }
         for (reason, count) in mesh.refused_calls() {
             let node = || self.node.clone();
-            let counter = self.refused.entry(reason).or_insert_with(
+            let counter = self.rejected_calls.entry(reason).or_insert_with(
                 || counter!("nebula_calls_refused_total", "node" => node(), "reason" => reason),
             );
             counter.absolute(count);
@@ -106,8 +106,8 @@ impl PeriodicNodeMetrics {
     }
 
     /// Updates each service's gauges of total and queued calls.
-    fn set_services(&mut self, here: &BTreeMap<&'static str, (f64, f64)>) {
-        for service in here.keys() {
+    fn set_services(&mut self, loads: &BTreeMap<&'static str, (f64, f64)>) {
+        for service in loads.keys() {
             let node = || self.node.clone();
             self.services.entry(service).or_insert_with(|| {
                 let load = gauge!("nebula_calls_here", "node" => node(), "service" => *service);
@@ -117,7 +117,7 @@ impl PeriodicNodeMetrics {
         }
         for (service, (load, queued)) in &self.services {
             // A service that was removed has no calls.
-            let (calls, waiting) = here.get(service).copied().unwrap_or_default();
+            let (calls, waiting) = loads.get(service).copied().unwrap_or_default();
             load.set(calls);
             queued.set(waiting);
         }

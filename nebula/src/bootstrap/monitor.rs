@@ -65,7 +65,7 @@ impl NodeMonitor {
 
     /// Logs the adaptive limits that were set or removed since the last sample.
     fn log_limits(&mut self) {
-        let mut before = std::mem::take(&mut self.limited);
+        let mut previously_limited = std::mem::take(&mut self.limited);
         for served in self.slots.all() {
             for info in served.info().methods() {
                 // This also expires the slowness and the limit of a method that gets no calls.
@@ -77,7 +77,7 @@ impl NodeMonitor {
                 let service = served.info().service_name();
                 let method = info.method_name();
                 self.limited.insert((service, method));
-                if !before.remove(&(service, method)) {
+                if !previously_limited.remove(&(service, method)) {
                     tracing::warn!(
                         target: "nebula::overload",
                         service, method, limit,
@@ -86,7 +86,7 @@ impl NodeMonitor {
                 }
             }
         }
-        for (service, method) in before {
+        for (service, method) in previously_limited {
             tracing::info!(target: "nebula::overload", service, method, "adaptive concurrency limit removed");
         }
     }

@@ -62,7 +62,7 @@ pub(crate) enum NodeStartDecision {
 
 /// Decides how the node starts. A node has a role if the role's name equals one of its tags or its
 /// short name. `roles` are the build's roles; `None` means that the build includes everything.
-pub(crate) fn boot(
+pub(crate) fn decide_start(
     roles: Option<Roles>,
     name: &str,
     tags: &[String],
@@ -71,14 +71,15 @@ pub(crate) fn boot(
     let Some(roles) = roles.filter(|roles| !roles.is_whole()) else {
         return NodeStartDecision::Serve;
     };
-    let own: BTreeSet<&str> = tags.iter().map(String::as_str).chain([short_name(name)]).collect();
-    let missing: Vec<_> = roles.left_out().filter(|role| own.contains(role)).collect();
-    let fits = roles.carried().any(|role| own.contains(role));
+    let node_roles: BTreeSet<&str> =
+        tags.iter().map(String::as_str).chain([short_name(name)]).collect();
+    let missing: Vec<_> = roles.left_out().filter(|role| node_roles.contains(role)).collect();
+    let has_built_role = roles.carried().any(|role| node_roles.contains(role));
     // A node without any role, such as a client or a job, needs a build without any role.
-    if missing.is_empty() && (fits || roles.carried().next().is_none()) {
+    if missing.is_empty() && (has_built_role || roles.carried().next().is_none()) {
         return NodeStartDecision::Serve;
     }
-    let why = mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
+    let why = describe_mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
     if generic_on_mismatch {
         NodeStartDecision::Generic { why }
     } else {
@@ -88,7 +89,7 @@ pub(crate) fn boot(
 
 /// Describes the role mismatch between a build and a node. `missing` are the node's roles that the
 /// build omits. If it is empty, the node has none of the build's roles.
-fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
+fn describe_mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
     let list = |roles: &[&str]| format!("`{}`", roles.join("`, `"));
     let built = if carried.is_empty() { "none of its roles".to_owned() } else { list(carried) };
     let remedy = match missing {
@@ -149,7 +150,7 @@ mod tests {
         ] {
             let tags: Vec<_> = tags.split_whitespace().map(str::to_owned).collect();
             for switch in [false, true] {
-                let found = match boot(roles, name, &tags, switch) {
+                let found = match decide_start(roles, name, &tags, switch) {
                     NodeStartDecision::Serve => Serves,
                     NodeStartDecision::Generic { .. } if switch => Mismatch,
                     NodeStartDecision::Refuse { .. } if !switch => Mismatch,
@@ -162,7 +163,7 @@ mod tests {
 
     fn refusal(roles: Roles, name: &str, tags: &[&str]) -> String {
         let tags: Vec<_> = tags.iter().map(|tag| tag.to_string()).collect();
-        match boot(Some(roles), name, &tags, false) {
+        match decide_start(Some(roles), name, &tags, false) {
             NodeStartDecision::Refuse { why } => why,
             other => panic!("{other:?}"),
         }

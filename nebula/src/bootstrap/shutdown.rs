@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::error::{Error, Result};
 use crate::keyed::report::{ActorList, ErasedActors};
-use crate::node::signals::nth;
+use crate::node::signals::nth_signal;
 use crate::node::{Node, SharedNodeState};
 #[cfg(feature = "testing")]
 use crate::service::instance::ServiceHandle;
@@ -69,16 +69,17 @@ impl Node {
             let SharedNodeState { calls, server, .. } = &*self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
             let CallingNode { mesh, slots, follower, background, .. } = &**calls;
-            let began = Instant::now();
+            let started_at = Instant::now();
             let actors = self.drain_keyed_services(*grace).await;
-            let grace_left = grace.saturating_sub(began.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
+            let grace_left =
+                grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             crate::shared::hand_over(&self).await;
-            let over = deadline_after(grace_left);
-            server.grace_end.get_or_init(|| over);
+            let deadline = deadline_after(grace_left);
+            server.grace_end.get_or_init(|| deadline);
             mesh.drain();
             // The draining status covers all services, so their withdrawal is not announced one by
             // one.
-            let _held = mesh.hold_services();
+            let _announcement_hold = mesh.hold_services();
             let managed = managed.close();
             let services = slots.all();
             services.iter().for_each(|served| served.close());
@@ -98,9 +99,9 @@ impl Node {
                 }
             };
             // Running handlers may still start background calls, so wait for the handlers first.
-            let ended = tokio::time::timeout_at(over, idle).await;
-            background.finish(over).await;
-            if tokio::time::timeout_at(over + PLUGIN_STOP_TIMEOUT, stopping).await.is_err() {
+            let drained = tokio::time::timeout_at(deadline, idle).await;
+            background.finish(deadline).await;
+            if tokio::time::timeout_at(deadline + PLUGIN_STOP_TIMEOUT, stopping).await.is_err() {
                 tracing::warn!(
                     target: "nebula::node::shutdown",
                     node = self.name(),
@@ -119,22 +120,22 @@ impl Node {
                     count => actors_left += count,
                 }
             }
-            let left = over.saturating_duration_since(Instant::now());
-            mesh.shutdown(left.max(MIN_REPLY_FLUSH_TIME)).await;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            mesh.shutdown(remaining.max(MIN_REPLY_FLUSH_TIME)).await;
             calls.stopped.store(true, Ordering::SeqCst);
             follower.abort();
             self.shared.registry.clear();
             self.shared.extensions.clear();
             server.events.close();
             server.service_changed();
-            if ended.is_ok() && actors_left > 0 {
+            if drained.is_ok() && actors_left > 0 {
                 return Err(Error::msg(format!(
                     "{actors_left} actors on `{}` were not deactivated within the grace period of \
                      {grace:?}; increase it with `.grace(..)`, or make `on_leave` faster",
                     self.name(),
                 )));
             }
-            ended.map_err(|_| {
+            drained.map_err(|_| {
                 Error::msg(format!(
                     "calls on `{}` were still in flight after the grace period of {grace:?}; \
                      increase it with `.grace(..)`, or shorten the method timeouts",
@@ -240,7 +241,7 @@ impl Node {
         let mut signals = self.shared.signals.watch()?;
         let node = self.name();
         select! {
-            Some((name, _)) = nth(&mut signals, 0) => {
+            Some((name, _)) = nth_signal(&mut signals, 0) => {
                 tracing::info!(
                     target: "nebula::node::shutdown",
                     node,
@@ -251,7 +252,7 @@ impl Node {
         }
         let node = node.to_owned();
         tokio::spawn(async move {
-            let Some((name, status)) = nth(&mut signals, 1).await else { return };
+            let Some((name, status)) = nth_signal(&mut signals, 1).await else { return };
             tracing::warn!(
                 target: "nebula::node::shutdown",
                 node,
@@ -265,7 +266,7 @@ impl Node {
 
     /// Resolves when the node has been shut down.
     async fn stopped(&self) {
-        let mut changes = self.watch_services_here();
+        let mut changes = self.watch_local_services();
         while !self.has_stopped() && changes.changed().await.is_ok() {}
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn run_in_task<T: Send + 'static, E: From<ServiceError> + Send + 'sta
     node: &Node,
     work: impl Future<Output = Result<T, E>> + Send + 'static,
 ) -> impl Future<Output = Result<T, E>> {
-    spawn(node, work).map(|ended| ended.unwrap_or_else(|_| Err(ServiceError::NodeStopped.into())))
+    spawn(node, work).map(|result| result.unwrap_or_else(|_| Err(ServiceError::NodeStopped.into())))
 }
 
 /// Runs `work`, entering the node's runtime whenever it is polled outside a runtime (by another
@@ -80,9 +80,9 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
 /// Waits until all services of the application have stopped, while the node shuts down.
 pub(crate) async fn other_services_stopped(node: &Node) {
     // Queue group workers count as services of the application.
-    let is_other = |name: &str| name.contains('@') || !is_internal_service(name);
-    let mut changes = node.watch_services_here();
-    while node.local_services().iter().any(|service| is_other(service.name())) {
+    let is_application_service = |name: &str| name.contains('@') || !is_internal_service(name);
+    let mut changes = node.watch_local_services();
+    while node.local_services().iter().any(|service| is_application_service(service.name())) {
         // `node` holds the sender, so the channel stays open.
         let _ = changes.changed().await;
     }

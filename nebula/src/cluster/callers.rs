@@ -18,7 +18,7 @@ pub(crate) struct CallerDirectory(Arc<CallerTables>);
 #[derive(Default)]
 struct CallerTables {
     /// The nodes that were live at the last update.
-    known: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
+    cache: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
     /// Looks up a node in the mesh on a cache miss. Set once the local node has started.
     lookup: OnceLock<CallerLookup>,
 }
@@ -27,8 +27,8 @@ type CallerLookup = Box<dyn Fn(&NodeId) -> Option<Arc<Caller>> + Send + Sync>;
 
 impl CallerDirectory {
     /// Replaces the cached callers with the currently live nodes.
-    pub(crate) fn store(&self, known: BTreeMap<NodeId, Arc<Caller>>) {
-        self.0.known.store(Arc::new(known));
+    pub(crate) fn store(&self, cache: BTreeMap<NodeId, Arc<Caller>>) {
+        self.0.cache.store(Arc::new(cache));
     }
 
     /// Sets the function that looks up a node on a cache miss.
@@ -41,7 +41,7 @@ impl CallerDirectory {
 
     /// Returns the caller with this id. Its name and tags are empty until its record has arrived.
     pub(crate) fn get(&self, id: NodeId) -> Arc<Caller> {
-        self.0.known.load().get(&id).cloned().unwrap_or_else(|| self.look_up(id))
+        self.0.cache.load().get(&id).cloned().unwrap_or_else(|| self.look_up(id))
     }
 
     /// Handles a cache miss. Misses occur for hidden nodes, because the cache lags behind the mesh's
@@ -82,10 +82,10 @@ mod tests {
         let network = macula::MemoryNetwork::new(1);
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
         let callers = &node.server().callers;
-        let known = callers.get(node.id());
-        assert_eq!((&*known.name, known.tags.len()), ("a", 1));
+        let cache = callers.get(node.id());
+        assert_eq!((&*cache.name, cache.tags.len()), ("a", 1));
         callers.store(BTreeMap::new());
-        assert_eq!(callers.get(node.id()), known);
+        assert_eq!(callers.get(node.id()), cache);
         let stranger = NodeId::from_bytes([7; 32]);
         assert_eq!((callers.get(stranger).id, &*callers.get(stranger).name), (stranger, ""));
     }

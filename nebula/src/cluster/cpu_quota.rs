@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The control group of a container, as mounted inside it.
-const ROOT: &str = "/sys/fs/cgroup";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Keeps the previous measurement as the baseline for the next.
 #[derive(Debug)]
@@ -20,25 +20,25 @@ pub(super) struct CpuQuotaSampler {
 
 impl CpuQuotaSampler {
     pub(super) fn new() -> Self {
-        Self { root: ROOT.into(), last: None }
+        Self { root: CGROUP_ROOT.into(), last: None }
     }
 
     /// The quota utilization since the last measurement, in permille and capped at 1000; `None`
     /// without a quota.
     pub(super) fn used_permille(&mut self, now: Instant) -> Option<u16> {
         let (processors, used) = quota(&self.root)?;
-        let share = match self.last {
-            Some((then, was_used, _)) if now > then => {
-                let allowed = (now - then).as_secs_f64() * processors;
-                let share = used.saturating_sub(was_used).as_secs_f64() / allowed;
+        let utilization = match self.last {
+            Some((sampled_at, previously_used, _)) if now > sampled_at => {
+                let allowed = (now - sampled_at).as_secs_f64() * processors;
+                let utilization = used.saturating_sub(previously_used).as_secs_f64() / allowed;
                 // The cast saturates, and converts NaN to 0.
-                ((share * 1000.0).round() as u16).min(1000)
+                ((utilization * 1000.0).round() as u16).min(1000)
             }
-            Some((_, _, share)) => share,
+            Some((_, _, utilization)) => utilization,
             None => 0,
         };
-        self.last = Some((now, used, share));
-        Some(share)
+        self.last = Some((now, used, utilization));
+        Some(utilization)
     }
 }
 

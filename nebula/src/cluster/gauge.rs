@@ -16,7 +16,7 @@ use macula::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::logic::gauges::{GaugeValues, MAX_GAUGES, MAX_NAME_BYTES, is_valid};
+use super::logic::gauges::{GaugeValues, MAX_GAUGES, MAX_NAME_BYTES, is_valid_name};
 use crate::error::Error;
 
 /// The publish interval grows by this much per cluster member, which limits a node to 100 datagrams
@@ -109,10 +109,10 @@ pub(crate) struct GaugeRegistry {
 impl GaugeRegistry {
     pub(crate) fn get_or_create(&self, name: &str) -> Result<Gauge, GaugeError> {
         let mut gauges = self.gauges.lock();
-        if let Some((_, gauge)) = gauges.iter().find(|(known, _)| **known == *name) {
+        if let Some((_, gauge)) = gauges.iter().find(|(existing, _)| **existing == *name) {
             return Ok(gauge.clone());
         }
-        if !is_valid(name) {
+        if !is_valid_name(name) {
             return Err(GaugeError::InvalidName(name.chars().take(64).collect()));
         }
         if gauges.len() == MAX_GAUGES {
@@ -138,8 +138,8 @@ impl GaugeRegistry {
             let interval = (INTERVAL_PER_MEMBER * members).clamp(MIN_INTERVAL, MAX_INTERVAL);
             sleep(interval).await;
             let values = self.values();
-            let is_due = |(sent, at): &(_, Instant)| {
-                *sent != values || at.elapsed() >= interval * HEARTBEAT_INTERVALS
+            let is_due = |(sent, sent_at): &(_, Instant)| {
+                *sent != values || sent_at.elapsed() >= interval * HEARTBEAT_INTERVALS
             };
             if last.as_ref().is_none_or(is_due) {
                 if mesh.broadcast_fact(values.encode().into()).is_err() {

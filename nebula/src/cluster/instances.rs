@@ -90,8 +90,8 @@ impl ServiceInstance {
         // A method with several signature keys has one record per key. The first record has the key
         // of the full signature.
         let mut seen = BTreeSet::new();
-        let methods = service.methods.iter().filter(|known| seen.insert(known.id));
-        let methods = methods.map(|known| method(&known.name, known.key));
+        let methods = service.methods.iter().filter(|entry| seen.insert(entry.id));
+        let methods = methods.map(|entry| method(&entry.name, entry.key));
         Self {
             service: service.name.clone(),
             node: record.node,
@@ -153,7 +153,7 @@ pub struct DiscoveryWatch<T> {
 /// The changes that may affect service discovery.
 pub(crate) struct DiscoveryChanges {
     pub(crate) cluster: watch::Receiver<u64>,
-    pub(crate) here: watch::Receiver<()>,
+    pub(crate) local_services: watch::Receiver<()>,
 }
 
 impl<T: PartialEq> DiscoveryWatch<T> {
@@ -196,14 +196,14 @@ impl DiscoveryChanges {
     /// Marks all changes so far as seen.
     pub(crate) fn mark_seen(&mut self) {
         self.cluster.mark_unchanged();
-        self.here.mark_unchanged();
+        self.local_services.mark_unchanged();
     }
 
     /// Waits for the next change. Returns false if no more changes can occur.
     pub(crate) async fn changed(&mut self) -> bool {
         tokio::select! {
-            came = self.cluster.changed() => came.is_ok(),
-            came = self.here.changed() => came.is_ok(),
+            result = self.cluster.changed() => result.is_ok(),
+            result = self.local_services.changed() => result.is_ok(),
         }
     }
 }
@@ -228,15 +228,15 @@ pub struct MissingServices {
 }
 
 /// The maximum number of names in the message.
-const MAX_NAMED: usize = 3;
+const MAX_LISTED_NAMES: usize = 3;
 
 impl fmt::Display for MissingServices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("no node serves ")?;
-        for (index, name) in self.missing.iter().take(MAX_NAMED).enumerate() {
+        for (index, name) in self.missing.iter().take(MAX_LISTED_NAMES).enumerate() {
             write!(f, "{}`{}`", if index == 0 { "" } else { ", " }, Safe(name))?;
         }
-        if let more @ 1.. = self.missing.len().saturating_sub(MAX_NAMED) {
+        if let more @ 1.. = self.missing.len().saturating_sub(MAX_LISTED_NAMES) {
             write!(f, " and {more} more")?;
         }
         write!(f, " after {:?}: ", self.waited)?;

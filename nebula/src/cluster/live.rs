@@ -60,7 +60,7 @@ pub(crate) struct LiveCluster {
     has_synced: AtomicBool,
     seen: Mutex<BTreeMap<String, SeenProvider>>,
     /// Duplicate names among live nodes that have already been warned about.
-    shared_names: Mutex<BTreeSet<String>>,
+    duplicate_names: Mutex<BTreeSet<String>>,
     /// Topology conflicts that have already been warned about.
     conflicts: Mutex<ConflictLog>,
     contract_conflicts: Mutex<ContractConflicts>,
@@ -89,7 +89,7 @@ impl LiveCluster {
             #[cfg(feature = "testing")]
             refreshed: tokio::sync::watch::Sender::new(()),
             seen: Mutex::default(),
-            shared_names: Mutex::default(),
+            duplicate_names: Mutex::default(),
             conflicts: Mutex::default(),
             contract_conflicts: Mutex::default(),
         }
@@ -116,7 +116,7 @@ impl LiveCluster {
 
     pub(crate) async fn changed_since(&self, revision: u64) {
         // `self` holds the sender, so the channel stays open.
-        let _ = self.revision.subscribe().wait_for(|now| *now != revision).await;
+        let _ = self.revision.subscribe().wait_for(|latest| *latest != revision).await;
     }
 
     pub(crate) fn joined_at(&self) -> Option<Instant> {
@@ -139,13 +139,13 @@ impl LiveCluster {
         }
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
         let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));
-        let known =
+        let nodes =
             view.nodes().iter().zip(facts).zip(gauges).filter_map(|((node, fact), gauges)| {
                 let gauges = gauges.map(|(bytes, age)| GaugeValues::decode(&bytes, age));
-                let facts = info(mesh, node.record.as_ref()?, fact);
+                let facts = node_facts(mesh, node.record.as_ref()?, fact);
                 Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
             });
-        self.nodes.store(Arc::new(Nodes::new(known.collect())));
+        self.nodes.store(Arc::new(Nodes::new(nodes.collect())));
         self.revision.send_modify(|revision| *revision += 1);
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
@@ -155,32 +155,34 @@ impl LiveCluster {
             return forget_departed(&mut self.seen.lock(), &view, |node| mesh.record(node));
         }
         self.remember(mesh, &view);
-        self.warn_of_shared_names(&view);
+        self.warn_of_duplicate_names(&view);
         self.warn_of_conflicts(&view, &mesh.id());
-        let before = std::mem::take(&mut last_refresh.callers);
+        let previous = std::mem::take(&mut last_refresh.callers);
         let records = view.nodes().iter().filter_map(|node| node.record.clone());
-        let known = |record: Arc<NodeRecord>| {
-            let known = before.get(&record.node).filter(|(known, _)| Arc::ptr_eq(known, &record));
-            let caller = known.map_or_else(|| caller(&record), |(_, caller)| caller.clone());
+        let cache_entry = |record: Arc<NodeRecord>| {
+            let cached =
+                previous.get(&record.node).filter(|(cached, _)| Arc::ptr_eq(cached, &record));
+            let caller = cached.map_or_else(|| caller(&record), |(_, caller)| caller.clone());
             (record.node, (record, caller))
         };
-        last_refresh.callers = records.map(known).collect();
-        let shown = last_refresh.callers.iter().map(|(node, (_, caller))| (*node, caller.clone()));
-        callers.store(shown.collect());
+        last_refresh.callers = records.map(cache_entry).collect();
+        let current_callers =
+            last_refresh.callers.iter().map(|(node, (_, caller))| (*node, caller.clone()));
+        callers.store(current_callers.collect());
         last_refresh.view = view;
     }
 
     /// Logs a warning when several nodes begin to share a name: a selector matches all of them, and
     /// a vote counts the name once.
-    fn warn_of_shared_names(&self, view: &View) {
+    fn warn_of_duplicate_names(&self, view: &View) {
         let mut names = BTreeSet::new();
         let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-        let shared: BTreeSet<_> = records
+        let duplicates: BTreeSet<_> = records
             .filter(|record| !names.insert(record.name.as_str()))
             .map(|record| record.name.clone())
             .collect();
-        let mut said = self.shared_names.lock();
-        for name in shared.difference(&said) {
+        let mut logged = self.duplicate_names.lock();
+        for name in duplicates.difference(&logged) {
             let name = Safe(name);
             tracing::warn!(
                 target: "nebula::cluster::live",
@@ -188,18 +190,18 @@ impl LiveCluster {
                 "several live nodes share this name; quorums count it once"
             );
         }
-        *said = shared;
+        *logged = duplicates;
     }
 
-    fn warn_of_conflicts(&self, view: &View, itself: &NodeId) {
-        let found = conflicts(view, itself);
+    fn warn_of_conflicts(&self, view: &View, local_id: &NodeId) {
+        let found = conflicts(view, local_id);
         let mut logged = self.conflicts.lock();
         // A node that has returned is in the view before its record has arrived.
-        let known = |node: &NodeId| {
+        let is_serving = |node: &NodeId| {
             let record = view.node(node).and_then(|node| node.record.as_ref());
             record.is_some_and(|record| record.status == NodeStatus::Serving)
         };
-        for conflict in logged.take_new(&found, known) {
+        for conflict in logged.take_new(&found, is_serving) {
             tracing::warn!(
                 target: "nebula::cluster::live",
                 id = %conflict.node.id,
@@ -216,10 +218,10 @@ impl LiveCluster {
         mesh: &Mesh,
         contracts: &ContractRegistry,
     ) -> Vec<ContractConflict> {
-        let mut known = self.contract_conflicts.lock();
-        let new = known.update(mesh.view(), &mesh.id(), contracts.with_roles());
-        let current = known.current().to_vec();
-        drop(known);
+        let mut tracker = self.contract_conflicts.lock();
+        let new = tracker.update(mesh.view(), &mesh.id(), contracts.served_and_called());
+        let current = tracker.current().to_vec();
+        drop(tracker);
         for conflict in new {
             tracing::warn!(
                 target: "nebula::cluster::live",
@@ -232,7 +234,7 @@ impl LiveCluster {
     }
 }
 
-/// The parts of a node that [`follow`] keeps up to date.
+/// The parts of a node that [`run_refresh_loop`] keeps up to date.
 pub(crate) trait ClusterObserver {
     /// Called each second before the sample is taken, to add the calls that the mesh does not see.
     fn flush_calls(&mut self, served: &ServedCallHistory);
@@ -247,7 +249,7 @@ pub(crate) trait ClusterObserver {
 
 /// Updates the state with each change of the mesh and shares samples of this machine, as long as
 /// the node runs.
-pub(crate) async fn follow(
+pub(crate) async fn run_refresh_loop(
     live: Arc<LiveCluster>,
     mesh: Mesh,
     callers: CallerDirectory,
@@ -255,20 +257,20 @@ pub(crate) async fn follow(
     mut observer: impl ClusterObserver,
 ) {
     let mut changed = mesh.watch_view();
-    let mut period = tokio::time::interval(REFRESH_INTERVAL);
-    period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut sampler = UsageSampler::new();
     let mut calls = CallMetricsSampler::new();
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     loop {
         tokio::select! {
             () = &mut publishing => return,
-            news = changed.changed() => {
-                if news.is_err() {
+            result = changed.changed() => {
+                if result.is_err() {
                     return;
                 }
             }
-            _ = period.tick() => {
+            _ = ticks.tick() => {
                 let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
                 let mut sample = sampler.sample(serving, 0);
                 observer.flush_calls(&live.served_calls);
@@ -286,9 +288,9 @@ pub(crate) async fn follow(
         live.check_contracts(&mesh, &contracts);
         observer.refreshed(&mesh, live.nodes());
         // A refresh takes a while in a large cluster, so bursts of changes are coalesced.
-        let pause = delay_after_refresh(&mesh.view());
-        if pause >= Duration::from_millis(1) {
-            tokio::time::sleep(pause.min(REFRESH_INTERVAL)).await;
+        let delay = delay_after_refresh(&mesh.view());
+        if delay >= Duration::from_millis(1) {
+            tokio::time::sleep(delay.min(REFRESH_INTERVAL)).await;
         }
     }
 }
@@ -300,23 +302,23 @@ fn delay_after_refresh(view: &View) -> Duration {
     REFRESH_DELAY_PER_NODE * u32::try_from(size).unwrap_or(u32::MAX)
 }
 
-/// The running and queued calls of a remote node, including the `own` calls from this node. Other
-/// callers' load is taken from the node's last reply, or else from its sample, because a hung node
-/// sends no replies.
+/// The running and queued calls of a remote node, including the `local_in_flight` calls from this
+/// node. Other callers' load is taken from the node's last reply, or else from its sample, because
+/// a hung node sends no replies.
 pub(crate) fn remote_load(
     mesh: &Mesh,
     node: &NodeId,
-    own: usize,
+    local_in_flight: usize,
     sample: Option<&Runtime>,
 ) -> usize {
     match mesh.reported_foreign_load(node) {
-        Some(foreign) => own.saturating_add(foreign.into()),
-        None => own.max(sample.map_or(0, |sample| sample.in_flight as usize)),
+        Some(foreign) => local_in_flight.saturating_add(foreign.into()),
+        None => local_in_flight.max(sample.map_or(0, |sample| sample.in_flight as usize)),
     }
 }
 
 /// The facts of a node from its record and its last sample.
-pub(crate) fn info(
+pub(crate) fn node_facts(
     mesh: &Mesh,
     record: &NodeRecord,
     fact: Option<(bytes::Bytes, Duration)>,

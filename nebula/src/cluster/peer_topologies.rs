@@ -81,7 +81,7 @@ impl PeerTopologies {
         }
         let new = Fetch { state: PeerTopology::Pending(now), retry_at: Some(now) };
         let entry = fetches.entry(hash).or_insert(new);
-        if entry.retry_at.take_if(|at| *at <= now).is_some() {
+        if entry.retry_at.take_if(|retry_at| *retry_at <= now).is_some() {
             let fetches = Arc::clone(&self.fetches);
             let revision = self.revision.clone();
             let task = fetch(mesh.clone(), hash, holders, entry.state.clone()).map(move |fetch| {
@@ -104,21 +104,22 @@ async fn fetch(
         let peer = mesh.peer(node);
         (peer.suspect, !peer.connected)
     });
-    let term = DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT);
-    let ask = |node| {
+    let budget = DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT);
+    let request_from = |node| {
         let request = Request {
             method: method_id(SERVICE, METHOD),
             key: FORMAT,
             body: Bytes::new(),
             headers: Headers::new(),
-            term,
+            term: budget,
             moved: None,
             sent: None,
             leave_if_silent: true,
         };
         mesh.call_to(node, request)
     };
-    let mut responses = stream::iter(holders).map(ask).buffer_unordered(CONCURRENT_REQUESTS);
+    let mut responses =
+        stream::iter(holders).map(request_from).buffer_unordered(CONCURRENT_REQUESTS);
     let mut failure = (state, RETRY_INTERVAL);
     while let Some(response) = responses.next().await {
         match response.result {

@@ -259,14 +259,14 @@ impl RoutesSource {
 }
 
 impl Serialize for RouteCell {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.name())
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
     }
 }
 
 impl Serialize for RoutesSource {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.name())
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
     }
 }
 
@@ -331,13 +331,13 @@ impl NodeState {
 }
 
 impl Serialize for NodeState {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(self.name())
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
     }
 }
 
-fn as_strings<S: Serializer>(ids: &BTreeSet<NodeId>, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(ids.iter().map(NodeId::to_string))
+fn as_strings<S: Serializer>(ids: &BTreeSet<NodeId>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(ids.iter().map(NodeId::to_string))
 }
 
 /// A stream of the routing maps of a node: see [`ClusterHandle::watch_routes`](crate::ClusterHandle::watch_routes).

@@ -206,7 +206,7 @@ impl Score {
         Self::new(move |node| Some(-node.gauge(&gauge)?))
     }
 
-    pub(crate) fn of(&self, node: &NodeInfo) -> Option<f64> {
+    pub(crate) fn evaluate(&self, node: &NodeInfo) -> Option<f64> {
         let score = catch_unwind(AssertUnwindSafe(|| (self.0)(node))).unwrap_or_else(|panic| {
             let message = panic_message(panic);
             tracing::warn!(

@@ -105,9 +105,9 @@ impl UsageSampler {
             let metrics = handle.metrics();
             let workers = metrics.num_workers();
             let busy = (0..workers).map(|i| metrics.worker_total_busy_duration(i)).sum();
-            if let Some((then, was_busy)) = self.last.replace((now, busy)) {
-                let busy = busy.saturating_sub(was_busy);
-                sample.busy_permille = share_permille(busy, now - then, workers);
+            if let Some((sampled_at, previously_busy)) = self.last.replace((now, busy)) {
+                let busy = busy.saturating_sub(previously_busy);
+                sample.busy_permille = utilization_permille(busy, now - sampled_at, workers);
             }
             sample.tasks = metrics.num_alive_tasks().try_into().unwrap_or(u32::MAX);
             sample.workers = workers.try_into().unwrap_or(u16::MAX);
@@ -118,22 +118,25 @@ impl UsageSampler {
 
 /// The name of this machine. In a container, the operator must provide it.
 fn machine() -> String {
-    let given = std::env::var("NEBULA_MACHINE").ok().filter(|name| !name.is_empty());
-    given.or_else(|| System::host_name().ok()).unwrap_or_default()
+    let from_env = std::env::var("NEBULA_MACHINE").ok().filter(|name| !name.is_empty());
+    from_env.or_else(|| System::host_name().ok()).unwrap_or_default()
 }
 
 /// The workers' busy ratio, in permille. Workers report their busy time when they park, so it may
 /// be counted in a later interval: hence the cap.
-fn share_permille(busy: Duration, elapsed: Duration, workers: usize) -> u16 {
-    let whole = elapsed.as_nanos().saturating_mul(workers as u128);
-    (busy.as_nanos() * 1000).checked_div(whole).unwrap_or(0).min(1000) as u16
+fn utilization_permille(busy: Duration, elapsed: Duration, workers: usize) -> u16 {
+    let capacity = elapsed.as_nanos().saturating_mul(workers as u128);
+    (busy.as_nanos() * 1000).checked_div(capacity).unwrap_or(0).min(1000) as u16
 }
 
 /// The resident memory of this process, in bytes. It is read from `status`, which has it in kB:
 /// `statm` counts pages, whose size is not available without unsafe code.
 #[cfg(target_os = "linux")]
 fn process_memory() -> u64 {
-    std::fs::read_to_string("/proc/self/status").ok().and_then(|s| resident(&s)).unwrap_or(0)
+    std::fs::read_to_string("/proc/self/status")
+        .ok()
+        .and_then(|s| parse_resident_bytes(&s))
+        .unwrap_or(0)
 }
 
 /// Not available on this system.
@@ -143,7 +146,7 @@ fn process_memory() -> u64 {
 }
 
 #[cfg(any(target_os = "linux", test))]
-fn resident(status: &str) -> Option<u64> {
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
@@ -184,19 +187,19 @@ mod tests {
     #[test]
     fn busy_time_is_relative_to_all_workers() {
         let ms = Duration::from_millis;
-        assert_eq!(share_permille(ms(100), ms(200), 1), 500);
-        assert_eq!(share_permille(ms(100), ms(200), 4), 125);
-        assert_eq!(share_permille(ms(300), ms(200), 1), 1000);
-        assert_eq!(share_permille(ms(300), ms(0), 1), 0);
-        assert_eq!(share_permille(Duration::MAX, Duration::MAX, usize::MAX), 0);
+        assert_eq!(utilization_permille(ms(100), ms(200), 1), 500);
+        assert_eq!(utilization_permille(ms(100), ms(200), 4), 125);
+        assert_eq!(utilization_permille(ms(300), ms(200), 1), 1000);
+        assert_eq!(utilization_permille(ms(300), ms(0), 1), 0);
+        assert_eq!(utilization_permille(Duration::MAX, Duration::MAX, usize::MAX), 0);
     }
 
     #[test]
     fn resident_memory_is_read_in_bytes() {
         let status = "Name:\tnode\nVmHWM:\t  99 kB\nVmRSS:\t    1760 kB\nVmData:\t 1 kB\n";
-        assert_eq!(resident(status), Some(1760 * 1024));
+        assert_eq!(parse_resident_bytes(status), Some(1760 * 1024));
         for other in ["", "VmRSS:", "VmRSS: x kB", "VmRSS: 5", "VmRSS: 18446744073709551615 kB"] {
-            assert_eq!(resident(other), None, "{other}");
+            assert_eq!(parse_resident_bytes(other), None, "{other}");
         }
     }
 }

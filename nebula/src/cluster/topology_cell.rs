@@ -34,10 +34,10 @@ impl DeclaredTopology {
 pub(crate) struct TopologyCell {
     current: Arc<ArcSwapOption<DeclaredTopology>>,
     /// Held while the topology is replaced, so that the announced hash is that of the current one.
-    replacing: Mutex<()>,
+    replace_lock: Mutex<()>,
     /// The services whose client attributes have been validated, each with the topology hash at
     /// that time.
-    clients: Mutex<BTreeSet<(TopologyHash, &'static str)>>,
+    checked_clients: Mutex<BTreeSet<(TopologyHash, &'static str)>>,
     /// The runtime of the node. A reload may be called from any thread.
     runtime: Handle,
 }
@@ -47,8 +47,8 @@ impl TopologyCell {
     pub(crate) fn new(topology: Option<Topology>) -> Self {
         Self {
             current: Arc::new(ArcSwapOption::from_pointee(topology.map(DeclaredTopology::new))),
-            replacing: Mutex::default(),
-            clients: Mutex::default(),
+            replace_lock: Mutex::default(),
+            checked_clients: Mutex::default(),
             runtime: Handle::current(),
         }
     }
@@ -70,7 +70,7 @@ impl TopologyCell {
     /// service and topology.
     pub(crate) fn check_client(&self, info: &'static ServiceInfo) {
         let Some(declared) = self.load() else { return };
-        if let Some(error) = self.first_fault(info, &declared) {
+        if let Some(error) = self.first_selector_error(info, &declared) {
             tracing::warn!(
                 target: "nebula::service::topology_cell",
                 service = info.service_name(),
@@ -89,7 +89,7 @@ impl TopologyCell {
             &DeclaredTopology,
         ) -> Option<UncountedVotesWarning>,
     ) -> Result<()> {
-        let _replacing = self.replacing.lock();
+        let _replacing = self.replace_lock.lock();
         let _entered = self.runtime.enter();
         if self.current.load().is_none() && !mesh.is_hidden() {
             mesh.serve(self.service()).map_err(Error::new)?;
@@ -97,9 +97,9 @@ impl TopologyCell {
         mesh.set_topology(Some(declared.hash.to_bytes())).map_err(Error::new)?;
         let declared = Arc::new(declared);
         let old = self.current.swap(Some(Arc::clone(&declared)));
-        let mut clients = self.clients.lock();
-        clients.retain(|(hash, _)| *hash == declared.hash);
-        drop(clients);
+        let mut checked_clients = self.checked_clients.lock();
+        checked_clients.retain(|(hash, _)| *hash == declared.hash);
+        drop(checked_clients);
         if let Some(warning) = warning(old.as_deref(), &declared) {
             warning.log(mesh.name());
         }
@@ -108,15 +108,15 @@ impl TopologyCell {
 
     /// The first error in the attributes of a service; `None` if the service was checked against
     /// this topology before.
-    fn first_fault(
+    fn first_selector_error(
         &self,
         info: &'static ServiceInfo,
         declared: &DeclaredTopology,
     ) -> Option<Error> {
         // Most services have no selectors, and need no lock.
         selectors(info).next()?;
-        let mut clients = self.clients.lock();
-        if !clients.insert((declared.hash, info.service_name())) {
+        let mut checked_clients = self.checked_clients.lock();
+        if !checked_clients.insert((declared.hash, info.service_name())) {
             return None;
         }
         check_selectors(info, &declared.topology).err()
@@ -129,7 +129,7 @@ pub(crate) enum UncountedVotesWarning {
     /// The topology contains the node, but the node exposes no global services.
     ServesNothing,
     /// The node exposes global services, but is not in the topology.
-    NotNamed,
+    NotDeclared,
 }
 
 impl UncountedVotesWarning {
@@ -138,7 +138,7 @@ impl UncountedVotesWarning {
     pub(crate) fn for_node(name: &str, serves: bool, topology: &Topology) -> Option<Self> {
         match (topology.contains(name), serves) {
             (true, false) => Some(Self::ServesNothing),
-            (false, true) => Some(Self::NotNamed),
+            (false, true) => Some(Self::NotDeclared),
             (true, true) | (false, false) => None,
         }
     }
@@ -152,7 +152,7 @@ impl UncountedVotesWarning {
                  towards majorities but never votes; serve a global service here, or remove \
                  this node from every node's topology"
             ),
-            Self::NotNamed => tracing::warn!(
+            Self::NotDeclared => tracing::warn!(
                 target: "nebula::service::topology_cell",
                 name,
                 "this node serves the cluster but is not in the topology, so its votes do not \
@@ -175,9 +175,9 @@ pub(crate) fn check(
 
 /// Returns an error if the tags of the node differ from those in the topology: all nodes must count
 /// majorities over the same tags.
-fn check_tags(name: &str, own: &BTreeSet<String>, topology: &Topology) -> Result<()> {
+fn check_tags(name: &str, node_tags: &BTreeSet<String>, topology: &Topology) -> Result<()> {
     let Some(declared) = topology.tags_of(name) else { return Ok(()) };
-    if declared == own {
+    if declared == node_tags {
         return Ok(());
     }
     let list = |tags: &BTreeSet<String>| {
@@ -190,7 +190,7 @@ fn check_tags(name: &str, own: &BTreeSet<String>, topology: &Topology) -> Result
     Err(Error::msg(format!(
         "the tags of node `{name}` do not match the topology: the node has {}, the topology \
          has {}; make them match (set the node's tags with `.tag(..)`)",
-        list(own),
+        list(node_tags),
         list(declared),
     )))
 }
@@ -223,7 +223,7 @@ mod tests {
         let warning = |name, serves| UncountedVotesWarning::for_node(name, serves, &topology);
         assert_eq!(warning("db@h1", true), None);
         assert_eq!(warning("db@h1", false), Some(UncountedVotesWarning::ServesNothing));
-        assert_eq!(warning("web@h1", true), Some(UncountedVotesWarning::NotNamed));
+        assert_eq!(warning("web@h1", true), Some(UncountedVotesWarning::NotDeclared));
         assert_eq!(warning("web@h1", false), None);
     }
 }

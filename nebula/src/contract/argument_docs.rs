@@ -6,8 +6,8 @@ use super::MethodInfo;
 /// which by rustdoc's convention reads ``* `id` - The id of the order.``
 pub(crate) fn argument_docs(method: &MethodInfo, name: &str) -> Option<String> {
     let source = method.source();
-    let own = source.argument_docs.iter().find(|(argument, _)| *argument == name);
-    own.map(|(_, docs)| (*docs).to_owned()).or_else(|| list_item(source.docs, name))
+    let inline = source.argument_docs.iter().find(|(argument, _)| *argument == name);
+    inline.map(|(_, docs)| (*docs).to_owned()).or_else(|| list_item(source.docs, name))
 }
 
 fn list_item(docs: &str, name: &str) -> Option<String> {

@@ -108,23 +108,23 @@ impl CallHints {
     /// Parses the value of [`HINTS_HEADER`]. Without the header, returns hints that are safe for
     /// any method.
     pub fn read(header: Option<&str>) -> Self {
-        let letters = header.unwrap_or("s");
-        let is_idempotent = letters.contains('i');
-        let leaves_if_silent = is_idempotent && letters.contains('l');
-        let has_streams = letters.contains('s');
-        let can_use_names = letters.contains('n');
+        let flags = header.unwrap_or("s");
+        let is_idempotent = flags.contains('i');
+        let leaves_if_silent = is_idempotent && flags.contains('l');
+        let has_streams = flags.contains('s');
+        let can_use_names = flags.contains('n');
         Self { is_idempotent, leaves_if_silent, has_streams, can_use_names }
     }
 
     /// The value of the header.
     pub(crate) fn text(self) -> String {
-        let letters = [
+        let flags = [
             ('i', self.is_idempotent),
             ('l', self.is_idempotent && self.leaves_if_silent),
             ('s', self.has_streams),
             ('n', self.can_use_names),
         ];
-        letters.into_iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect()
+        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect()
     }
 }
 

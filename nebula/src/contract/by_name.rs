@@ -60,7 +60,7 @@ impl ContractRegistry {
     }
 
     /// Returns the contracts of [`all`](Self::all), each with whether the node serves it.
-    pub(crate) fn with_roles(&self) -> Vec<(&'static ServiceInfo, bool)> {
+    pub(crate) fn served_and_called(&self) -> Vec<(&'static ServiceInfo, bool)> {
         let known = self.0.lock();
         let called = known.called.iter().filter(|(name, _)| !known.served.contains_key(*name));
         let served = known.served.values().map(|info| (*info, true));
@@ -92,15 +92,15 @@ enum BadServiceNameReason {
     #[error("must not be empty")]
     Empty,
     #[error("must be at most {MAX_NAME_BYTES} bytes long, got {0}")]
-    Long(usize),
+    TooLong(usize),
     #[error("must not contain whitespace")]
-    Blank,
+    Whitespace,
     #[error("contains the invisible character {}; remove it", .0.escape_default())]
     Hidden(char),
     #[error("must not contain `/`, which separates service and method on the wire")]
     Slash,
     #[error("two methods would have the same wire id; choose another name")]
-    Ids,
+    WireIdCollision,
 }
 
 /// The renamed contracts, by the type of their client and the new name. Entries are never removed,
@@ -122,11 +122,12 @@ impl ServiceInfo {
         if name == self.service_name() {
             return Ok(self);
         }
-        let bad = |fault| {
-            let shown = name.get(..name.floor_char_boundary(MAX_QUOTED_NAME)).unwrap_or_default();
-            BadServiceName { name: shown.to_owned(), fault }
+        let invalid = |fault| {
+            let truncated =
+                name.get(..name.floor_char_boundary(MAX_QUOTED_NAME)).unwrap_or_default();
+            BadServiceName { name: truncated.to_owned(), fault }
         };
-        check(name).map_err(bad)?;
+        check(name).map_err(invalid)?;
         let mut known = RENAMED_CONTRACTS.lock();
         if let Some(known) = known.get(&(client, name)) {
             return Ok(known);
@@ -134,10 +135,10 @@ impl ServiceInfo {
         let mut methods: Vec<MethodInfo> = self.methods().iter().copied().cloned().collect();
         let id = |method: &MethodInfo| method_id(name, method.method_name());
         if methods.iter().map(id).collect::<BTreeSet<_>>().len() < methods.len() {
-            return Err(bad(BadServiceNameReason::Ids));
+            return Err(invalid(BadServiceNameReason::WireIdCollision));
         }
         let name: &'static str = Box::leak(name.into());
-        methods.iter_mut().for_each(|method| method.belongs_to(name));
+        methods.iter_mut().for_each(|method| method.set_service(name));
         let methods: Vec<&'static MethodInfo> = Vec::leak(methods).iter().collect();
         let named: &'static Self = Box::leak(Box::new(self.renamed(name, Vec::leak(methods))));
         known.insert((client, name), named);
@@ -148,7 +149,10 @@ impl ServiceInfo {
 impl MethodInfo {
     /// Returns this method as described by the renamed contract, if there is one.
     #[inline]
-    pub(crate) fn under(&'static self, renamed: Option<&'static ServiceInfo>) -> &'static Self {
+    pub(crate) fn in_contract(
+        &'static self,
+        renamed: Option<&'static ServiceInfo>,
+    ) -> &'static Self {
         renamed.and_then(|info| info.at(self.position())).unwrap_or(self)
     }
 }
@@ -158,13 +162,13 @@ fn check(name: &str) -> Result<(), BadServiceNameReason> {
         return Err(BadServiceNameReason::Empty);
     }
     if name.len() > MAX_NAME_BYTES {
-        return Err(BadServiceNameReason::Long(name.len()));
+        return Err(BadServiceNameReason::TooLong(name.len()));
     }
-    if let Some(hidden) = name.chars().find(|letter| is_hidden(*letter)) {
+    if let Some(hidden) = name.chars().find(|character| is_hidden(*character)) {
         return Err(BadServiceNameReason::Hidden(hidden));
     }
     if name.contains(char::is_whitespace) {
-        return Err(BadServiceNameReason::Blank);
+        return Err(BadServiceNameReason::Whitespace);
     }
     if name.contains('/') {
         return Err(BadServiceNameReason::Slash);
@@ -216,8 +220,8 @@ mod tests {
         assert_eq!((find.key(), find.is_idempotent()), (FIND.key(), true));
         assert_ne!(find.wire_id(), FIND.wire_id());
         let contract = SERVICE.at(3).unwrap();
-        assert_eq!(contract.under(Some(eu)).service_name(), "users-eu");
-        assert_eq!(contract.under(None).service_name(), "Users");
+        assert_eq!(contract.in_contract(Some(eu)).service_name(), "users-eu");
+        assert_eq!(contract.in_contract(None).service_name(), "Users");
     }
 
     #[test]

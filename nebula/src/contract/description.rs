@@ -144,8 +144,8 @@ impl fmt::Display for MethodDescription {
     /// Writes the signature, such as `find(id: u64) -> Option<User>`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}(", Safe(&self.name))?;
-        for (at, argument) in self.arguments.iter().enumerate() {
-            let comma = if at > 0 { ", " } else { "" };
+        for (index, argument) in self.arguments.iter().enumerate() {
+            let comma = if index > 0 { ", " } else { "" };
             write!(f, "{comma}{}: {}", Safe(&argument.name), Safe(&argument.ty))?;
         }
         f.write_str(")")?;

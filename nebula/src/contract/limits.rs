@@ -20,7 +20,7 @@ pub(crate) struct CallTimeLimits {
     timeout: Duration,
     extensions: u32,
     /// The total time that all extensions together may add.
-    room: Duration,
+    max_extension_time: Duration,
 }
 
 impl CallTimeLimits {
@@ -28,14 +28,14 @@ impl CallTimeLimits {
     pub(crate) const DEFAULT: Self = Self {
         timeout: TIMEOUT_DEFAULT,
         extensions: EXTENSIONS_DEFAULT,
-        room: TIMEOUT_DEFAULT.saturating_mul(EXTENSIONS_DEFAULT),
+        max_extension_time: TIMEOUT_DEFAULT.saturating_mul(EXTENSIONS_DEFAULT),
     };
 
     pub(crate) fn new(timeout: Duration, extensions: u32) -> Self {
         let timeout = timeout.min(TIMEOUT_MAX);
         let extensions = extensions.min(MAX_EXTENSIONS);
-        let room = timeout.saturating_mul(extensions).min(TIMEOUT_MAX - timeout);
-        Self { timeout, extensions, room }
+        let max_extension_time = timeout.saturating_mul(extensions).min(TIMEOUT_MAX - timeout);
+        Self { timeout, extensions, max_extension_time }
     }
 
     /// The limits of a call that overrides the timeout or the extensions; `None` if it overrides
@@ -54,13 +54,13 @@ impl CallTimeLimits {
     /// The deadline budget of a call that starts at `started`, nested in a call with the deadline
     /// `outer`.
     #[inline]
-    pub(crate) fn term(&self, started: Instant, outer: Option<Instant>) -> DeadlineBudget {
-        let Self { timeout, extensions, room } = *self;
+    pub(crate) fn budget(&self, started: Instant, outer: Option<Instant>) -> DeadlineBudget {
+        let Self { timeout, extensions, max_extension_time } = *self;
         let deadline = started + timeout;
         match outer {
-            None => DeadlineBudget::new(deadline, room, extensions),
+            None => DeadlineBudget::new(deadline, max_extension_time, extensions),
             Some(outer) => {
-                let latest = outer.min(deadline + room);
+                let latest = outer.min(deadline + max_extension_time);
                 let deadline = outer.min(deadline);
                 DeadlineBudget::new(
                     deadline,
@@ -84,12 +84,12 @@ mod tests {
     #[test]
     fn extensions_add_one_timeout_each_up_to_the_outer_deadline_and_24_hours() {
         let now = Instant::now();
-        let term = |now, timeout, extensions, outer| {
-            CallTimeLimits::new(timeout, extensions).term(now, outer)
+        let budget = |now, timeout, extensions, outer| {
+            CallTimeLimits::new(timeout, extensions).budget(now, outer)
         };
         let latest = |timeout, extensions, outer| {
-            let term = term(now, timeout, extensions, outer);
-            (term.deadline() - now, term.deadline() + term.room() - now)
+            let budget = budget(now, timeout, extensions, outer);
+            (budget.deadline() - now, budget.deadline() + budget.room() - now)
         };
         assert_eq!(latest(SECOND, 10, None), (SECOND, 11 * SECOND));
         assert_eq!(latest(SECOND, 0, None), (SECOND, SECOND));
@@ -99,7 +99,7 @@ mod tests {
         let hours = |hours: u32| hours * 3600 * SECOND;
         assert_eq!(latest(hours(10), u32::MAX, None), (hours(10), hours(24)));
         assert_eq!(latest(Duration::MAX, 1, None), (hours(24), hours(24)));
-        assert_eq!(term(now, SECOND, u32::MAX, None).extensions(), MAX_EXTENSIONS);
+        assert_eq!(budget(now, SECOND, u32::MAX, None).extensions(), MAX_EXTENSIONS);
     }
 
     proptest! {
@@ -111,15 +111,15 @@ mod tests {
         ) {
             let (now, timeout) = (Instant::now(), Duration::from_micros(timeout));
             let outer = outer.map(|outer| now + Duration::from_micros(outer));
-            let term = CallTimeLimits::new(timeout, extensions).term(now, outer);
+            let budget = CallTimeLimits::new(timeout, extensions).budget(now, outer);
             let cut = timeout.min(TIMEOUT_MAX);
             let bound = |time: Duration| {
                 let end = now + time.min(TIMEOUT_MAX);
                 outer.map_or(end, |outer| outer.min(end))
             };
             let steps = extensions.min(MAX_EXTENSIONS) + 1;
-            prop_assert_eq!(term.deadline(), bound(cut));
-            prop_assert_eq!(term.deadline() + term.room(), bound(cut * steps));
+            prop_assert_eq!(budget.deadline(), bound(cut));
+            prop_assert_eq!(budget.deadline() + budget.room(), bound(cut * steps));
         }
     }
 }

@@ -190,7 +190,7 @@ impl MethodInfo {
     }
 
     /// Moves the method to a service with a different name.
-    pub(crate) fn belongs_to(&mut self, service: &'static str) {
+    pub(crate) fn set_service(&mut self, service: &'static str) {
         self.service = service;
         self.id = method_id(service, self.name);
     }

@@ -34,8 +34,8 @@ macro_rules! shared_attributes {
 
         /// Limits the number of concurrent handlers on a node. For a service, the limit covers all
         /// methods together.
-        pub const fn max_concurrent(mut self, bodies: u32) -> Self {
-            self.max_concurrent = Some(bodies);
+        pub const fn max_concurrent(mut self, handlers: u32) -> Self {
+            self.max_concurrent = Some(handlers);
             self
         }
 
@@ -340,17 +340,17 @@ impl ServiceInfo {
         self.methods.iter().find(|method| method.index == index).copied()
     }
 
-    /// Maps each method with `of`, and returns the results indexed by method index.
+    /// Maps each method with `map`, and returns the results indexed by method index.
     pub(crate) fn by_index<T: Clone>(
         &self,
-        of: impl Fn(&'static MethodInfo) -> Option<T>,
+        map: impl Fn(&'static MethodInfo) -> Option<T>,
     ) -> Vec<Option<T>> {
-        let mut found = Vec::new();
+        let mut results = Vec::new();
         for method in self.methods {
-            found.resize(usize::from(method.index), None);
-            found.push(of(method));
+            results.resize(usize::from(method.index), None);
+            results.push(map(method));
         }
-        found
+        results
     }
 }
 

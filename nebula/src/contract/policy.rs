@@ -102,7 +102,7 @@ impl Policy {
     }
 }
 
-const NAMED: [(&str, Policy); 5] = [
+const POLICY_NAMES: [(&str, Policy); 5] = [
     ("local_first", Policy::LocalFirst),
     ("round_robin", Policy::RoundRobin),
     ("random", Policy::Random),
@@ -112,7 +112,7 @@ const NAMED: [(&str, Policy); 5] = [
 
 impl fmt::Display for Policy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = NAMED.iter().find(|(_, policy)| policy == self);
+        let named = POLICY_NAMES.iter().find(|(_, policy)| policy == self);
         f.pad(named.map_or("sticky", |(name, _)| name))
     }
 }
@@ -121,7 +121,7 @@ impl FromStr for Policy {
     type Err = UnknownPolicy;
 
     fn from_str(text: &str) -> Result<Self, UnknownPolicy> {
-        match NAMED.iter().find(|(name, _)| *name == text) {
+        match POLICY_NAMES.iter().find(|(name, _)| *name == text) {
             Some((_, policy)) => Ok(*policy),
             None if text == "sticky" => Err(UnknownPolicy::LacksKey),
             None => Err(UnknownPolicy::Name(text.chars().take(64).collect())),
@@ -154,7 +154,7 @@ mod tests {
     fn unknown_policy_error_lists_the_known_names() {
         let error = "round-robin".parse::<Policy>().unwrap_err().to_string();
         assert!(error.contains("`round-robin`"), "{error}");
-        for (name, policy) in NAMED {
+        for (name, policy) in POLICY_NAMES {
             assert!(error.contains(name), "{error}");
             assert_eq!(policy.to_string(), name);
         }

@@ -31,23 +31,23 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum drain timeout.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(3600);
 
-pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallError> {
-    if of == node.id() {
+pub(crate) async fn report(node: &Node, target: NodeId) -> Result<NodeReport, CallError> {
+    if target == node.id() {
         return Ok(service::report(node));
     }
     let client = NodeDiagnosticsClient::new(node);
-    let error = match client.report().to(of).no_wait().await {
+    let error = match client.report().to(target).no_wait().await {
         Err(error @ CallError::Deadline(_)) => error,
-        Err(error) if !node.mesh().peer(&of).connected => error,
-        answer => return answer,
+        Err(error) if !node.mesh().peer(&target).connected => error,
+        reply => return reply,
     };
     // The node may be behind a firewall, yet connected to the nodes that it has dialled.
     // Nodes on one machine usually fail alike, so ask one per machine.
     let mut machines = BTreeSet::new();
-    let others = witnesses(node).into_iter().filter(|other| other.id() != of);
+    let others = peers_to_query(node).into_iter().filter(|other| other.id() != target);
     let others = others.filter(|other| machines.insert(other.machine().map(str::to_owned)));
     let forward = |other: NodeInfo| {
-        let report = client.report_of(of).to(other.id()).no_wait().into_future();
+        let report = client.report_of(target).to(other.id()).no_wait().into_future();
         report.map(move |report| {
             Some(NodeReport { through: Some(other.name().to_owned()), ..report.ok()?? })
         })
@@ -76,7 +76,7 @@ pub(crate) async fn route_view(
 }
 
 /// The other nodes, ordered for querying: the most informative and cheapest to reach come first.
-fn witnesses(node: &Node) -> Vec<NodeInfo> {
+fn peers_to_query(node: &Node) -> Vec<NodeInfo> {
     let mut others: Vec<_> = node.nodes().iter().filter(|other| !other.is_self()).collect();
     others.sort_by_cached_key(|other| {
         let is_connected = node.mesh().peer(&other.id()).connected;
@@ -89,16 +89,16 @@ fn witnesses(node: &Node) -> Vec<NodeInfo> {
 
 pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
     let client = NodeDiagnosticsClient::new(node);
-    let ask =
+    let fetch =
         |other: NodeInfo| client.cluster_history().to(other.id()).no_wait().into_future().boxed();
-    let mut answers: FuturesUnordered<_> =
-        witnesses(node).into_iter().take(HISTORY_FAN_OUT).map(ask).collect();
+    let mut replies: FuturesUnordered<_> =
+        peers_to_query(node).into_iter().take(HISTORY_FAN_OUT).map(fetch).collect();
     let mut histories = vec![node.history().local_cluster_history(node.mesh())];
-    let mut until = Instant::now() + CALL_TIMEOUT;
-    while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
-        if let Ok(history) = answer {
+    let mut deadline = Instant::now() + CALL_TIMEOUT;
+    while let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await {
+        if let Ok(history) = reply {
             histories.push(history);
-            until = until.min(Instant::now() + STRAGGLER_TIMEOUT);
+            deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
         }
     }
     merge(histories, &node.nodes())
@@ -106,44 +106,44 @@ pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
 
 pub(crate) async fn figures(
     node: &Node,
-    of: NodeId,
+    target: NodeId,
     span: Duration,
 ) -> Result<Vec<PastFigures>, CallError> {
-    if of == node.id() {
+    if target == node.id() {
         return Ok(node.history().figures.lock().last(span));
     }
-    NodeDiagnosticsClient::new(node).figures(span).to(of).no_wait().await
+    NodeDiagnosticsClient::new(node).figures(span).to(target).no_wait().await
 }
 
 pub(crate) async fn objects(
     node: &Node,
-    of: NodeId,
+    target: NodeId,
     (service, key): (&str, Option<&str>),
-    most: u32,
+    limit: u32,
 ) -> Result<Option<ObjectsReport>, CallError> {
-    if of == node.id() {
+    if target == node.id() {
         let service = node.service(service);
-        return Ok(service.and_then(|it| super::service::report_objects(&it, key, most as usize)));
+        return Ok(service.and_then(|it| super::service::report_objects(&it, key, limit as usize)));
     }
     let client = NodeDiagnosticsClient::new(node);
-    client.objects(service.to_owned(), key.map(str::to_owned), most).to(of).no_wait().await
+    client.objects(service.to_owned(), key.map(str::to_owned), limit).to(target).no_wait().await
 }
 
 pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     /// How many nodes are notified concurrently.
     const MAX_CONCURRENT_CALLS: usize = 32;
     let client = NodeDiagnosticsClient::new(node);
-    let tell = |other: NodeInfo| {
+    let notify = |other: NodeInfo| {
         client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
     };
-    let mut others = witnesses(node).into_iter();
+    let mut others = peers_to_query(node).into_iter();
     let mut calls = FuturesUnordered::new();
     node.live().forget(name);
     let mut was_known = node.history().table.lock().forget(name);
     loop {
-        calls.extend(others.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(tell));
+        calls.extend(others.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(notify));
         match calls.next().await {
-            Some(answer) => was_known |= answer.unwrap_or(false),
+            Some(reply) => was_known |= reply.unwrap_or(false),
             None => return was_known,
         }
     }
@@ -151,20 +151,20 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
 
 pub(crate) async fn drain(
     node: &Node,
-    which: NodeId,
-    within: Duration,
+    target: NodeId,
+    timeout: Duration,
 ) -> Result<Vec<String>, CallError> {
-    let within = within.min(MAX_DRAIN_TIME);
-    if which == node.id() {
-        return Ok(drain::drain(node, within).await);
+    let timeout = timeout.min(MAX_DRAIN_TIME);
+    if target == node.id() {
+        return Ok(drain::drain(node, timeout).await);
     }
     let client = NodeDiagnosticsClient::new(node);
-    client.drain(within).to(which).no_wait().timeout(within + CALL_TIMEOUT).await
+    client.drain(timeout).to(target).no_wait().timeout(timeout + CALL_TIMEOUT).await
 }
 
-pub(crate) async fn resume(node: &Node, which: NodeId) -> Result<Vec<String>, CallError> {
-    if which == node.id() {
+pub(crate) async fn resume(node: &Node, target: NodeId) -> Result<Vec<String>, CallError> {
+    if target == node.id() {
         return Ok(drain::resume(node).await);
     }
-    NodeDiagnosticsClient::new(node).resume().to(which).no_wait().await
+    NodeDiagnosticsClient::new(node).resume().to(target).no_wait().await
 }

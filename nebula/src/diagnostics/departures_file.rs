@@ -20,7 +20,7 @@ use crate::codec;
 use crate::node::history::NodeHistory;
 use crate::node::history::departures::Departure;
 
-const FORMAT: &[u8] = b"nebgone1";
+const MAGIC: &[u8] = b"nebgone1";
 /// Maximum file size in bytes.
 const MAX_BYTES: u64 = 4 << 20;
 /// Delay after each write.
@@ -49,8 +49,10 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
         };
     match stored {
         Ok(StoredDepartures { written, mut departures }) => {
-            let passed = now.duration_since(written).unwrap_or_default();
-            departures.iter_mut().for_each(|one| one.ago = one.ago.saturating_add(passed));
+            let elapsed = now.duration_since(written).unwrap_or_default();
+            departures
+                .iter_mut()
+                .for_each(|departure| departure.ago = departure.ago.saturating_add(elapsed));
             departures
         }
         Err(reason) => {
@@ -68,7 +70,7 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
 
 fn decode_departures(bytes: &[u8]) -> Result<StoredDepartures, String> {
     let content =
-        bytes.strip_prefix(FORMAT).ok_or("unknown file format: not written by this release")?;
+        bytes.strip_prefix(MAGIC).ok_or("unknown file format: not written by this release")?;
     codec::decode(content, Format::Cbor).map_err(|error| error.to_string())
 }
 
@@ -77,7 +79,7 @@ fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
         return fs::remove_file(path);
     }
     let content = codec::encode(stored, Format::Cbor).map_err(io::Error::other)?;
-    macula::disk::replace(path, &[FORMAT, &content].concat())
+    macula::disk::replace(path, &[MAGIC, &content].concat())
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.
@@ -90,8 +92,8 @@ pub(super) async fn persist_departures(
     while changes.changed().await.is_ok() {
         let stored =
             StoredDepartures { written: SystemTime::now(), departures: history.departures() };
-        let to = path.clone();
-        match spawn_blocking(move || write_departures(&to, &stored)).await {
+        let destination = path.clone();
+        match spawn_blocking(move || write_departures(&destination, &stored)).await {
             // Not found: there is nothing to remove, or the whole directory was deleted.
             Ok(Err(error)) if error.kind() != io::ErrorKind::NotFound && !mesh.is_draining() => {
                 let subject = path.display().to_string();

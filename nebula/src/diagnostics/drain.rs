@@ -39,14 +39,14 @@ async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
     }
     let drained = {
         let mut drained = history.drained.lock();
-        for service in offered_services(node) {
+        for service in exported_services(node) {
             let status = service.status();
             // A service that was already stopped stays stopped when the node is resumed.
-            let is_wanted = status.admin == DesiredState::Active && !status.draining;
+            let is_active = status.admin == DesiredState::Active && !status.draining;
             let is_singleton =
                 service.stands_by() || service.extensions().get::<FencingToken>().is_some();
-            let is_known = drained.iter().any(|known| known.name == service.name());
-            if (is_wanted || service.stands_by()) && !is_known {
+            let is_recorded = drained.iter().any(|entry| entry.name == service.name());
+            if (is_active || service.stands_by()) && !is_recorded {
                 drained.push(DrainedService { name: service.name().to_owned(), is_singleton });
             }
         }
@@ -54,24 +54,24 @@ async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
     };
     let withdraw = async |DrainedService { name, is_singleton }| {
         let service = node.service(&name)?;
-        let has_ended = if is_singleton {
+        let has_drained = if is_singleton {
             // A singleton releases its lock only when deactivated.
             matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(())))
         } else {
             service.drain(within).await.is_ok()
         };
-        (!has_ended).then_some(name)
+        (!has_drained).then_some(name)
     };
-    let unguarded = async {
+    let guards_dropped = async {
         while Arc::strong_count(&history.drain_guards) > 1 {
             sleep(POLL_INTERVAL).await;
         }
     };
-    let (busy, unguarded) = tokio::join!(
+    let (busy, guards_dropped) = tokio::join!(
         join_all(drained.into_iter().map(withdraw).map(FutureExt::boxed)),
-        timeout(within, unguarded)
+        timeout(within, guards_dropped)
     );
-    let bridge = unguarded.is_err().then(|| BRIDGE_METHOD.0.to_owned());
+    let bridge = guards_dropped.is_err().then(|| BRIDGE_METHOD.0.to_owned());
     busy.into_iter().flatten().chain(bridge).collect()
 }
 
@@ -88,18 +88,18 @@ async fn resume_services(node: &Node) -> Vec<String> {
         node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
     }
     let drained = std::mem::take(&mut *history.drained.lock());
-    let offer = async |DrainedService { name, is_singleton }| {
+    let restore = async |DrainedService { name, is_singleton }| {
         let service: ServiceHandle = node.service(&name)?;
         let status = service.status();
-        let offered = match status.admin {
+        let result = match status.admin {
             // A singleton that is paused takes part in the election.
             DesiredState::Inactive if is_singleton => service.pause(RESUMED).await,
             DesiredState::Active if !is_singleton => service.activate(RESUMED).await,
             _ => Ok(()),
         };
-        offered.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))
+        result.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))
     };
-    join_all(drained.into_iter().map(offer).map(FutureExt::boxed))
+    join_all(drained.into_iter().map(restore).map(FutureExt::boxed))
         .await
         .into_iter()
         .flatten()
@@ -107,7 +107,7 @@ async fn resume_services(node: &Node) -> Vec<String> {
 }
 
 /// The application's services that other nodes can call, including those that are not running.
-pub(super) fn offered_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
+pub(super) fn exported_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
     node.local_services().into_iter().filter(|service| {
         let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());
         is_global && !is_internal_service(service.name())

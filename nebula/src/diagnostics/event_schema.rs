@@ -14,8 +14,8 @@ use crate::pubsub::{PUBLISHER, event_schema};
 const MAX_CONCURRENT_CALLS: usize = 8;
 
 pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
-    if let Some(own) = event_schema(node, name).await {
-        return Some(own);
+    if let Some(local_schema) = event_schema(node, name).await {
+        return Some(local_schema);
     }
     // Subscribers and worker groups know the type. A publisher might not, since it may publish only
     // other types.
@@ -26,10 +26,10 @@ pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
     let services = node.cluster().services().into_iter().filter(is_receiver);
     let others = services.chain([PUBLISHER.to_owned()]).flat_map(|it| others_serving(node, &it));
     let client = NodeDiagnosticsClient::new(node);
-    let ask = async |other| {
+    let fetch = async |other| {
         let schema = client.event_schema(name.to_owned()).to(other).no_wait().await;
         serde_json::from_str(&schema.ok()??).ok().filter(Value::is_object)
     };
-    let asked: Vec<_> = others.map(|other| ask(other.id)).collect();
-    stream::iter(asked).buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(ready).next().await
+    let requests: Vec<_> = others.map(|other| fetch(other.id)).collect();
+    stream::iter(requests).buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(ready).next().await
 }

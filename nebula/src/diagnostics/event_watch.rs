@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::pubsub::{PUBLISHER, WantedEvents, has_key};
 
 /// Events buffered for a slow reader. When the buffer is full, publishers drop the reader's copies.
-const BUFFER: usize = 256;
+const BUFFERED_EVENTS: usize = 256;
 /// Delay before resubscribing to a node that has closed its stream.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
@@ -64,9 +64,9 @@ impl EventWatch {
         key: Option<String>,
         begins_with_last: bool,
     ) -> Self {
-        let (sender, receiver) = mpsc::channel(BUFFER);
-        let wanted = WantedEvents { name, key, begins_with_last };
-        node.runtime().spawn(follow_publishers(node.clone(), wanted, sender).boxed());
+        let (sender, receiver) = mpsc::channel(BUFFERED_EVENTS);
+        let filter = WantedEvents { name, key, begins_with_last };
+        node.runtime().spawn(tap_publishers(node.clone(), filter, sender).boxed());
         Self(receiver)
     }
 
@@ -83,20 +83,20 @@ impl fmt::Debug for EventWatch {
 }
 
 /// Reads the events of every publisher until the receiver is dropped.
-async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
+async fn tap_publishers(node: Node, filter: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
     let mut publishers = crate::builtin::watch_providers(&node, PUBLISHER.into());
     let mut listed = BTreeMap::<NodeId, NodeRef>::new();
-    let mut followed = BTreeMap::new();
+    let mut tapped = BTreeMap::new();
     let mut streams = JoinSet::new();
     loop {
         for (id, publisher) in &listed {
-            followed.entry(*id).or_insert_with(|| {
+            tapped.entry(*id).or_insert_with(|| {
                 let node = node.clone();
-                let wanted = wanted.clone();
+                let filter = filter.clone();
                 let publisher = publisher.clone();
                 let events = events.clone();
                 let stream = async move {
-                    if let Err(error) = follow(&node, &publisher, wanted, events).await {
+                    if let Err(error) = tap_publisher(&node, &publisher, filter, events).await {
                         tracing::debug!(
                             target: "nebula::diagnostics::event_watch",
                             %error,
@@ -110,13 +110,13 @@ async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sende
             });
         }
         tokio::select! {
-            now = publishers.changed() => match now {
-                Some(now) => listed = now.into_iter().map(|node| (node.id, node)).collect(),
+            current = publishers.changed() => match current {
+                Some(current) => listed = current.into_iter().map(|node| (node.id, node)).collect(),
                 None => return,
             },
-            Some(ended) = streams.join_next() => {
-                if let Ok(id) = ended {
-                    followed.remove(&id);
+            Some(joined) = streams.join_next() => {
+                if let Ok(id) = joined {
+                    tapped.remove(&id);
                 }
             }
             () = events.closed() => return,
@@ -128,23 +128,23 @@ fn json(cbor: &[u8]) -> String {
     to_json(cbor).unwrap_or_else(|error| Value::String(format!("unreadable: {error}")).to_string())
 }
 
-async fn follow(
+async fn tap_publisher(
     node: &Node,
     publisher: &NodeRef,
-    wanted: WantedEvents,
+    filter: WantedEvents,
     events: mpsc::Sender<WatchedEvent>,
 ) -> Result<(), CallError> {
     let mut copies = if publisher.id == node.id() {
-        service::events(node.clone(), wanted).map(Ok).boxed()
+        service::events(node.clone(), filter).map(Ok).boxed()
     } else {
-        let WantedEvents { name, key, begins_with_last } = wanted;
+        let WantedEvents { name, key, begins_with_last } = filter;
         let client = NodeDiagnosticsClient::new(node);
-        let last = if begins_with_last {
+        let retained = if begins_with_last {
             Some(client.last_events(name.clone()).to(publisher.id).no_wait().await)
         } else {
             None
         };
-        match last {
+        match retained {
             // Nodes of 0.1.0-beta send only what they publish from now on.
             None | Some(Err(CallError::NoProvider(_) | CallError::Incompatible { .. })) => {
                 let events = client.events(name, key).to(publisher.id).await?;
@@ -155,12 +155,12 @@ async fn follow(
     };
     while let Some(copy) = copies.next().await {
         let TimedEvent { event: copy, time } = copy?;
-        let json_of_body = json(&copy.body);
+        let body_json = json(&copy.body);
         let event = WatchedEvent {
             publisher: publisher.name.to_string(),
             key: serde_json::from_str(&json(&copy.key)).unwrap_or_default(),
-            value: serde_json::from_str(&json_of_body).unwrap_or_default(),
-            json: json_of_body,
+            value: serde_json::from_str(&body_json).unwrap_or_default(),
+            json: body_json,
             published: time.map(|time| SystemTime::UNIX_EPOCH + Duration::from_nanos(time)),
             missed: copy.missed,
         };

@@ -75,7 +75,7 @@ impl ClusterHandle<'_> {
     /// # }
     /// ```
     pub async fn history(self) -> ClusterHistory {
-        self.0.on_own_runtime(ask::cluster_history(self.0).boxed()).await
+        self.0.run_in_runtime(ask::cluster_history(self.0).boxed()).await
     }
 
     /// Notifies all nodes that the lost node `name` is not expected back, so that it is no longer
@@ -180,7 +180,7 @@ impl ClusterHandle<'_> {
     ///
     /// If the future is dropped, the change applies either to all services of the node or to none.
     pub async fn drain(self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
-        self.0.on_own_runtime(ask::drain(self.0, node, within).boxed()).await
+        self.0.run_in_runtime(ask::drain(self.0, node, within).boxed()).await
     }
 
     /// Puts a [drained](Self::drain) node back into rotation. Returns an error message for each
@@ -194,7 +194,7 @@ impl ClusterHandle<'_> {
     ///
     /// If the future is dropped, the change applies either to all services of the node or to none.
     pub async fn resume(self, node: NodeId) -> Result<Vec<String>, CallError> {
-        self.0.on_own_runtime(ask::resume(self.0, node).boxed()).await
+        self.0.run_in_runtime(ask::resume(self.0, node).boxed()).await
     }
 
     /// Fetches the [JSON schema](crate::codec::json_schema) of the event type of this name, in the
@@ -215,7 +215,7 @@ impl ClusterHandle<'_> {
     /// ```
     #[cfg(feature = "json")]
     pub async fn describe_event(self, name: &str) -> Option<serde_json::Value> {
-        self.0.on_own_runtime(describe_event(self.0, name).boxed()).await
+        self.0.run_in_runtime(describe_event(self.0, name).boxed()).await
     }
 
     /// Taps the events of this name that other nodes publish from now on, as JSON.

@@ -37,7 +37,7 @@ pub(crate) struct HistoryRecorder {
     history: Arc<NodeHistory>,
     node: NodeCell,
     /// The cluster at the last refresh, once this node has joined it.
-    seen: Option<(Arc<View>, Nodes)>,
+    last_snapshot: Option<(Arc<View>, Nodes)>,
     /// Nodes that have just disappeared without notice, and when.
     vanished: Vec<(NodeInfo, Duration)>,
     /// Nodes that joined under a previously unknown name, with their join time.
@@ -64,13 +64,13 @@ impl HistoryRecorder {
         }
         let (digest, changes) = watch::channel(history.table.lock().digest());
         if let Some(path) = path {
-            let keep = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
-            tokio::spawn(keep.boxed());
+            let persist = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
+            tokio::spawn(persist.boxed());
         }
         Self {
             history,
             node,
-            seen: None,
+            last_snapshot: None,
             vanished: Vec::new(),
             newcomers: Vec::new(),
             digest,
@@ -83,9 +83,9 @@ impl HistoryRecorder {
     /// on the sample for other nodes.
     pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.history;
-        history.figures.lock().add(sample, mesh.view().nodes().len(), history.began.elapsed());
+        history.figures.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
         sample.is_drained = history.is_drained();
-        sample.departures_digest = short(*self.digest.borrow());
+        sample.departures_digest = truncate_digest(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
             record_storage_incidents(&node);
             node.server().dropped_fields.record_incidents(mesh);
@@ -108,58 +108,62 @@ impl HistoryRecorder {
         }
         let view = mesh.view();
         let now = self.history.now();
-        self.record_vanished(mesh, |(_, at)| now.saturating_sub(*at) >= FINAL_RECORD_TIMEOUT);
+        self.record_vanished(mesh, |(_, vanished_at)| {
+            now.saturating_sub(*vanished_at) >= FINAL_RECORD_TIMEOUT
+        });
         // A view may be newer than the snapshot, so an unchanged view does not prove that nothing
         // has changed.
-        let has_changed = |(before, known): &(Arc<View>, Nodes)| {
-            !Arc::ptr_eq(before, &view) || known.len() != nodes.len()
+        let has_changed = |(previous, known): &(Arc<View>, Nodes)| {
+            !Arc::ptr_eq(previous, &view) || known.len() != nodes.len()
         };
-        let before = self.seen.take();
-        if let Some((_, before)) = before.as_ref().filter(|seen| has_changed(seen)) {
-            self.record_departures(mesh, before, &nodes);
-            self.record_arrivals(mesh, before, &nodes);
+        let previous = self.last_snapshot.take();
+        if let Some((_, previous)) =
+            previous.as_ref().filter(|last_snapshot| has_changed(last_snapshot))
+        {
+            self.record_departures(mesh, previous, &nodes);
+            self.record_arrivals(mesh, previous, &nodes);
         }
         let mut table = self.history.table.lock();
-        self.newcomers.retain(|(id, came)| {
-            let is_waiting = |node: NodeInfo| !table.replace_by(&node, *came);
-            now.saturating_sub(*came) < REPLACEMENT_STARTUP_WINDOW
-                && nodes.get(*id).is_some_and(is_waiting)
+        self.newcomers.retain(|(id, joined_at)| {
+            let is_unmatched = |node: NodeInfo| !table.mark_replaced_by(&node, *joined_at);
+            now.saturating_sub(*joined_at) < REPLACEMENT_STARTUP_WINDOW
+                && nodes.get(*id).is_some_and(is_unmatched)
         });
-        let living = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
-        table.prune(living, now);
+        let live_names = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
+        table.prune(live_names, now);
         let digest = table.digest();
         drop(table);
         self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);
         // Nodes that are already present when this node joins are not new arrivals.
-        if before.is_some() || mesh.has_joined() && view.nodes().len() == nodes.len() {
-            self.seen = Some((view, nodes));
+        if previous.is_some() || mesh.has_joined() && view.nodes().len() == nodes.len() {
+            self.last_snapshot = Some((view, nodes));
         }
     }
 
-    fn record_departures(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
+    fn record_departures(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {
         let now = self.history.now();
-        let mut gone = Vec::new();
-        for node in before.iter().filter(|node| nodes.get(node.id()).is_none()) {
+        let mut departed = Vec::new();
+        for node in previous.iter().filter(|node| nodes.get(node.id()).is_none()) {
             let has_left = has_left(mesh, &node);
-            gone.push(Departure::new(&node, has_left));
+            departed.push(Departure::new(&node, has_left));
             if has_left {
-                note(mesh, IncidentKind::Left, &node);
+                record_incident(mesh, IncidentKind::Left, &node);
             } else {
                 self.vanished.push((node, now));
             }
         }
-        if !gone.is_empty() {
-            self.history.table.lock().merge(gone, now);
+        if !departed.is_empty() {
+            self.history.table.lock().merge(departed, now);
         }
     }
 
-    fn record_arrivals(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
-        for node in nodes.iter().filter(|node| before.get(node.id()).is_none()) {
-            self.record_vanished(mesh, |(gone, _)| gone.name() == node.name());
-            note(mesh, IncidentKind::Came, &node);
+    fn record_arrivals(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {
+        for node in nodes.iter().filter(|node| previous.get(node.id()).is_none()) {
+            self.record_vanished(mesh, |(departed, _)| departed.name() == node.name());
+            record_incident(mesh, IncidentKind::Came, &node);
             if self.newcomers.len() < MAX_NEWCOMERS
-                && !self.history.table.lock().has(node.name())
-                && before.by_name(node.name()).is_none()
+                && !self.history.table.lock().contains(node.name())
+                && previous.by_name(node.name()).is_none()
             {
                 self.newcomers.push((node.id(), self.history.now()));
             }
@@ -167,14 +171,14 @@ impl HistoryRecorder {
     }
 
     /// Records nodes that disappeared without notice, once it is known whether they shut down.
-    fn record_vanished(&mut self, mesh: &Mesh, is_late: impl Fn(&(NodeInfo, Duration)) -> bool) {
+    fn record_vanished(&mut self, mesh: &Mesh, is_overdue: impl Fn(&(NodeInfo, Duration)) -> bool) {
         self.vanished.retain(|vanished| {
             let node = &vanished.0;
             if has_left(mesh, node) {
                 self.history.table.lock().set_left(node.name(), node.id());
-                note(mesh, IncidentKind::Left, node);
-            } else if is_late(vanished) {
-                note(mesh, IncidentKind::Lost, node);
+                record_incident(mesh, IncidentKind::Left, node);
+            } else if is_overdue(vanished) {
+                record_incident(mesh, IncidentKind::Lost, node);
             } else {
                 return true;
             }
@@ -185,22 +189,22 @@ impl HistoryRecorder {
     /// Merges the departures of a peer whose digest differs, since the peer may have been running
     /// while this node was down.
     fn sync_departures(&mut self, node: Node) {
-        let own = short(*self.digest.borrow());
+        let local_digest = truncate_digest(*self.digest.borrow());
         let now = self.history.now();
-        let knows_others = |other: &NodeInfo| {
+        let has_different_table = |other: &NodeInfo| {
             let digest = other.runtime().map_or(0, |runtime| runtime.departures_digest);
-            digest != 0 && digest != own && !other.is_self() && other.path().is_some()
+            digest != 0 && digest != local_digest && !other.is_self() && other.path().is_some()
         };
-        let oldest = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
-        let others = self.seen.iter().flat_map(|(_, nodes)| nodes.connected());
-        let Some(other) = others.filter(knows_others).max_by_key(oldest) else {
+        let uptime = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
+        let others = self.last_snapshot.iter().flat_map(|(_, nodes)| nodes.connected());
+        let Some(other) = others.filter(has_different_table).max_by_key(uptime) else {
             self.differs_since = None;
             self.sync_attempts = 0;
             return;
         };
         // An empty table means that this node has just started. Otherwise wait longer, because this
         // node may be about to observe the same departure itself.
-        let factor = if own == 0 { 1 } else { 5 };
+        let factor = if local_digest == 0 { 1 } else { 5 };
         let delay = SYNC_BACKOFF.delay(self.sync_attempts) * factor;
         if now.saturating_sub(*self.differs_since.get_or_insert(now)) < delay {
             return;
@@ -208,9 +212,9 @@ impl HistoryRecorder {
         self.differs_since = None;
         self.sync_attempts = self.sync_attempts.saturating_add(1);
         let history = Arc::clone(&self.history);
-        let ask = async move {
+        let sync = async move {
             match fetch_departures(&node, &other).await {
-                Ok(theirs) => history.table.lock().merge(theirs, history.now()),
+                Ok(departures) => history.table.lock().merge(departures, history.now()),
                 Err(error) => tracing::warn!(
                     target: "nebula::diagnostics::recorder",
                     peer = other.name(),
@@ -219,7 +223,7 @@ impl HistoryRecorder {
                 ),
             }
         };
-        tokio::spawn(ask.boxed());
+        tokio::spawn(sync.boxed());
     }
 }
 
@@ -234,7 +238,7 @@ async fn fetch_departures(node: &Node, peer: &NodeInfo) -> Result<Vec<Departure>
 }
 
 /// Truncates a digest to fit into a sample. Only 0 maps to 0.
-fn short(digest: u64) -> u16 {
+fn truncate_digest(digest: u64) -> u16 {
     ((digest >> 48) as u16).max((digest != 0).into())
 }
 
@@ -243,7 +247,7 @@ fn has_left(mesh: &Mesh, node: &NodeInfo) -> bool {
     node.draining() || last.is_some_and(|record| record.status != NodeStatus::Serving)
 }
 
-fn note(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
+fn record_incident(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
     let addr = node.addr().map(|addr| addr.to_string()).unwrap_or_default();
     mesh.note_incident(kind, node.name(), &addr);
 }

@@ -15,7 +15,7 @@ use super::contract::{
     NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
-use super::drain::{drain, offered_services, resume};
+use super::drain::{drain, exported_services, resume};
 use crate::client::route_view::RouteView;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ActorList;
@@ -30,7 +30,7 @@ use crate::shared::storage_error;
 /// How often an event stream polls for new types and for node shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of the reason for a service's state, in bytes.
-const MAX_REASON: usize = 256;
+const MAX_REASON_BYTES: usize = 256;
 /// The number of actors that a report lists for each keyed service.
 const MAX_REPORTED_ACTORS: usize = 10;
 
@@ -53,14 +53,14 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent> {
-        let wanted = WantedEvents { name, key, begins_with_last: false };
-        let events = self.node().map(|node| events(node, wanted));
+        let filter = WantedEvents { name, key, begins_with_last: false };
+        let events = self.node().map(|node| events(node, filter));
         stream::iter(events).flatten().map(|timed| timed.event)
     }
 
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent> {
-        let wanted = WantedEvents { name, key: None, begins_with_last: true };
-        stream::iter(self.node().map(|node| events(node, wanted))).flatten()
+        let filter = WantedEvents { name, key: None, begins_with_last: true };
+        stream::iter(self.node().map(|node| events(node, filter))).flatten()
     }
 
     async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
@@ -118,10 +118,10 @@ impl NodeDiagnostics for DiagnosticsService {
 }
 
 /// Streams the matching events that a node publishes, until the node stops.
-pub(super) fn events(node: Node, wanted: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
+pub(super) fn events(node: Node, filter: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let tap = EventTap::new(&node, wanted);
+    let tap = EventTap::new(&node, filter);
     stream::unfold((tap, node, ticks), |(mut tap, node, mut ticks)| async move {
         loop {
             tokio::select! {
@@ -198,7 +198,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         problems: storage_error(node).into_iter().collect(),
         contract_conflicts: node.live().check_contracts(node.mesh(), &node.calls().contracts),
         incidents: Some(incidents),
-        services: offered_services(node).map(|service| report_service(node, &service)).collect(),
+        services: exported_services(node).map(|service| report_service(node, &service)).collect(),
         ..NodeReport::empty()
     }
 }
@@ -220,7 +220,7 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
         name: service.name().to_owned(),
         takes_calls: service.accepts_calls(),
         state: state.to_owned(),
-        reason: reason[..reason.floor_char_boundary(MAX_REASON)].to_owned(),
+        reason: reason[..reason.floor_char_boundary(MAX_REASON_BYTES)].to_owned(),
         since: status.since.elapsed().unwrap_or_default(),
         running: count(calls.saturating_sub(queued)),
         queued: count(queued),
@@ -233,7 +233,7 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
 pub(super) fn report_objects(
     service: &ServiceHandle,
     key: Option<&str>,
-    most: usize,
+    limit: usize,
 ) -> Option<ObjectsReport> {
-    Some(service.extensions().get::<ActorList>()?.0.upgrade()?.report(key, most))
+    Some(service.extensions().get::<ActorList>()?.0.upgrade()?.report(key, limit))
 }

@@ -192,7 +192,7 @@ impl Node {
     pub fn spare_concurrency(&self, service: &str, method: &str) -> Option<ConcurrencyLimits> {
         let served = self.calls().slots.served(service)?;
         let info = Some(served.info()).filter(|info| !served.is_closed() && !info.is_keyed())?;
-        let method = info.methods().iter().find(|known| known.method_name() == method)?;
+        let method = info.methods().iter().find(|candidate| candidate.method_name() == method)?;
         let gate = served.gate(method.position());
         let spare = |limit: u32, load: usize| (limit as usize).saturating_sub(load) as u32;
         Some(ConcurrencyLimits {

@@ -53,17 +53,17 @@ impl ClusterHandle<'_> {
     /// [`available_nodes`](Self::available_nodes) and [`Call::why`](crate::Call::why), which
     /// consider the types of the method, the selector and the required version.
     pub fn instances(self, service: &str) -> Vec<ServiceInstance> {
-        let here = self.here(service);
+        let local_instance = self.local_instance(service);
         let view = self.0.mesh().view();
         let mut others: Vec<_> = self
             .others(&view)
             .flat_map(|record| {
-                let services = record.services.iter().filter(|known| known.name == service);
-                services.map(|known| ServiceInstance::from_record(record, known, false))
+                let services = record.services.iter().filter(|entry| entry.name == service);
+                services.map(|entry| ServiceInstance::from_record(record, entry, false))
             })
             .collect();
         others.sort_by(|a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
-        here.into_iter().chain(others).collect()
+        local_instance.into_iter().chain(others).collect()
     }
 
     /// The names of all services with an instance that can be called now, sorted.
@@ -71,7 +71,7 @@ impl ClusterHandle<'_> {
         let view = self.0.mesh().view();
         let others = self.others(&view).flat_map(|record| &record.services);
         let mut names: BTreeSet<String> = others.map(|service| service.name.clone()).collect();
-        names.extend(self.names_here());
+        names.extend(self.local_service_names());
         names.into_iter().collect()
     }
 
@@ -136,7 +136,7 @@ impl ClusterHandle<'_> {
         let refresh = self.0.mesh().refresh(timeout.min(TIMEOUT_MAX));
         let missing = in_runtime(Some(Arc::clone(self.0.calls())), refresh).await;
         let name =
-            |id| self.0.mesh().record(&id).map_or_else(String::new, |known| known.name.clone());
+            |id| self.0.mesh().record(&id).map_or_else(String::new, |entry| entry.name.clone());
         missing.into_iter().map(|id| NodeRef { id, name: name(id).into() }).collect()
     }
 
@@ -192,44 +192,47 @@ impl ClusterHandle<'_> {
 
     /// Watches for changes that may affect service discovery.
     pub(crate) fn changes(self) -> DiscoveryChanges {
-        DiscoveryChanges { cluster: self.0.mesh().watch_view(), here: self.0.watch_services_here() }
+        DiscoveryChanges {
+            cluster: self.0.mesh().watch_view(),
+            local_services: self.0.watch_local_services(),
+        }
     }
 
     /// The records of the other nodes that accept calls.
     fn others(self, view: &View) -> impl Iterator<Item = &NodeRecord> {
-        let itself = self.0.id();
-        let records = view.nodes().iter().filter(move |node| node.id != itself);
-        records.filter_map(|node| taking_calls(node.record.as_deref()?))
+        let local_id = self.0.id();
+        let records = view.nodes().iter().filter(move |node| node.id != local_id);
+        records.filter_map(|node| if_serving(node.record.as_deref()?))
     }
 
     /// The instance on this node, if it accepts calls.
-    fn here(self, service: &str) -> Option<ServiceInstance> {
-        if let Some(known) = self.0.service(service) {
-            return known.accepts_calls().then(|| known.info());
+    fn local_instance(self, service: &str) -> Option<ServiceInstance> {
+        if let Some(entry) = self.0.service(service) {
+            return entry.accepts_calls().then(|| entry.info());
         }
         // A service that was registered with the mesh directly has no lifecycle on this node.
         let view = self.0.mesh().view();
-        let record = taking_calls(view.node(&self.0.id())?.record.as_deref()?)?;
-        let known = record.services.iter().find(|known| known.name == service)?;
-        Some(ServiceInstance::from_record(record, known, true))
+        let record = if_serving(view.node(&self.0.id())?.record.as_deref()?)?;
+        let entry = record.services.iter().find(|entry| entry.name == service)?;
+        Some(ServiceInstance::from_record(record, entry, true))
     }
 
-    fn names_here(self) -> BTreeSet<String> {
+    fn local_service_names(self) -> BTreeSet<String> {
         let view = self.0.mesh().view();
-        let record = view.node(&self.0.id()).and_then(|node| taking_calls(node.record.as_deref()?));
-        let told = record.into_iter().flat_map(|record| &record.services);
-        let mut names: BTreeSet<_> = told.map(|service| service.name.clone()).collect();
-        for known in self.0.local_services() {
-            if known.accepts_calls() {
-                names.insert(known.name().to_owned());
+        let record = view.node(&self.0.id()).and_then(|node| if_serving(node.record.as_deref()?));
+        let announced = record.into_iter().flat_map(|record| &record.services);
+        let mut names: BTreeSet<_> = announced.map(|service| service.name.clone()).collect();
+        for entry in self.0.local_services() {
+            if entry.accepts_calls() {
+                names.insert(entry.name().to_owned());
             } else {
-                names.remove(known.name());
+                names.remove(entry.name());
             }
         }
         names
     }
 }
 
-fn taking_calls(record: &NodeRecord) -> Option<&NodeRecord> {
+fn if_serving(record: &NodeRecord) -> Option<&NodeRecord> {
     (record.status == NodeStatus::Serving).then_some(record)
 }

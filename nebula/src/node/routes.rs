@@ -32,7 +32,7 @@ impl ClusterHandle<'_> {
         let members = view.nodes().iter().map(|node| LiveNode {
             id: node.id,
             record: node.record.clone(),
-            silent: node.id != self.0.id() && mesh.peer(&node.id).suspect,
+            is_unresponsive: node.id != self.0.id() && mesh.peer(&node.id).suspect,
         });
         let topology = self.0.topology();
         let seen = match &topology {
@@ -41,11 +41,13 @@ impl ClusterHandle<'_> {
         };
         let routes = build::live(&LiveRoutesInput {
             node: self.0.name(),
-            itself: self.0.id(),
+            local_id: self.0.id(),
             joined: mesh.joining().borrow().joined,
             topology: topology.as_ref().map(|topology| -> &Topology { topology }),
-            methods: methods(self.0).map(|(service, method)| known(service, method)).collect(),
-            here: here(self.0),
+            methods: methods(self.0)
+                .map(|(service, method)| known_method(service, method))
+                .collect(),
+            local_methods: local_methods(self.0),
             nodes: members.collect(),
             seen,
         });
@@ -65,10 +67,10 @@ impl ClusterHandle<'_> {
             }
         });
         let topology = self.0.topology();
-        let none = Topology::new();
+        let empty = Topology::new();
         let topology: &Topology = match &topology {
             Some(topology) => topology,
-            None => &none,
+            None => &empty,
         };
         build::configured(Some(self.0.name()), topology, methods.collect())
     }
@@ -77,29 +79,29 @@ impl ClusterHandle<'_> {
     /// immediately. The watch ends when the node has stopped. Must be called inside a tokio
     /// runtime.
     pub fn watch_routes(self) -> RoutesWatch {
-        RoutesWatch::new(maps(self.0.clone()))
+        RoutesWatch::new(route_updates(self.0.clone()))
     }
 }
 
-fn maps(node: Node) -> impl Stream<Item = Routes> + Send {
-    let news = (node.mesh().watch_view(), node.mesh().joining());
-    let mut period = interval(REFRESH_INTERVAL);
-    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let first = (node, news, period, None::<Routes>);
-    stream::unfold(first, |(node, mut news, mut period, last)| async move {
+fn route_updates(node: Node) -> impl Stream<Item = Routes> + Send {
+    let changes = (node.mesh().watch_view(), node.mesh().joining());
+    let mut ticks = interval(REFRESH_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let initial = (node, changes, ticks, None::<Routes>);
+    stream::unfold(initial, |(node, mut changes, mut ticks, last)| async move {
         loop {
             let stopped = node.has_stopped();
-            let now = node.cluster().routes();
-            if last.as_ref() != Some(&now) {
-                return Some((now.clone(), (node, news, period, Some(now))));
+            let current = node.cluster().routes();
+            if last.as_ref() != Some(&current) {
+                return Some((current.clone(), (node, changes, ticks, Some(current))));
             }
             if stopped {
                 return None;
             }
             tokio::select! {
-                _ = news.0.changed() => {}
-                _ = news.1.changed() => {}
-                _ = period.tick() => {}
+                _ = changes.0.changed() => {}
+                _ = changes.1.changed() => {}
+                _ = ticks.tick() => {}
             }
         }
     })
@@ -115,7 +117,7 @@ fn methods(
     services.flat_map(|service| service.methods().iter().map(move |method| (service, *method)))
 }
 
-fn known(service: &'static ServiceInfo, method: &'static MethodInfo) -> KnownMethod {
+fn known_method(service: &'static ServiceInfo, method: &'static MethodInfo) -> KnownMethod {
     KnownMethod {
         service: service.service_name().to_owned(),
         method: method.method_name().to_owned(),
@@ -126,14 +128,11 @@ fn known(service: &'static ServiceInfo, method: &'static MethodInfo) -> KnownMet
 }
 
 /// The wire ids of the methods that this node accepts calls for.
-fn here(node: &Node) -> BTreeSet<u64> {
+fn local_methods(node: &Node) -> BTreeSet<u64> {
     let services = node.contracts().all().into_iter();
     let served = services.filter_map(|service| node.served(service.service_name()));
-    let taking = served.filter(|served| !served.is_closed());
-    taking
-        .flat_map(|served| served.info().methods().iter())
-        .map(|method| method.wire_id())
-        .collect()
+    let open = served.filter(|served| !served.is_closed());
+    open.flat_map(|served| served.info().methods().iter()).map(|method| method.wire_id()).collect()
 }
 
 impl Node {
@@ -160,16 +159,16 @@ impl Node {
     /// node's record, which contains the hash, would exceed 64 KiB. On error, the topology is
     /// unchanged.
     pub fn reload_topology(&self, topology: Topology) -> Result<()> {
-        let services = self.served_here();
+        let services = self.served_services();
         let infos = || services.iter().map(|served| served.info());
         check(self.name(), self.tags(), infos(), &topology)?;
         let serves = infos().any(ServiceInfo::is_global);
         self.calls().topology.replace(self.mesh(), DeclaredTopology::new(topology), |old, new| {
             let warning = UncountedVotesWarning::for_node(self.name(), serves, &new.topology);
-            let before = old.and_then(|old| {
+            let previous = old.and_then(|old| {
                 UncountedVotesWarning::for_node(self.name(), serves, &old.topology)
             });
-            warning.filter(|warning| before != Some(*warning))
+            warning.filter(|warning| previous != Some(*warning))
         })
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct ReceivedSignals(Mutex<Option<watch::Receiver<Vec<Signal>>>>);
 impl ReceivedSignals {
     /// Starts watching immediately if this is PID 1 of a container, for which the kernel discards
     /// signals without a handler (`pid_namespaces(7)`).
-    pub(crate) fn watch_if_first_process(&self) -> Result<()> {
+    pub(crate) fn watch_if_pid_1(&self) -> Result<()> {
         if std::process::id() == 1 {
             self.watch()?;
         }
@@ -30,7 +30,7 @@ impl ReceivedSignals {
     pub(crate) fn watch(&self) -> Result<watch::Receiver<Vec<Signal>>> {
         let mut watched = self.0.lock();
         // The task may have ended with its runtime.
-        if let Some(received) = watched.as_ref().filter(|known| known.has_changed().is_ok()) {
+        if let Some(received) = watched.as_ref().filter(|receiver| receiver.has_changed().is_ok()) {
             return Ok(received.clone());
         }
         let mut signals = TerminationSignals::new().map_err(|error| {
@@ -52,7 +52,7 @@ impl ReceivedSignals {
 }
 
 /// Waits for the signal with this index.
-pub(crate) async fn nth(
+pub(crate) async fn nth_signal(
     signals: &mut watch::Receiver<Vec<Signal>>,
     index: usize,
 ) -> Option<Signal> {

@@ -29,21 +29,21 @@ impl Node {
         services: impl IntoIterator<Item = impl Into<String>>,
         timeout: Duration,
     ) -> Result<(), MissingServices> {
-        let wanted: BTreeSet<String> = services.into_iter().map(Into::into).collect();
+        let required: BTreeSet<String> = services.into_iter().map(Into::into).collect();
         let timeout = timeout.min(TIMEOUT_MAX);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut changes = self.cluster().changes();
         loop {
             changes.mark_seen();
-            let there: BTreeSet<_> = self.cluster().services().into_iter().collect();
-            let missing: Vec<_> = wanted.difference(&there).cloned().collect();
+            let available: BTreeSet<_> = self.cluster().services().into_iter().collect();
+            let missing: Vec<_> = required.difference(&available).cloned().collect();
             if missing.is_empty() {
                 return Ok(());
             }
             let stopped = self.has_stopped();
-            let late = timeout.is_zero() || stopped;
-            if late || !self.has_changes(&mut changes, began + timeout).await {
-                let waited = if stopped { began.elapsed() } else { timeout };
+            let cannot_wait = timeout.is_zero() || stopped;
+            if cannot_wait || !self.wait_for_change(&mut changes, started_at + timeout).await {
+                let waited = if stopped { started_at.elapsed() } else { timeout };
                 return Err(MissingServices { missing, waited, stopped });
             }
         }
@@ -62,7 +62,7 @@ impl Node {
     /// On timeout, the error lists the nodes that are known.
     #[expect(clippy::disallowed_methods, reason = "a timeout needs the clock")]
     pub async fn wait_for_nodes(&self, count: usize, timeout: Duration) -> Result<()> {
-        let over = Instant::now() + timeout.min(TIMEOUT_MAX);
+        let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
         let mut changes = self.cluster().changes();
         loop {
             changes.mark_seen();
@@ -70,7 +70,7 @@ impl Node {
             if view.nodes().len() >= count && view.is_complete() {
                 return Ok(());
             }
-            if self.has_stopped() || !self.has_changes(&mut changes, over).await {
+            if self.has_stopped() || !self.wait_for_change(&mut changes, deadline).await {
                 return Err(Error::msg(if self.has_stopped() {
                     format!("this node was shut down while waiting for {count} nodes")
                 } else {
@@ -81,8 +81,8 @@ impl Node {
     }
 
     /// Waits for a change until the deadline.
-    async fn has_changes(&self, changes: &mut DiscoveryChanges, over: Instant) -> bool {
-        let changed = async { timeout_at(over, changes.changed()).await.unwrap_or(false) };
+    async fn wait_for_change(&self, changes: &mut DiscoveryChanges, deadline: Instant) -> bool {
+        let changed = async { timeout_at(deadline, changes.changed()).await.unwrap_or(false) };
         in_runtime(Some(Arc::clone(self.calls())), changed).await
     }
 }
@@ -90,10 +90,10 @@ impl Node {
 /// Explains why the view has fewer than `count` nodes whose services are known.
 fn describe_missing_nodes(view: &View, count: usize) -> String {
     /// Maximum number of nodes listed.
-    const LISTED: usize = 20;
+    const MAX_LISTED_NODES: usize = 20;
     let list = |mut names: Vec<String>| {
         names.sort();
-        let more = names.split_off(names.len().min(LISTED)).len();
+        let more = names.split_off(names.len().min(MAX_LISTED_NODES)).len();
         names.extend((more > 0).then(|| format!("{more} more")));
         Safe(&names.join(", ")).to_string()
     };
@@ -108,12 +108,12 @@ fn describe_missing_nodes(view: &View, count: usize) -> String {
             list(names.collect()),
         );
     }
-    let silent = nodes.iter().filter(|node| node.record.is_none());
+    let without_record = nodes.iter().filter(|node| node.record.is_none());
     format!(
         "{} nodes have joined, but the services of the nodes at {} are not known yet; \
          wait longer",
         nodes.len(),
-        list(silent.map(|node| node.addr.to_string()).collect()),
+        list(without_record.map(|node| node.addr.to_string()).collect()),
     )
 }
 

@@ -87,9 +87,9 @@ impl AuthorizeConfig {
     /// if the verdict depends on a name or tags that are not known yet.
     fn decide(&self, caller: Option<&Caller>, method: &str) -> Option<(Verdict, Option<usize>)> {
         let is_unknown = caller.is_some_and(|node| node.name.is_empty());
-        for (at, rule) in self.rules.iter().enumerate() {
-            if rule.fits(caller, method) {
-                return Some((rule.verdict(), Some(at)));
+        for (index, rule) in self.rules.iter().enumerate() {
+            if rule.matches(caller, method) {
+                return Some((rule.verdict(), Some(index)));
             }
             if is_unknown && rule.needs_name_or_tags(method) {
                 return None;
@@ -202,25 +202,27 @@ impl Plugin for Authorize {
         if !config.judge_this_node && caller.is_some_and(|node| node.id == call.host().node_id()) {
             return Ok(());
         }
-        let why = match config.decide(caller, call.method()) {
+        let reason = match config.decide(caller, call.method()) {
             Some((Verdict::Allow, _)) => return Ok(()),
-            Some((Verdict::Deny, Some(at))) => format!("rule {}, `{}`", at + 1, config.rules[at]),
+            Some((Verdict::Deny, Some(index))) => {
+                format!("rule {}, `{}`", index + 1, config.rules[index])
+            }
             Some((Verdict::Deny, None)) => "no rule allows it".to_owned(),
             None => {
-                let why = "the caller's name and tags are not known to this node yet";
-                return Err(Refusal::Unavailable(why.into()));
+                let reason = "the caller's name and tags are not known to this node yet";
+                return Err(Refusal::Unavailable(reason.into()));
             }
         };
-        let what = format_args!("`{}/{}`", call.service(), call.method());
+        let target = format_args!("`{}/{}`", call.service(), call.method());
         Err(match caller {
             Some(node) => {
                 let name = &node.name;
                 let id = node.id;
-                Refusal::denied(format!("node `{name}` ({id:?}) may not call {what}: {why}"))
+                Refusal::denied(format!("node `{name}` ({id:?}) may not call {target}: {reason}"))
             }
             None => {
-                let why = format!("a caller without a node may not call {what}: {why}");
-                Refusal::Denied(Status::unauthorized(why))
+                let reason = format!("a caller without a node may not call {target}: {reason}");
+                Refusal::Denied(Status::unauthorized(reason))
             }
         })
     }

@@ -132,7 +132,7 @@ impl CacheConfig {
     }
 
     /// Whether the reply to this call is cached.
-    fn keeps(&self, call: &Inbound<'_>) -> bool {
+    fn is_cacheable(&self, call: &Inbound<'_>) -> bool {
         call.is_idempotent()
             && (self.all_idempotent || self.methods.iter().any(|name| name == call.method()))
     }
@@ -252,7 +252,10 @@ impl ReplyCacheInner {
 
     /// Registers this call as the in-flight call for the key. If another call is already in flight,
     /// returns that call's token.
-    fn flight(&self, key: &ReplyCacheKey) -> Result<SingleFlightGuard<'_>, CancellationToken> {
+    fn begin_flight(
+        &self,
+        key: &ReplyCacheKey,
+    ) -> Result<SingleFlightGuard<'_>, CancellationToken> {
         match self.state.lock().in_flight.entry(key.clone()) {
             Entry::Occupied(taken) => Err(taken.get().clone()),
             Entry::Vacant(free) => {
@@ -271,9 +274,9 @@ struct SingleFlightGuard<'c> {
 
 impl Drop for SingleFlightGuard<'_> {
     fn drop(&mut self) {
-        let ended = self.inner.state.lock().in_flight.remove(&self.key);
-        if let Some(ended) = ended {
-            ended.cancel();
+        let finished = self.inner.state.lock().in_flight.remove(&self.key);
+        if let Some(finished) = finished {
+            finished.cancel();
         }
     }
 }
@@ -287,8 +290,8 @@ fn key(call: &Inbound<'_>, config: &CacheConfig) -> Option<ReplyCacheKey> {
     // Fields of variable length are encoded with their length, so that different calls have
     // different keys.
     let actor = call.header(KEY_HEADER).filter(|_| call.is_keyed());
-    let known = (call.service(), call.method(), actor, caller, vary.collect::<Vec<_>>());
-    let mut key = postcard::to_extend(&known, Vec::with_capacity(128 + args.len())).ok()?;
+    let fields = (call.service(), call.method(), actor, caller, vary.collect::<Vec<_>>());
+    let mut key = postcard::to_extend(&fields, Vec::with_capacity(128 + args.len())).ok()?;
     key.extend_from_slice(&args);
     Some(key.into())
 }
@@ -323,7 +326,7 @@ impl Plugin for Cache {
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
         let Self(inner) = self;
         let config = Arc::clone(&inner.settings.current());
-        if !config.keeps(&call) {
+        if !config.is_cacheable(&call) {
             return call.next().await;
         }
         let Some(key) = key(&call, &config) else { return call.next().await };
@@ -332,9 +335,9 @@ impl Plugin for Cache {
         }
         let mut flight = None;
         if config.single_flight {
-            match inner.flight(&key) {
-                Ok(own) => flight = Some(own),
-                Err(ended) => ended.cancelled().await,
+            match inner.begin_flight(&key) {
+                Ok(guard) => flight = Some(guard),
+                Err(finished) => finished.cancelled().await,
             }
             if inner.answer(&mut call, &key) {
                 return Ok(());
@@ -390,13 +393,13 @@ mod tests {
     fn single_flight_removes_its_entry_when_it_ends() {
         let Cache(inner) = Cache::ttl(Duration::from_secs(1));
         let keys = [ReplyCacheKey::from_static(b"one"), ReplyCacheKey::from_static(b"two")];
-        let [one, two] = keys.each_ref().map(|key| inner.flight(key).ok().unwrap());
-        let ended = inner.flight(&keys[0]).err().unwrap();
+        let [one, two] = keys.each_ref().map(|key| inner.begin_flight(key).ok().unwrap());
+        let ended = inner.begin_flight(&keys[0]).err().unwrap();
         assert_eq!((inner.state.lock().in_flight.len(), ended.is_cancelled()), (2, false));
         drop(one);
         assert!(ended.is_cancelled());
         assert!(inner.state.lock().in_flight.keys().eq([&two.key]));
-        drop((inner.flight(&keys[0]), two));
+        drop((inner.begin_flight(&keys[0]), two));
         assert!(inner.state.lock().in_flight.is_empty());
     }
 }

@@ -16,30 +16,30 @@ use crate::service::plugin::{Ended, Host, Refusal, Updated};
 /// configuration.
 #[derive(Debug)]
 pub(super) struct PluginSettings<C> {
-    code: C,
-    now: ArcSwap<C>,
+    defaults: C,
+    effective: ArcSwap<C>,
 }
 
 impl<C> PluginSettings<C>
 where
     C: Clone + DeserializeOwned + Send + Serialize + Sync + 'static,
 {
-    pub(super) fn new(code: C) -> Self {
-        let now = ArcSwap::from_pointee(code.clone());
-        Self { code, now }
+    pub(super) fn new(defaults: C) -> Self {
+        let effective = ArcSwap::from_pointee(defaults.clone());
+        Self { defaults, effective }
     }
 
     /// Changes the values set in code, before the plugin starts.
     pub(super) fn change(&mut self, change: impl FnOnce(&mut C)) {
-        change(&mut self.code);
-        self.now.store(Arc::new(self.code.clone()));
+        change(&mut self.defaults);
+        self.effective.store(Arc::new(self.defaults.clone()));
     }
 
     pub(super) fn schema(
         &self,
         check: impl Fn(&C) -> Result<(), Invalid> + Send + Sync + 'static,
     ) -> Option<Schema> {
-        Some(Schema::checked(self.code.clone(), check))
+        Some(Schema::checked(self.defaults.clone(), check))
     }
 
     /// Loads the effective configuration, at plugin start and after each change, unless `check`
@@ -49,16 +49,16 @@ where
         host: &Host,
         check: impl FnOnce(&C) -> Result<()>,
     ) -> Result<Updated> {
-        if let Some(now) = host.config::<C>() {
-            check(&now)?;
-            self.now.store(now);
+        if let Some(effective) = host.config::<C>() {
+            check(&effective)?;
+            self.effective.store(effective);
         }
         Ok(Updated::Kept)
     }
 
     /// The settings for the current call. Never blocks.
     pub(super) fn current(&self) -> impl std::ops::Deref<Target = Arc<C>> {
-        self.now.load()
+        self.effective.load()
     }
 }
 
@@ -67,17 +67,17 @@ pub(super) fn require_methods<'n>(
     host: &Host,
     names: impl IntoIterator<Item = &'n String>,
 ) -> Result<()> {
-    let known = host.methods();
+    let methods = host.methods();
     let mut names = names.into_iter();
-    match names.find(|name| !known.iter().any(|method| method.method_name() == **name)) {
+    match names.find(|name| !methods.iter().any(|method| method.method_name() == **name)) {
         None => Ok(()),
         Some(name) => {
-            let known: Vec<_> =
-                known.iter().map(|method| format!("`{}`", method.method_name())).collect();
+            let methods: Vec<_> =
+                methods.iter().map(|method| format!("`{}`", method.method_name())).collect();
             Err(Error::msg(format!(
                 "unknown method `{name}` in `{}`; its methods are {}",
                 host.service(),
-                known.join(", ")
+                methods.join(", ")
             )))
         }
     }

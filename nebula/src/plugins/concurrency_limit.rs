@@ -55,12 +55,12 @@ pub struct ConcurrencyLimitConfig {
 
 impl ConcurrencyLimitConfig {
     fn check(&self) -> Result<(), Invalid> {
-        let none = "must be at least 1";
+        let message = "must be at least 1";
         if self.limit == Some(0) {
-            return Err(Invalid::new("limit", none));
+            return Err(Invalid::new("limit", message));
         }
         match self.methods.iter().find(|(_, limit)| **limit == 0) {
-            Some((method, _)) => Err(Invalid::new(format!("methods.{method}"), none)),
+            Some((method, _)) => Err(Invalid::new(format!("methods.{method}"), message)),
             None => Ok(()),
         }
     }
@@ -107,16 +107,16 @@ impl ConcurrencyLimit {
     fn enter(&self, method: &'static str) -> Result<RunningCallGuard<'_>, Refusal> {
         let config = self.settings.current();
         let mut running = self.running.lock();
-        let of_method = running.by_method.get(method).copied().unwrap_or(0);
+        let method_count = running.by_method.get(method).copied().unwrap_or(0);
         let is_full = |limit: Option<&u32>, running| limit.is_some_and(|limit| running >= *limit);
         if is_full(config.limit.as_ref(), running.all)
-            || is_full(config.methods.get(method), of_method)
+            || is_full(config.methods.get(method), method_count)
         {
             let retry_after = Duration::from_millis(config.retry_after_ms.into());
             return Err(Refusal::Overloaded { retry_after });
         }
         running.all += 1;
-        running.by_method.insert(method, of_method + 1);
+        running.by_method.insert(method, method_count + 1);
         Ok(RunningCallGuard(self, method))
     }
 }
@@ -151,8 +151,8 @@ impl Drop for RunningCallGuard<'_> {
         let Self(limit, method) = self;
         let mut running = limit.running.lock();
         running.all = running.all.saturating_sub(1);
-        if let Some(of_method) = running.by_method.get_mut(method) {
-            *of_method = of_method.saturating_sub(1);
+        if let Some(method_count) = running.by_method.get_mut(method) {
+            *method_count = method_count.saturating_sub(1);
         }
     }
 }

@@ -53,7 +53,7 @@ pub struct TowerPlugin<S> {
     /// In a mutex because services need not be `Sync`.
     service: Mutex<S>,
     refusal: fn(BoxError) -> Refusal,
-    encodes: bool,
+    encodes_args: bool,
 }
 
 /// A call, as a layer receives it. A clone refers to the same call.
@@ -99,14 +99,14 @@ where
         layer: impl Layer<TowerNext, Service = S>,
     ) -> Self {
         let service = Mutex::new(layer.layer(TowerNext));
-        Self { name: name.into(), service, refusal: into_refusal, encodes: false }
+        Self { name: name.into(), service, refusal: into_refusal, encodes_args: false }
     }
 
     /// Also passes the [encoded arguments](TowerCall::args) to the layer. They are then encoded for
     /// each call.
     #[must_use]
     pub fn with_args(mut self) -> Self {
-        self.encodes = true;
+        self.encodes_args = true;
         self
     }
 
@@ -156,10 +156,10 @@ impl Service<TowerCall> for TowerNext {
 
     fn call(&mut self, call: TowerCall) -> Self::Future {
         async move {
-            let over = || Refusal::Failed("the call has already finished".into());
-            let (sender, ended) = oneshot::channel();
-            call.requests.send(sender).await.map_err(|_| over())?;
-            ended.await.unwrap_or_else(|_| Err(over()))
+            let already_finished = || Refusal::Failed("the call has already finished".into());
+            let (sender, result) = oneshot::channel();
+            call.requests.send(sender).await.map_err(|_| already_finished())?;
+            result.await.unwrap_or_else(|_| Err(already_finished()))
         }
         .boxed()
     }
@@ -191,7 +191,7 @@ where
             method: call.method(),
             idempotent: call.is_idempotent(),
             caller: call.caller().map(|caller| caller.id),
-            args: self.encodes.then(|| call.encoded_args()).flatten(),
+            args: self.encodes_args.then(|| call.encoded_args()).flatten(),
             requests,
         };
         let mut service = self.service.lock().clone();
@@ -199,27 +199,28 @@ where
             poll_fn(|task| service.poll_ready(task)).await?;
             service.call(request).await
         });
-        let ended = loop {
+        let result = loop {
             let mut sender: TowerReplySender = tokio::select! {
                 biased;
-                ended = &mut response => break ended,
+                result = &mut response => break result,
                 Some(sender) = receiver.recv() => sender,
             };
-            let below = tokio::select! {
+            let inner_result = tokio::select! {
                 biased;
-                ended = &mut response => break ended,
+                result = &mut response => break result,
                 // The layer has dropped its inner future, so the call is dropped too.
                 () = sender.closed() => continue,
-                below = call.next() => below,
+                inner_result = call.next() => inner_result,
             };
-            let below = below.map(|()| TowerReply::FromBelow { is_error: call.is_error() });
+            let inner_result =
+                inner_result.map(|()| TowerReply::FromBelow { is_error: call.is_error() });
             // If the receiver was dropped, the layer's own result is used.
-            let _ = sender.send(below);
+            let _ = sender.send(inner_result);
         };
-        match ended.map_err(|error| (self.refusal)(error.into()))? {
+        match result.map_err(|error| (self.refusal)(error.into()))? {
             TowerReply::FromBelow { .. } => Ok(()),
             TowerReply::Encoded(reply) => {
-                call.answer_encoded(&reply).map_err(|wrong| Refusal::Failed(wrong.0))
+                call.answer_encoded(&reply).map_err(|error| Refusal::Failed(error.0))
             }
         }
     }

@@ -109,9 +109,9 @@ impl Plugin for Metrics {
         self.methods.get_or_init(|| {
             let mut all = Vec::new();
             for method in host.methods() {
-                let at = usize::from(method.position());
-                all.resize_with(all.len().max(at + 1), || None);
-                all[at] = Some(MethodMetrics::register(method));
+                let index = usize::from(method.position());
+                all.resize_with(all.len().max(index + 1), || None);
+                all[index] = Some(MethodMetrics::register(method));
             }
             all.into()
         });
@@ -127,8 +127,8 @@ impl Plugin for Metrics {
     fn after(&self, call: &mut Finished<'_>) {
         let Some(series) = self.series(call.info()) else { return };
         let outcome = outcome(call.ended());
-        if let Some(at) = OUTCOMES.iter().position(|known| *known == outcome) {
-            series.ended[at].increment(1);
+        if let Some(index) = OUTCOMES.iter().position(|name| *name == outcome) {
+            series.ended[index].increment(1);
         }
         series.seconds.record(call.elapsed().as_secs_f64());
     }

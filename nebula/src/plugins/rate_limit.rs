@@ -55,8 +55,8 @@ pub struct RateLimitConfig {
 
 impl RateLimitConfig {
     fn rate(&self) -> TokenBucketConfig {
-        let in_a_second = self.per_second.ceil() as u32;
-        TokenBucketConfig::new(self.per_second, self.burst.unwrap_or(in_a_second))
+        let default_burst = self.per_second.ceil() as u32;
+        TokenBucketConfig::new(self.per_second, self.burst.unwrap_or(default_burst))
     }
 
     fn check(&self) -> Result<(), Invalid> {

@@ -58,9 +58,9 @@ pub struct TimeoutConfig {
 
 impl TimeoutConfig {
     fn check(&self) -> Result<(), Invalid> {
-        let is_bad = |limit: &u64| !(1..=MAX_TIMEOUT_MS).contains(limit);
-        let key = match self.methods.iter().find(|(_, limit)| is_bad(limit)) {
-            _ if self.limit_ms.as_ref().is_some_and(is_bad) => "limit_ms".to_owned(),
+        let is_out_of_range = |limit: &u64| !(1..=MAX_TIMEOUT_MS).contains(limit);
+        let key = match self.methods.iter().find(|(_, limit)| is_out_of_range(limit)) {
+            _ if self.limit_ms.as_ref().is_some_and(is_out_of_range) => "limit_ms".to_owned(),
             Some((method, _)) => format!("methods.{method}"),
             None => return Ok(()),
         };
@@ -134,7 +134,7 @@ impl Plugin for Timeout {
         let cx = call.has_streams().then(|| call.context().clone());
         let mut next = pin!(call.next());
         match tokio::time::timeout(limit, &mut next).await {
-            Ok(ended) => ended,
+            Ok(result) => result,
             // The timeout no longer applies once streaming has started.
             Err(_) if cx.is_some_and(|cx| cx.is_streaming()) => next.await,
             Err(_) => Err(Refusal::Expired),

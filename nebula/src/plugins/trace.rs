@@ -150,7 +150,7 @@ fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
 /// Records the end of a call in its span, even if its future is dropped.
 struct SpanEndGuard {
     span: Span,
-    began: Instant,
+    started_at: Instant,
     is_recorded: bool,
 }
 
@@ -158,7 +158,7 @@ impl SpanEndGuard {
     fn record_end(&mut self, ended: Ended<'_>) {
         self.is_recorded = true;
         self.span.record("outcome", outcome(ended));
-        let elapsed = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let elapsed = u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.span.record("elapsed_us", elapsed);
         if let Ended::Refused(refusal) = ended {
             self.span.record("error", reason(refusal));
@@ -169,8 +169,8 @@ impl SpanEndGuard {
 impl Drop for SpanEndGuard {
     fn drop(&mut self) {
         if !self.is_recorded {
-            let panics = std::thread::panicking();
-            self.record_end(if panics { Ended::Panicked("") } else { Ended::Cancelled });
+            let is_panicking = std::thread::panicking();
+            self.record_end(if is_panicking { Ended::Panicked("") } else { Ended::Cancelled });
         }
     }
 }
@@ -200,15 +200,15 @@ impl Plugin for Tracing {
         if span.is_disabled() {
             return call.next().await;
         }
-        let mut end =
-            SpanEndGuard { span: span.clone(), began: Instant::now(), is_recorded: false };
-        let through = call.next().instrument(span).await;
-        end.record_end(match &through {
+        let mut guard =
+            SpanEndGuard { span: span.clone(), started_at: Instant::now(), is_recorded: false };
+        let result = call.next().instrument(span).await;
+        guard.record_end(match &result {
             Ok(()) if call.is_error() => Ended::Failed,
             Ok(()) => Ended::Replied,
             Err(refusal) => Ended::Refused(refusal),
         });
-        through
+        result
     }
 
     fn after(&self, call: &mut Finished<'_>) {

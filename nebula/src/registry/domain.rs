@@ -77,7 +77,7 @@ impl Domain {
 
     /// Returns the value, if it exists and has type `T`.
     pub fn get<T: Send + Sync + 'static>(&self, key: &str) -> Option<Arc<T>> {
-        self.values.now().get(&self.name, key)?.get()
+        self.values.lock().get(&self.name, key)?.get()
     }
 
     /// Returns the value, or `default` without storing it.
@@ -87,15 +87,15 @@ impl Domain {
 
     /// Whether the key has a value of any type.
     pub fn contains(&self, key: &str) -> bool {
-        self.values.now().get(&self.name, key).is_some()
+        self.values.lock().get(&self.name, key).is_some()
     }
 
     /// Stores a value, replacing any previous value of any type. Returns the previous value if it
     /// has the same type.
     pub fn put<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Option<Arc<T>> {
         let value = ErasedValue::new(Arc::new(value));
-        let before = self.values.wait_until_idle(&self.name, key).put(&self.name, key, value);
-        before?.get()
+        let previous = self.values.wait_until_idle(&self.name, key).put(&self.name, key, value);
+        previous?.get()
     }
 
     /// Stores a value unless the key already has a value of any type. Returns whether it was
@@ -106,8 +106,8 @@ impl Domain {
 
     /// Removes a value. Returns whether there was one.
     pub fn remove(&self, key: &str) -> bool {
-        let gone = self.values.wait_until_idle(&self.name, key).remove(&self.name, key);
-        gone.is_some()
+        let removed = self.values.wait_until_idle(&self.name, key).remove(&self.name, key);
+        removed.is_some()
     }
 
     /// Adds to a number, and returns the sum.
@@ -123,7 +123,7 @@ impl Domain {
         let value =
             *any_value.get::<i64>().ok_or_else(|| self.wrong_type::<i64>(key, any_value))?;
         let sum = value.checked_add(by).ok_or_else(|| {
-            let (domain, key) = self.place(key);
+            let (domain, key) = self.error_location(key);
             ValueError::Overflow { domain, key, value, by }
         })?;
         values.put(&self.name, key, ErasedValue::new(Arc::new(sum)));
@@ -190,10 +190,10 @@ impl Domain {
                 if list.contains(&value) {
                     return (None, false);
                 }
-                let mut longer = Vec::with_capacity(list.len() + 1);
-                longer.push(value.clone());
-                longer.extend_from_slice(list);
-                (Some(longer), true)
+                let mut extended = Vec::with_capacity(list.len() + 1);
+                extended.push(value.clone());
+                extended.extend_from_slice(list);
+                (Some(extended), true)
             });
             // `Missing` means that a concurrent removal won the race, so retry.
             if !matches!(inserted, Err(ValueError::Missing { .. })) {
@@ -204,7 +204,7 @@ impl Domain {
 
     fn put_value(&self, key: &str, value: ErasedValue) -> bool {
         // An existing value is left unchanged, so there is no need to wait for its update.
-        let mut values = self.values.now();
+        let mut values = self.values.lock();
         let is_new = values.get(&self.name, key).is_none();
         if is_new {
             values.put(&self.name, key, value);
@@ -224,44 +224,44 @@ impl Domain {
         // the guard.
         let (any_value, guard) =
             self.values.begin(&self.name, key).ok_or_else(|| self.missing(key))?;
-        let before = any_value.get::<T>().ok_or_else(|| self.wrong_type::<T>(key, &any_value))?;
-        let (value, result) = self.catch_panic(key, || work(&before))?;
+        let previous = any_value.get::<T>().ok_or_else(|| self.wrong_type::<T>(key, &any_value))?;
+        let (value, result) = self.catch_panic(key, || work(&previous))?;
         if value.is_none_or(|value| guard.commit(ErasedValue::new(Arc::new(value)))) {
             return Ok(result);
         }
-        let (domain, key) = self.place(key);
+        let (domain, key) = self.error_location(key);
         Err(ValueError::Overtaken { domain, key })
     }
 
     fn catch_panic<R>(&self, key: &str, work: impl FnOnce() -> R) -> Result<R, ValueError> {
         // A panic can only leave the clone in an invalid state, and the clone is discarded.
         catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-            let (domain, key) = self.place(key);
+            let (domain, key) = self.error_location(key);
             ValueError::Panicked { domain, key, message: panic_message(panic) }
         })
     }
 
     fn reject_nested(&self, key: &str) -> Result<(), ValueError> {
         if is_updating() {
-            let (domain, key) = self.place(key);
+            let (domain, key) = self.error_location(key);
             return Err(ValueError::Nested { domain, key });
         }
         Ok(())
     }
 
     fn missing(&self, key: &str) -> ValueError {
-        let (domain, key) = self.place(key);
+        let (domain, key) = self.error_location(key);
         ValueError::Missing { domain, key }
     }
 
     fn wrong_type<T>(&self, key: &str, any_value: &ErasedValue) -> ValueError {
-        let (domain, key) = self.place(key);
+        let (domain, key) = self.error_location(key);
         let found = any_value.type_name();
         let expected = std::any::type_name::<T>();
         ValueError::WrongType { domain, key, found, expected }
     }
 
-    fn place(&self, key: &str) -> (Box<str>, Box<str>) {
+    fn error_location(&self, key: &str) -> (Box<str>, Box<str>) {
         (Box::from(&*self.name), key.into())
     }
 }
@@ -282,7 +282,7 @@ thread_local! {
 pub(crate) struct DomainStore {
     values: Mutex<ValuesByDomain>,
     /// Notified when an update ends.
-    ended: Condvar,
+    update_finished: Condvar,
 }
 
 /// A guard that grants exclusive update access to a value.
@@ -291,14 +291,14 @@ pub(crate) struct ValueUpdateGuard<'t> {
     store: &'t DomainStore,
     domain: &'t str,
     key: &'t str,
-    number: u64,
+    update_id: u64,
     /// Makes the guard `!Send`: it must be dropped in the thread that created it.
     thread: PhantomData<*const ()>,
 }
 
 impl DomainStore {
     /// Locks the values without waiting for updates.
-    pub(crate) fn now(&self) -> MutexGuard<'_, ValuesByDomain> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ValuesByDomain> {
         self.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -309,11 +309,11 @@ impl DomainStore {
         domain: &str,
         key: &str,
     ) -> MutexGuard<'_, ValuesByDomain> {
-        let values = self.now();
+        let values = self.lock();
         if is_updating() {
             return values;
         }
-        self.ended
+        self.update_finished
             .wait_while(values, |values| values.is_changing(domain, key))
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -326,9 +326,9 @@ impl DomainStore {
         key: &'t str,
     ) -> Option<(ErasedValue, ValueUpdateGuard<'t>)> {
         debug_assert!(!is_updating());
-        let (value, number) = self.wait_until_idle(domain, key).begin(domain, key)?;
+        let (value, update_id) = self.wait_until_idle(domain, key).begin(domain, key)?;
         IS_UPDATING.set(true);
-        Some((value, ValueUpdateGuard { store: self, domain, key, number, thread: PhantomData }))
+        Some((value, ValueUpdateGuard { store: self, domain, key, update_id, thread: PhantomData }))
     }
 }
 
@@ -336,19 +336,19 @@ impl ValueUpdateGuard<'_> {
     /// Commits the update. Returns `false`, and changes nothing, if a concurrent write superseded
     /// it.
     pub(crate) fn commit(self, value: ErasedValue) -> bool {
-        let Self { store, domain, key, number, .. } = self;
-        let left = store.now().commit(domain, key, number, value);
+        let Self { store, domain, key, update_id, .. } = self;
+        let displaced = store.lock().commit(domain, key, update_id, value);
         // The displaced or rejected value is dropped after the guard, once this thread may write
         // again.
         drop(self);
-        left.is_ok()
+        displaced.is_ok()
     }
 }
 
 impl Drop for ValueUpdateGuard<'_> {
     fn drop(&mut self) {
-        self.store.now().end(self.domain, self.key, self.number);
-        self.store.ended.notify_all();
+        self.store.lock().end(self.domain, self.key, self.update_id);
+        self.store.update_finished.notify_all();
         IS_UPDATING.set(false);
     }
 }
@@ -360,6 +360,6 @@ pub(crate) fn is_updating() -> bool {
 
 impl fmt::Debug for DomainStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.now().fmt(f)
+        self.lock().fmt(f)
     }
 }

@@ -103,8 +103,8 @@ impl Registry {
         value: T,
     ) -> Result<Registered<T>, NameTaken> {
         let value = Arc::new(value);
-        let taken = self.names.lock().take(name, ErasedValue::new(Arc::clone(&value)));
-        taken.map_err(|holder| NameTaken { name: name.into(), holder })?;
+        let inserted = self.names.lock().take(name, ErasedValue::new(Arc::clone(&value)));
+        inserted.map_err(|holder| NameTaken { name: name.into(), holder })?;
         Ok(Registered { value, name: name.into(), names: Arc::clone(&self.names) })
     }
 
@@ -121,8 +121,8 @@ impl Registry {
     /// Appends a value to a key, until the returned guard is dropped.
     pub fn add<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Added<T> {
         let value = Arc::new(value);
-        let number = self.groups.lock().add(key, ErasedValue::new(Arc::clone(&value)));
-        Added { value, key: key.into(), number, groups: Arc::clone(&self.groups) }
+        let id = self.groups.lock().add(key, ErasedValue::new(Arc::clone(&value)));
+        Added { value, key: key.into(), id, groups: Arc::clone(&self.groups) }
     }
 
     /// Returns the values of type `T` under a key, in insertion order.
@@ -143,7 +143,7 @@ impl Registry {
     /// Removes the values of all domains. Unlike names and keys, domain values have no guards that
     /// would remove them.
     pub(crate) fn clear(&self) {
-        let all = self.values.now().clear();
+        let all = self.values.lock().clear();
         // Dropped without the lock, since destructors may use the registry.
         drop(all);
     }
@@ -207,7 +207,7 @@ impl<T: fmt::Debug> fmt::Debug for Registered<T> {
 pub struct Added<T> {
     value: Arc<T>,
     key: Box<str>,
-    number: u64,
+    id: u64,
     groups: Arc<Mutex<SharedNameTable>>,
 }
 
@@ -230,7 +230,7 @@ impl<T> Drop for Added<T> {
     fn drop(&mut self) {
         let mut groups = self.groups.lock();
         // This does not drop the value's last `Arc`; the value is dropped later, outside the lock.
-        groups.remove(&self.key, self.number);
+        groups.remove(&self.key, self.id);
     }
 }
 

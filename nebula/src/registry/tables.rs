@@ -16,7 +16,7 @@ pub(crate) struct ValuesByDomain {
     /// By domain, then by key. No domain is empty.
     domains: BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>>,
     /// The id of the latest update.
-    latest: u64,
+    last_update_id: u64,
 }
 
 #[derive(Debug)]
@@ -54,20 +54,20 @@ impl ValuesByDomain {
 
     pub(crate) fn remove(&mut self, domain: &str, key: &str) -> Option<ErasedValue> {
         let keys = self.domains.get_mut(domain)?;
-        let gone = keys.remove(key)?;
+        let removed = keys.remove(key)?;
         if keys.is_empty() {
             self.domains.remove(domain);
         }
-        Some(gone.value)
+        Some(removed.value)
     }
 
     /// Starts an update of a value.
     pub(crate) fn begin(&mut self, domain: &str, key: &str) -> Option<(ErasedValue, u64)> {
-        let update = self.latest + 1;
+        let update = self.last_update_id + 1;
         let slot = self.slot(domain, key)?;
         slot.update = Some(update);
         let value = slot.value.clone();
-        self.latest = update;
+        self.last_update_id = update;
         Some((value, update))
     }
 
@@ -141,10 +141,10 @@ pub(crate) struct SharedNameTable {
 impl SharedNameTable {
     /// Appends a value to a key. Returns the id needed to remove it.
     pub(crate) fn add(&mut self, key: &str, value: ErasedValue) -> u64 {
-        let number = self.next;
+        let id = self.next;
         self.next += 1;
-        self.keys.entry(key.into()).or_default().insert(number, value);
-        number
+        self.keys.entry(key.into()).or_default().insert(id, value);
+        id
     }
 
     pub(crate) fn values(&self, key: &str) -> impl Iterator<Item = &ErasedValue> {
@@ -156,13 +156,13 @@ impl SharedNameTable {
     }
 
     /// Removes a value. Drop the returned value without holding the lock.
-    pub(crate) fn remove(&mut self, key: &str, number: u64) -> Option<ErasedValue> {
+    pub(crate) fn remove(&mut self, key: &str, id: u64) -> Option<ErasedValue> {
         let values = self.keys.get_mut(key)?;
-        let gone = values.remove(&number);
+        let removed = values.remove(&id);
         if values.is_empty() {
             self.keys.remove(key);
         }
-        gone
+        removed
     }
 }
 

@@ -53,23 +53,23 @@ pub(crate) fn describe(served: &ServedService) -> std::future::Ready<Arc<Describ
 /// Must be called within a runtime.
 #[cfg(feature = "json")]
 pub(crate) fn describe(served: &ServedService) -> SharedDescription {
-    let begin = || {
-        let plain = ServiceDescription::new(served.info(), served.version());
+    let infer = || {
+        let without_schemas = ServiceDescription::new(served.info(), served.version());
         let methods = served.info().methods().iter().map(|method| {
             let values = served.dispatch().empty_values(method.position()).ok()?;
             Some((*method, values.schema_types()?))
         });
         let methods = methods.collect();
-        let description = plain.clone();
-        let found = tokio::task::spawn_blocking(|| with_schemas(description, methods));
+        let description = without_schemas.clone();
+        let inferred = tokio::task::spawn_blocking(|| with_schemas(description, methods));
         async move {
-            let found = found.await.ok().flatten();
-            Arc::new(found.unwrap_or_else(|| Described::new(plain)))
+            let inferred = inferred.await.ok().flatten();
+            Arc::new(inferred.unwrap_or_else(|| Described::new(without_schemas)))
         }
         .boxed()
         .shared()
     };
-    served.description().get_or_init(begin).clone()
+    served.description().get_or_init(infer).clone()
 }
 
 /// `types` holds the types of each method. Returns `None` if the description
@@ -85,8 +85,8 @@ fn with_schemas(
         method.schemas = MethodSchemas::find(info, &types, definitions);
     }
     let described = Described::new(description);
-    let fits = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);
-    if !fits {
+    let is_within_limit = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);
+    if !is_within_limit {
         let service = &described.description.name;
         tracing::warn!(
             target: "nebula::service::describe",
@@ -94,5 +94,5 @@ fn with_schemas(
             "service schemas are too large; omitting them from the description"
         );
     }
-    fits.then_some(described)
+    is_within_limit.then_some(described)
 }

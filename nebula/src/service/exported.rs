@@ -10,7 +10,7 @@ use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming
 use tokio::time::Instant;
 
 use super::describe::describe;
-use super::remote_call::{CallEncoding, named_answer, start_call, unpolled};
+use super::remote_call::{CallEncoding, named_answer, schedule_first_poll, start_call};
 use super::served::{ServedService, ServiceCore};
 use super::slot::{ServedServiceRef, ServiceSlot};
 use crate::cluster::callers::CallerDirectory;
@@ -80,7 +80,7 @@ pub(crate) fn export(
     slot: &Arc<ServiceSlot>,
     served: &ServedService,
     callers: &CallerDirectory,
-    offer: ExportOptions<'_>,
+    options: ExportOptions<'_>,
 ) -> rpc::Service {
     let info = served.info();
     let methods = info.methods().iter().map(|method| {
@@ -97,9 +97,9 @@ pub(crate) fn export(
         callers: callers.clone(),
         is_internal: is_internal_service(info.service_name()),
         is_keyed: info.is_keyed(),
-        is_open_to_leaves: offer.is_open_to_leaves,
+        is_open_to_leaves: options.is_open_to_leaves,
     };
-    let ExportOptions { version, class, metadata, started, advertised, .. } = offer;
+    let ExportOptions { version, class, metadata, started, advertised, .. } = options;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
     service.metadata.clone_from(metadata);
     add_module(&mut service.metadata, info);
@@ -111,7 +111,7 @@ impl ExportedService {
     #[inline]
     fn begin(&self, mut call: Incoming, key: [u8; 8], waker: Option<&Waker>) -> Handled {
         let wants_load = call.headers.get(RUN_TIME_HEADER).map(|value| value == WITH_LOAD);
-        let began = wants_load.map(|_| {
+        let started_at = wants_load.map(|_| {
             call.headers.remove(RUN_TIME_HEADER);
             Instant::now()
         });
@@ -120,8 +120,8 @@ impl ExportedService {
             self.try_start(call, key, waker).unwrap_or_else(|error| Handled::Done(Err(error)));
         // A handler that returns `Pending` reports no run time, since it does not occupy its
         // thread.
-        if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
-            let micros = began.elapsed().as_micros().to_string();
+        if let (Some(started_at), Handled::Done(Ok(answer))) = (started_at, &mut handled) {
+            let micros = started_at.elapsed().as_micros().to_string();
             // The run time is omitted if the reply headers are full.
             answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
         }
@@ -146,7 +146,7 @@ impl ExportedService {
         let served = self.open().ok_or(HandlerError::Draining)?;
         match call.headers.get(HEADER) {
             Some(SAMPLES) => return Ok(Handled::Done(self.reply_samples(call.method))),
-            Some(DESCRIBE) => return Ok(unpolled(description(&served), waker)),
+            Some(DESCRIBE) => return Ok(schedule_first_poll(description(&served), waker)),
             _ => {}
         }
         let encoding = self.encoding(&mut call, key)?;
@@ -160,8 +160,8 @@ impl ExportedService {
         }
 
         let caller = self.callers.get(call.caller.node);
-        let term = DeadlineBudget::fixed(call.lease.deadline());
-        let cx = Context::new(Some(caller), term, Some(call.lease), call.headers);
+        let budget = DeadlineBudget::fixed(call.lease.deadline());
+        let cx = Context::new(Some(caller), budget, Some(call.lease), call.headers);
         // If the types are the same, no arguments are missing.
         let body = match method.filter(|_| encoding != CallEncoding::SameTypes) {
             Some(method) => complete_args(method, key, encoding.codec(), call.body)
@@ -204,12 +204,12 @@ impl ExportedService {
     /// Determines a call's encoding from its headers and from `key`, the signature key or types key
     /// that the caller sent.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
-        let by_position = |own: Option<[u8; 8]>| {
-            if own == Some(key) { CallEncoding::SameTypes } else { CallEncoding::OldRelease }
+        let positional_encoding = |local_key: Option<[u8; 8]>| {
+            if local_key == Some(key) { CallEncoding::SameTypes } else { CallEncoding::OldRelease }
         };
         if call.headers.is_empty() {
             let types = self.types.get(call.method).and_then(OnceLock::get);
-            return Ok(by_position(types.and_then(|types| types.key())));
+            return Ok(positional_encoding(types.and_then(|types| types.key())));
         }
         let codec = CallCodec::take_from(&mut call.headers)?;
         if codec == CallCodec::Cbor && stored::admit(&mut call.headers, &call.lease) {
@@ -218,9 +218,11 @@ impl ExportedService {
         if codec != CallCodec::Postcard {
             return Ok(CallEncoding::Other(codec));
         }
-        let own = self.types_key(call.method);
-        let Some(theirs) = call.headers.get(TYPES_HEADER) else { return Ok(by_position(own)) };
-        if own.map(key_text).as_deref() != Some(theirs) {
+        let local_key = self.types_key(call.method);
+        let Some(caller_key) = call.headers.get(TYPES_HEADER) else {
+            return Ok(positional_encoding(local_key));
+        };
+        if local_key.map(key_text).as_deref() != Some(caller_key) {
             return Err(HandlerError::Malformed(TYPES_MISMATCH.to_owned()));
         }
         call.headers.remove(TYPES_HEADER);
@@ -249,7 +251,7 @@ fn with_load(handled: Handled, served: Arc<ServedService>, position: u16) -> Han
         answer
     };
     match handled {
-        Handled::Done(ended) => Handled::Done(ended.map(add)),
+        Handled::Done(result) => Handled::Done(result.map(add)),
         Handled::Running(running) => Handled::Running(Box::pin(async { running.await.map(add) })),
     }
 }
@@ -266,7 +268,7 @@ impl rpc::Handler for ExportedService {
     fn handle(&self, call: Incoming) -> rpc::HandlerFuture {
         // The key of the call is not known here.
         match self.start(call, [0; 8]) {
-            Handled::Done(ended) => Box::pin(std::future::ready(ended)),
+            Handled::Done(result) => Box::pin(std::future::ready(result)),
             Handled::Running(running) => running,
         }
     }

@@ -18,57 +18,58 @@ pub(crate) struct ServiceGates {
     /// all methods. Otherwise each method has its own gate, so that a hung method takes no slots
     /// from the others (a bulkhead).
     pub(crate) shared: Arc<Gate>,
-    /// The dedicated gates, by position and as a list.
-    own: Box<[Option<Arc<Gate>>]>,
-    pub(super) others: Vec<Arc<Gate>>,
+    /// The dedicated gates, by method position and as a list.
+    by_position: Box<[Option<Arc<Gate>>]>,
+    pub(super) dedicated: Vec<Arc<Gate>>,
 }
 
 impl ServiceGates {
     /// Creates the gates that the attributes define.
     pub(crate) fn new(info: &ServiceInfo) -> Self {
-        let (running, queue) = bounds(info.concurrency(), info.queue_len());
+        let (running, queue) = limits_or_default(info.concurrency(), info.queue_len());
         // Calls of one actor wait for each other however many others run, and internal services
         // have their own flow control.
         let is_adaptive = !info.is_keyed() && !is_internal_service(info.service_name());
         let shared = Gate::new(running, queue);
-        let own = info.by_index(|method| {
+        let by_position = info.by_index(|method| {
             let bounded = method.concurrency().is_some() || method.queue_len().is_some();
-            let (own_running, own_queue) = bounds(method.concurrency(), method.queue_len());
+            let (method_running, method_queue) =
+                limits_or_default(method.concurrency(), method.queue_len());
             match info.concurrency() {
-                Some(_) => bounded.then(|| Gate::within(&shared, own_running, own_queue)),
-                None if bounded => Some(Gate::new(own_running, own_queue)),
+                Some(_) => bounded.then(|| Gate::within(&shared, method_running, method_queue)),
+                None if bounded => Some(Gate::new(method_running, method_queue)),
                 None if is_adaptive && !method.has_streams() => {
                     Some(Gate::adaptive(running, queue))
                 }
                 None => Some(Gate::new(running, queue)),
             }
         });
-        let others = own.iter().flatten().cloned().collect();
-        Self { shared, own: own.into(), others }
+        let dedicated = by_position.iter().flatten().cloned().collect();
+        Self { shared, by_position: by_position.into(), dedicated }
     }
 
     /// Creates the gate through which calls enter a keyed service. It only bounds their total,
     /// because a call takes its slot after it has waited for its actor. It has no queue, which
     /// would reorder calls.
-    pub(super) fn before_mailboxes(info: &ServiceInfo) -> Self {
+    pub(super) fn for_keyed_service(info: &ServiceInfo) -> Self {
         let methods =
             info.methods().iter().map(|method| method.concurrency().unwrap_or(0) as usize);
-        let (running, queue) = bounds(info.concurrency(), info.queue_len());
+        let (running, queue) = limits_or_default(info.concurrency(), info.queue_len());
         let waiting = queue.max(DEFAULT_QUEUE as usize).saturating_mul(FULL_MAILBOXES);
         let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
-        Self { shared: Gate::new(total, 0), own: Box::default(), others: Vec::new() }
+        Self { shared: Gate::new(total, 0), by_position: Box::default(), dedicated: Vec::new() }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Gate> {
-        self.others.iter().chain([&self.shared]).map(Arc::as_ref)
+        self.dedicated.iter().chain([&self.shared]).map(Arc::as_ref)
     }
 
     #[inline]
-    pub(crate) fn of_method(&self, position: u16) -> &Arc<Gate> {
-        self.own.get(usize::from(position)).and_then(Option::as_ref).unwrap_or(&self.shared)
+    pub(crate) fn for_method(&self, position: u16) -> &Arc<Gate> {
+        self.by_position.get(usize::from(position)).and_then(Option::as_ref).unwrap_or(&self.shared)
     }
 }
 
-fn bounds(running: Option<u32>, queue: Option<u32>) -> (usize, usize) {
+fn limits_or_default(running: Option<u32>, queue: Option<u32>) -> (usize, usize) {
     (running.unwrap_or(DEFAULT_CONCURRENT) as usize, queue.unwrap_or(DEFAULT_QUEUE) as usize)
 }

@@ -25,7 +25,7 @@ use crate::payload::values::TypedPayload;
 
 /// Returns a reply with a body in the named encoding and the matching header.
 pub(super) fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
-    headers.insert(HEADER, CBOR).map_err(|full| HandlerError::Unwritable(full.to_string()))?;
+    headers.insert(HEADER, CBOR).map_err(|error| HandlerError::Unwritable(error.to_string()))?;
     Ok(rpc::Answer { body, headers })
 }
 
@@ -74,14 +74,17 @@ pub(super) fn start_call(
         // A short stream that is ready needs no task.
         let poll = |waker| running.as_mut().poll(&mut task::Context::from_waker(waker));
         return Ok(match waker.map(poll) {
-            Some(Poll::Ready(ended)) => Handled::Done(ended),
+            Some(Poll::Ready(result)) => Handled::Done(result),
             _ => Handled::Running(running),
         });
     }
     let control = cx.control();
     let Some(waker) = waker.filter(|_| !wanted() && !served.has_earlier_call(&cx)) else {
         let call = RunningCall::new(served, position, cx, false);
-        return Ok(unpolled(answer(Box::new(call), control, encoding, values), waker));
+        return Ok(schedule_first_poll(
+            poll_to_reply(Box::new(call), control, encoding, values),
+            waker,
+        ));
     };
     let scope = cx.scope();
     let task = &mut task::Context::from_waker(waker);
@@ -94,13 +97,13 @@ pub(super) fn start_call(
         }
         Err(Unfinished::Failed(failure)) => Err(failure.into_handler_error()),
         Err(Unfinished::Pending(call)) => {
-            Ok(Handled::Running(answer(call, control, encoding, values)))
+            Ok(Handled::Running(poll_to_reply(call, control, encoding, values)))
         }
     }
 }
 
 /// Schedules the first poll of a call.
-pub(super) fn unpolled(call: rpc::HandlerFuture, waker: Option<&Waker>) -> Handled {
+pub(super) fn schedule_first_poll(call: rpc::HandlerFuture, waker: Option<&Waker>) -> Handled {
     waker.inspect(|waker| waker.wake_by_ref());
     Handled::Running(call)
 }
@@ -135,7 +138,7 @@ fn start_streaming(
 }
 
 /// Polls a call until it is complete.
-fn answer(
+fn poll_to_reply(
     mut call: Box<RunningCall>,
     control: CallControl,
     encoding: CallEncoding,
@@ -163,10 +166,10 @@ fn encode(
         }
         _ => encoding.codec().write_reply_vectored(values),
     };
-    let (written, VectoredBody { first, tail }) = reply.map_err(HandlerError::Unwritable)?;
+    let (reply_codec, VectoredBody { first, tail }) = reply.map_err(HandlerError::Unwritable)?;
     let body = if tail.is_empty() { first } else { control.reply_vectored(first, tail) };
     match encoding {
-        _ if written == encoding.codec() => Ok(rpc::Answer { body, headers }),
+        _ if reply_codec == encoding.codec() => Ok(rpc::Answer { body, headers }),
         CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),
         _ => named_answer(body, headers),
     }

@@ -42,8 +42,8 @@ fn poll_execution(
     match execution {
         None => Poll::Ready(Ok(())),
         Some(HandlerExecution::Handler(handler)) => handler.as_mut().poll(task, values),
-        Some(HandlerExecution::WithAfterHooks(handler, end)) => {
-            end.watch(handler.as_mut(), values, task)
+        Some(HandlerExecution::WithAfterHooks(handler, after_hooks)) => {
+            after_hooks.poll_handler(handler.as_mut(), values, task)
         }
     }
 }
@@ -186,7 +186,7 @@ impl UnstartedCall {
     ) -> Result<(), Box<Failure>> {
         let Self { served, position, cx, local, .. } = self;
         if served.info().is_keyed() && cx.remaining().is_zero() {
-            // A method that is cut off would cost its actor.
+            // Aborting the method at its deadline would discard its actor.
             return Err(Failure::refused(Refusal::Expired, false));
         }
         if !served.chain().has_no_call_hooks() {
@@ -271,7 +271,7 @@ impl RunningCall {
         };
         match scope.enter(poll) {
             Ok(Poll::Pending) => Poll::Pending,
-            Ok(Poll::Ready(ended)) => Poll::Ready(ended.map(|()| {
+            Ok(Poll::Ready(result)) => Poll::Ready(result.map(|()| {
                 *execution = None;
                 scope.end()
             })),

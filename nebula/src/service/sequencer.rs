@@ -25,7 +25,7 @@ struct TicketTable {
     wakers: BTreeMap<(u64, u64), Option<Waker>>,
 }
 
-/// A place in the order of one key. Dropping it lets the next call proceed.
+/// A position in the order of one key. Dropping it lets the next call proceed.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     sequencer: Arc<Sequencer>,
@@ -72,12 +72,12 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut tickets = self.sequencer.tickets.lock();
-        let own = tickets.wakers.remove(&(self.key, self.number));
+        let removed_waker = tickets.wakers.remove(&(self.key, self.number));
         self.sequencer.outstanding.fetch_sub(1, SeqCst);
         let next = tickets.first(self.key).and_then(|(_, waker)| waker.take());
         // Dropping a waker may drop a task, and with it another ticket.
         drop(tickets);
-        drop(own);
+        drop(removed_waker);
         next.into_iter().for_each(Waker::wake);
     }
 }

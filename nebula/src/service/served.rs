@@ -50,7 +50,7 @@ pub(crate) struct ServedService {
 pub(crate) struct ServiceCore {
     gates: ServiceGates,
     /// Orders the calls of a keyed service.
-    order: Option<Arc<Sequencer>>,
+    sequencer: Option<Arc<Sequencer>>,
     activity: Arc<ServiceActivity>,
     /// The flags [`CLOSED`] and [`HELD`].
     closed: AtomicU8,
@@ -82,7 +82,7 @@ impl ServedService {
     }
 
     /// Returns the same service with other plugins.
-    pub(crate) fn with(&self, chain: PluginChain) -> Arc<Self> {
+    pub(crate) fn with_chain(&self, chain: PluginChain) -> Arc<Self> {
         let dispatch = Arc::clone(&self.dispatch);
         let core = Arc::clone(&self.core);
         Arc::new(Self { dispatch, contract: self.contract, info: self.info, core, chain })
@@ -129,19 +129,19 @@ impl ServedService {
     /// The gate for calls of the method with this index.
     #[inline]
     pub(crate) fn gate(&self, method: u16) -> &Arc<Gate> {
-        self.core.gates.of_method(method)
+        self.core.gates.for_method(method)
     }
 
-    /// Returns the place of a keyed call in the order of its actor, for a call that does not enter
-    /// the mailbox synchronously.
+    /// Returns a ticket that orders a keyed call among those of its actor, for a call that does not
+    /// enter the mailbox synchronously.
     pub(super) fn ticket(&self, cx: &Context) -> Option<Ticket> {
-        Some(self.core.order.as_ref()?.ticket(actor_hash(cx)))
+        Some(self.core.sequencer.as_ref()?.ticket(actor_hash(cx)))
     }
 
     /// Whether an earlier call to the same actor has not entered the mailbox yet.
     #[inline]
     pub(super) fn has_earlier_call(&self, cx: &Context) -> bool {
-        self.core.order.as_ref().is_some_and(|order| order.is_busy(|| actor_hash(cx)))
+        self.core.sequencer.as_ref().is_some_and(|sequencer| sequencer.is_busy(|| actor_hash(cx)))
     }
 
     /// The running calls and the method errors.
@@ -171,8 +171,8 @@ impl ServedService {
 
     /// The version of the service; empty if none is set.
     pub(crate) fn version(&self) -> &str {
-        let own = self.core.version.get().map(|version| &**version);
-        own.or(self.info().version_text()).unwrap_or_default()
+        let instance_version = self.core.version.get().map(|version| &**version);
+        instance_version.or(self.info().version_text()).unwrap_or_default()
     }
 
     /// Sets the version. Only the first call has an effect.
@@ -234,18 +234,19 @@ impl ServedService {
 
     /// The number of queued calls.
     pub(crate) fn queued(&self) -> usize {
-        let others = self.core.gates.others.iter().map(|gate| gate.queued());
-        others.fold(self.core.gates.shared.queued(), usize::saturating_add)
+        let dedicated = self.core.gates.dedicated.iter().map(|gate| gate.queued());
+        dedicated.fold(self.core.gates.shared.queued(), usize::saturating_add)
     }
 
     /// The number of running and queued calls. Each is counted once, although a call behind a
     /// nested gate also occupies the shared one.
     pub(crate) fn load(&self) -> usize {
-        let ServiceGates { shared, others, .. } = &self.core.gates;
+        let ServiceGates { shared, dedicated, .. } = &self.core.gates;
         let nested = self.info().concurrency().is_some();
         let load = |gate: &Gate, running: usize| running.saturating_add(gate.queued());
-        let others = others.iter().map(|gate| load(gate, if nested { 0 } else { gate.running() }));
-        others.fold(load(shared, shared.running()), usize::saturating_add)
+        let dedicated =
+            dedicated.iter().map(|gate| load(gate, if nested { 0 } else { gate.running() }));
+        dedicated.fold(load(shared, shared.running()), usize::saturating_add)
     }
 
     /// The running calls of one method plus its backlog, and whether that method falls behind.
@@ -280,7 +281,7 @@ impl ServedService {
     /// Waits until no call is running or queued.
     pub(crate) async fn idle(&self) {
         self.core.gates.shared.idle().await;
-        for gate in &self.core.gates.others {
+        for gate in &self.core.gates.dedicated {
             gate.idle().await;
         }
     }
@@ -289,8 +290,8 @@ impl ServedService {
 impl ServiceCore {
     fn new(service: Arc<dyn Dispatch>) -> Self {
         let info = service.info();
-        let (gates, order) = if info.is_keyed() {
-            (ServiceGates::before_mailboxes(info), Some(Arc::default()))
+        let (gates, sequencer) = if info.is_keyed() {
+            (ServiceGates::for_keyed_service(info), Some(Arc::default()))
         } else {
             (ServiceGates::new(info), None)
         };
@@ -299,7 +300,7 @@ impl ServiceCore {
         let owner = Mutex::new(Some(service));
         Self {
             gates,
-            order,
+            sequencer,
             activity: ServiceActivity::new(positions),
             closed,
             closing: Notify::new(),

@@ -41,7 +41,7 @@ impl ServerSpan {
             return None;
         }
         let parent = trace::named(cx.headers());
-        let own = new_span(parent);
+        let context = new_span(parent);
         let span = debug_span!(
             target: TARGET,
             NAME,
@@ -49,15 +49,15 @@ impl ServerSpan {
             service = method.service_name(),
             method = method.method_name(),
             caller = cx.caller().map(|caller| &*caller.name),
-            trace_id = %own.trace_hex(),
-            span_id = %own.span_hex(),
+            trace_id = %context.trace_hex(),
+            span_id = %context.span_hex(),
             parent_id = Empty,
             outcome = Empty,
         );
         if let Some(parent) = parent {
             span.record("parent_id", display(parent.span_hex()));
         }
-        cx.set_span(own);
+        cx.set_span(context);
         Some(Box::new(Self { span, outcome: "cancelled" }))
     }
 
@@ -72,8 +72,8 @@ impl ServerSpan {
         poll: impl FnOnce() -> Poll<Result<T, Box<Failure>>>,
     ) -> Poll<Result<T, Box<Failure>>> {
         let polled = self.span.in_scope(poll);
-        if let Poll::Ready(ended) = &polled {
-            self.outcome = match ended.as_ref().map_err(Box::as_ref) {
+        if let Poll::Ready(result) = &polled {
+            self.outcome = match result.as_ref().map_err(Box::as_ref) {
                 Ok(_) => "replied",
                 Err(Failure::Rpc(RpcError::Panicked(_))) => "panicked",
                 Err(_) => "refused",

@@ -14,7 +14,7 @@ use crate::payload::values::TypedPayload;
 use crate::service::running::RunningCall;
 
 /// The number of full buffers after which the task yields to the runtime.
-const BUFFERS_PER_TURN: usize = 8;
+const BUFFERS_PER_POLL: usize = 8;
 
 /// A running call, with the buffer for its handler's items.
 pub(crate) struct StreamingCall {
@@ -31,7 +31,7 @@ impl StreamingCall {
     /// Runs the handler, and sends its items as they are produced. Returns the reply headers if the
     /// handler returned a single value instead of a stream.
     pub(crate) async fn run(&mut self) -> Result<Option<Headers>, HandlerError> {
-        let begun = poll_fn(|task| {
+        let stream_opened = poll_fn(|task| {
             let polled = self.poll(task);
             let has_begun = self.items.lock().has_begun;
             if has_begun {
@@ -42,13 +42,13 @@ impl StreamingCall {
                 self.poll_stop(None, task).map(|stopped| Err(Err(stopped)))
             }
         });
-        let polled = match begun.await {
+        let polled = match stream_opened.await {
             Ok(polled) => polled,
-            Err(ended) => return ended.map(Some),
+            Err(result) => return result.map(Some),
         };
-        let mut writer = self.control.reply_items().map_err(unread)?;
+        let mut writer = self.control.reply_items().map_err(unread_stream_error)?;
         self.send(&mut writer, polled).await?;
-        writer.finish().await.map_err(unread)?;
+        writer.finish().await.map_err(unread_stream_error)?;
         Ok(None)
     }
 
@@ -80,20 +80,20 @@ impl StreamingCall {
     ) -> Result<(), HandlerError> {
         let mut idle = IdleTimer::new(self.idle);
         let mut polled = Some(polled);
-        let mut ended = None;
+        let mut result = None;
         poll_fn(|task| {
-            for _ in 0..BUFFERS_PER_TURN {
-                if ended.is_none() {
-                    ended = self.poll_items(&mut polled, task);
+            for _ in 0..BUFFERS_PER_POLL {
+                if result.is_none() {
+                    result = self.poll_items(&mut polled, task);
                 }
                 let mut encoded = self.items.lock();
                 let was_full = encoded.items.is_full();
                 match writer.poll_flush(&mut encoded.items, task) {
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(unread(error))),
+                    Poll::Ready(Err(error)) => return Poll::Ready(Err(unread_stream_error(error))),
                     Poll::Ready(Ok(())) => {
                         idle.reset();
-                        if let Some(ended) = ended.take() {
-                            return Poll::Ready(ended);
+                        if let Some(result) = result.take() {
+                            return Poll::Ready(result);
                         }
                         if was_full {
                             continue;
@@ -119,8 +119,8 @@ impl StreamingCall {
         polled: &mut Option<Poll<Result<Headers, HandlerError>>>,
         task: &mut Task<'_>,
     ) -> Option<Result<(), HandlerError>> {
-        let has_room = !self.items.lock().items.is_full();
-        let polled = polled.take().or_else(|| has_room.then(|| self.poll(task)));
+        let has_capacity = !self.items.lock().items.is_full();
+        let polled = polled.take().or_else(|| has_capacity.then(|| self.poll(task)));
         let mut encoded = self.items.lock();
         if let Some(reason) = encoded.failure.take() {
             return Some(Err(HandlerError::Unwritable(reason)));
@@ -137,7 +137,7 @@ impl StreamingCall {
 }
 
 /// The error when the caller does not read the returned stream.
-fn unread(_: ItemsError) -> HandlerError {
+fn unread_stream_error(_: ItemsError) -> HandlerError {
     HandlerError::Unwritable(
         "the caller does not read the stream that the method returns".to_owned(),
     )

@@ -24,13 +24,13 @@ const MIN_UNREAD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Watches a handler's input stream and its service's shutdown.
 pub(crate) struct StopRule {
     input: Option<Arc<dyn InputSlot>>,
-    unread: IdleTimer,
+    unread_input_timer: IdleTimer,
     /// Resolves when the service is closed.
     closed: BoxFuture<'static, ()>,
     grace: Duration,
     /// The grace timer, started once the service is closed.
-    last: Option<Pin<Box<Sleep>>>,
-    quiet: IdleTimer,
+    grace_timer: Option<Pin<Box<Sleep>>>,
+    closing_idle_timer: IdleTimer,
 }
 
 impl StopRule {
@@ -45,11 +45,11 @@ impl StopRule {
         let served = Arc::clone(served);
         Self {
             input,
-            unread: IdleTimer::new(idle.map(|idle| idle.max(MIN_UNREAD_TIMEOUT))),
+            unread_input_timer: IdleTimer::new(idle.map(|idle| idle.max(MIN_UNREAD_TIMEOUT))),
             closed: async move { served.closed().await }.boxed(),
             grace,
-            last: None,
-            quiet: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
+            grace_timer: None,
+            closing_idle_timer: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
         }
     }
 
@@ -74,11 +74,12 @@ impl StopRule {
             let Some(input) = input.filter(|input| input.read_at().is_none()) else {
                 return Poll::Pending;
             };
-            while input.items() > 0 && self.unread.poll(input.items(), task).is_ready() {
+            while input.items() > 0 && self.unread_input_timer.poll(input.items(), task).is_ready()
+            {
                 if !input.take_is_awaited() {
                     return Poll::Ready(StopReason::Idle);
                 }
-                self.unread.reset();
+                self.unread_input_timer.reset();
             }
         }
         self.poll_closing(sent, task).map(|()| StopReason::Closing)
@@ -88,13 +89,14 @@ impl StopRule {
     /// 90 % of the grace period to finish. An idle stream, such as one waiting for updates, is
     /// stopped sooner.
     fn poll_closing(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<()> {
-        if self.last.is_none() {
+        if self.grace_timer.is_none() {
             ready!(self.closed.poll_unpin(task));
         }
-        let last = self.last.get_or_insert_with(|| Box::pin(sleep(self.grace / 10 * 9)));
-        match (last.as_mut().poll(task), sent) {
-            (Poll::Pending, Some(sent)) => self.quiet.poll(sent, task),
-            (last, _) => last,
+        let grace_timer =
+            self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace / 10 * 9)));
+        match (grace_timer.as_mut().poll(task), sent) {
+            (Poll::Pending, Some(sent)) => self.closing_idle_timer.poll(sent, task),
+            (polled, _) => polled,
         }
     }
 }
@@ -129,9 +131,9 @@ impl IdleTimer {
         }
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
         if !std::mem::replace(&mut self.is_running, true)
-            && let Some(end) = Instant::now().checked_add(limit)
+            && let Some(deadline) = Instant::now().checked_add(limit)
         {
-            timer.as_mut().reset(end);
+            timer.as_mut().reset(deadline);
         }
         timer.as_mut().poll(task)
     }

@@ -20,7 +20,7 @@ use crate::keyed::report::{ActorList, ErasedActors};
 use crate::node::Node;
 
 /// The minimum duration of the check for a paused clock.
-const CLOCK_CHECK: Duration = Duration::from_micros(20);
+const CLOCK_CHECK_DURATION: Duration = Duration::from_micros(20);
 
 /// A simulated cluster: nodes in this process, on an in-memory network and in virtual time.
 ///
@@ -33,7 +33,7 @@ pub struct Cluster {
 /// The state that the cluster shares with the handles of its nodes.
 pub(super) struct SimulatedCluster {
     seed: u64,
-    began: Instant,
+    created_at: Instant,
     network: MemoryNetwork,
     machines: Mutex<Vec<SimulatedMachine>>,
     /// Notified after every fault, start and stop.
@@ -58,7 +58,7 @@ impl Cluster {
         );
         let shared = SimulatedCluster {
             seed,
-            began: Instant::now(),
+            created_at: Instant::now(),
             network: MemoryNetwork::new(seed),
             machines: Mutex::default(),
             changed: watch::Sender::new(()),
@@ -84,12 +84,14 @@ impl Cluster {
     /// If this is the 65,536th machine.
     pub fn node(&mut self, name: impl Into<String>) -> TestNodeBuilder {
         let mut machines = self.shared.machines.lock();
-        let place = machines.len();
-        let Ok(number) = u16::try_from(place + 1) else { panic!("too many machines: {place}") };
+        let machine_index = machines.len();
+        let Ok(number) = u16::try_from(machine_index + 1) else {
+            panic!("too many machines: {machine_index}")
+        };
         let machine = SimulatedMachine::new(self.shared.seed, number, name.into());
-        let builder = machine.base.again();
+        let builder = machine.base.clone_for_restart();
         machines.push(machine);
-        TestNodeBuilder::new(builder, place, self.shared.clone())
+        TestNodeBuilder::new(builder, machine_index, self.shared.clone())
     }
 
     /// Blocks all packets between the nodes of both sides, until [`heal`](Self::heal). All other
@@ -122,7 +124,7 @@ impl Cluster {
         self.network().heal();
         self.network().faults(|_| Faults::none());
         let mut machines = self.shared.machines.lock();
-        machines.iter_mut().for_each(|machine| machine.clock = 0);
+        machines.iter_mut().for_each(|machine| machine.clock_offset_ms = 0);
         let addrs: Vec<_> = machines.iter().map(|machine| machine.addr).collect();
         drop(machines);
         addrs.into_iter().for_each(|addr| self.network().resume(addr));
@@ -133,13 +135,13 @@ impl Cluster {
     pub fn link(&self, a: &TestNode, b: &TestNode) -> Links<'_> {
         let a = self.addr(a);
         let b = self.addr(b);
-        Links::new(self.network(), LinkSelection::These(vec![(a, b), (b, a)]))
+        Links::new(self.network(), LinkSelection::Pairs(vec![(a, b), (b, a)]))
     }
 
     /// The link from one node to another.
     pub fn one_way(&self, from: &TestNode, to: &TestNode) -> Links<'_> {
-        let way = (self.addr(from), self.addr(to));
-        Links::new(self.network(), LinkSelection::These(vec![way]))
+        let link = (self.addr(from), self.addr(to));
+        Links::new(self.network(), LinkSelection::Pairs(vec![link]))
     }
 
     /// All links to and from a node, for all machines that have been prepared so far.
@@ -148,8 +150,8 @@ impl Cluster {
         let others: Vec<_> =
             self.shared.machines.lock().iter().map(|machine| machine.addr).collect();
         let others = others.into_iter().filter(|other| *other != addr);
-        let ways = others.flat_map(|other| [(addr, other), (other, addr)]).collect();
-        Links::new(self.network(), LinkSelection::These(ways))
+        let links = others.flat_map(|other| [(addr, other), (other, addr)]).collect();
+        Links::new(self.network(), LinkSelection::Pairs(links))
     }
 
     /// All links between all nodes, including future ones.
@@ -176,13 +178,13 @@ impl Cluster {
     /// next start (see [the module](super)).
     pub fn clock_ahead(&self, node: &TestNode, by: Duration) {
         let by = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
-        self.machine(node, |machine| machine.clock = by);
+        self.machine(node, |machine| machine.clock_offset_ms = by);
     }
 
     /// Sets the clock of a node back by this duration, like [`clock_ahead`](Self::clock_ahead).
     pub fn clock_behind(&self, node: &TestNode, by: Duration) {
         let by = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
-        self.machine(node, |machine| machine.clock = -by);
+        self.machine(node, |machine| machine.clock_offset_ms = -by);
     }
 
     /// Simulates a process crash: other nodes are not notified, the node's connections are lost,
@@ -206,20 +208,23 @@ impl Cluster {
     ///
     /// Once the future has been polled, the shutdown continues even if the future is dropped.
     pub async fn shutdown(&self, node: &TestNode) -> Result<()> {
-        let (running, life) = self.machine(node, |machine| {
+        let (running, incarnation) = self.machine(node, |machine| {
             machine.draining = machine.node.take().or(machine.draining.take());
-            (machine.draining.clone(), machine.life)
+            (machine.draining.clone(), machine.incarnation)
         });
         let shared = Arc::clone(&self.shared);
         let addr = self.addr(node);
-        let place = node.place;
+        let machine_index = node.machine_index;
         let shutdown = async move {
             let stopped = match running {
                 Some(running) => running.shutdown().await,
                 None => Ok(()),
             };
             // After a kill, the address may belong to a successor.
-            if shared.machine(place, |it| it.draining.take_if(|_| it.life == life)).is_some() {
+            if shared
+                .machine(machine_index, |it| it.draining.take_if(|_| it.incarnation == incarnation))
+                .is_some()
+            {
                 // The address can be used again, even if packets are still in transit.
                 shared.network.unplug(addr);
             }
@@ -245,8 +250,8 @@ impl Cluster {
     /// If the future is dropped, the new node shuts down in the background.
     pub async fn restart(&self, node: &TestNode) -> TestNode {
         self.kill(node);
-        let started = self.shared.launch(node.place).await;
-        started.unwrap_or_else(|error| self.shared.panic_on_start_error(node.place, &error))
+        let started = self.shared.launch(node.machine_index).await;
+        started.unwrap_or_else(|error| self.shared.panic_on_start_error(node.machine_index, &error))
     }
 
     /// Restarts the node with a new key: to the others it is a different node with the same name
@@ -273,12 +278,12 @@ impl Cluster {
     /// partition.
     pub fn nodes_with_object(&self, service: &str, key: &str) -> Vec<TestNode> {
         let machines = self.shared.machines.lock();
-        let having = machines.iter().enumerate().filter_map(|(place, machine)| {
+        let hosts = machines.iter().enumerate().filter_map(|(machine_index, machine)| {
             let node = machine.running()?.clone();
-            let has_it = !actors_of(&node, service)?.report(Some(key), 1).busiest.is_empty();
-            has_it.then(|| TestNode { node, place, shared: Arc::clone(&self.shared) })
+            let has_actor = !actors_of(&node, service)?.report(Some(key), 1).busiest.is_empty();
+            has_actor.then(|| TestNode { node, machine_index, shared: Arc::clone(&self.shared) })
         });
-        having.collect()
+        hosts.collect()
     }
 
     /// Deactivates the actor of this key as if it had been idle, and returns when its `on_leave`
@@ -292,9 +297,9 @@ impl Cluster {
     /// If the future is dropped, a deactivation that has begun continues.
     pub async fn end_object(&self, service: &str, key: &str) {
         let nodes = self.nodes_with_object(service, key);
-        for objects in nodes.iter().filter_map(|node| actors_of(node, service)) {
+        for actors in nodes.iter().filter_map(|node| actors_of(node, service)) {
             // Polls in virtual time, because an actor announces neither idleness nor its removal.
-            while objects.end(key) {
+            while actors.end(key) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }
@@ -334,37 +339,44 @@ impl Cluster {
             "node `{}` belongs to another cluster",
             node.name()
         );
-        self.shared.machine(node.place, access)
+        self.shared.machine(node.machine_index, access)
     }
 }
 
 impl SimulatedCluster {
     pub(super) fn machine<T>(
         &self,
-        place: usize,
+        machine_index: usize,
         access: impl FnOnce(&mut SimulatedMachine) -> T,
     ) -> T {
-        access(&mut self.machines.lock()[place])
+        access(&mut self.machines.lock()[machine_index])
     }
 
     /// Starts the node of a machine.
-    pub(super) fn launch(self: &Arc<Self>, place: usize) -> BoxFuture<'_, Result<TestNode>> {
+    pub(super) fn launch(
+        self: &Arc<Self>,
+        machine_index: usize,
+    ) -> BoxFuture<'_, Result<TestNode>> {
         Box::pin(async move {
             let builder = {
                 let mut machines = self.machines.lock();
                 let running = machines.iter().filter(|machine| machine.running().is_some());
                 let running: Vec<_> = running.map(|machine| machine.addr).collect();
-                machines[place].next_incarnation(&self.network, &running, self.began.elapsed())
+                machines[machine_index].next_incarnation(
+                    &self.network,
+                    &running,
+                    self.created_at.elapsed(),
+                )
             };
             let node = builder.start().await?;
-            self.machine(place, |machine| machine.node = Some(node.clone()));
+            self.machine(machine_index, |machine| machine.node = Some(node.clone()));
             self.notify();
-            Ok(TestNode { node, place, shared: self.clone() })
+            Ok(TestNode { node, machine_index, shared: self.clone() })
         })
     }
 
-    pub(super) fn panic_on_start_error(&self, place: usize, error: &Error) -> ! {
-        let name = self.machine(place, |machine| machine.name.clone());
+    pub(super) fn panic_on_start_error(&self, machine_index: usize, error: &Error) -> ! {
+        let name = self.machine(machine_index, |machine| machine.name.clone());
         panic!("cannot start node `{name}`: {error:#}")
     }
 
@@ -375,8 +387,8 @@ impl SimulatedCluster {
             |machine: &SimulatedMachine| Some((machine.addr, Node::clone(machine.running()?)));
         let (addrs, nodes): (Vec<_>, Vec<_>) = machines.iter().filter_map(nodes).unzip();
         let open = |from, to| self.network.is_open(from, to) && self.network.is_open(to, from);
-        let reach = |from| addrs.iter().map(|to| open(from, *to)).collect();
-        RunningNodes { reach: addrs.iter().map(|from| reach(*from)).collect(), nodes }
+        let reachability = |from| addrs.iter().map(|to| open(from, *to)).collect();
+        RunningNodes { reachability: addrs.iter().map(|from| reachability(*from)).collect(), nodes }
     }
 
     /// Notifies waiters that a fault has changed.
@@ -412,12 +424,12 @@ impl fmt::Debug for Cluster {
 /// Detects a paused clock by busy-waiting: a running clock advances meanwhile, whereas a paused
 /// clock advances only when all tasks are idle.
 fn clock_is_paused() -> bool {
-    let real = std::time::Instant::now();
-    let seen = Instant::now();
-    while real.elapsed() < CLOCK_CHECK {
+    let real_start = std::time::Instant::now();
+    let virtual_start = Instant::now();
+    while real_start.elapsed() < CLOCK_CHECK_DURATION {
         std::hint::spin_loop();
     }
-    Instant::now() == seen
+    Instant::now() == virtual_start
 }
 
 fn actors_of(node: &Node, service: &str) -> Option<Arc<dyn ErasedActors>> {

@@ -14,33 +14,33 @@ use macula::{Faults, MemoryNetwork};
 #[derive(Clone)]
 pub struct Links<'a> {
     network: &'a MemoryNetwork,
-    ways: LinkSelection,
+    selection: LinkSelection,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum LinkSelection {
     /// From one address to another.
-    These(Vec<(SocketAddr, SocketAddr)>),
+    Pairs(Vec<(SocketAddr, SocketAddr)>),
     /// Between all addresses, including future ones.
     All,
 }
 
 impl<'a> Links<'a> {
-    pub(super) fn new(network: &'a MemoryNetwork, ways: LinkSelection) -> Self {
-        Self { network, ways }
+    pub(super) fn new(network: &'a MemoryNetwork, selection: LinkSelection) -> Self {
+        Self { network, selection }
     }
 
     /// Drops this share of the datagrams, each independently of the others.
     #[track_caller]
     pub fn loss(self, share: f64) -> Self {
-        let share = checked(share);
+        let share = checked_share(share);
         self.each(|faults| faults.loss(share))
     }
 
     /// Drops this share in bursts of `length` datagrams on average ([`Faults::burst_loss`]).
     #[track_caller]
     pub fn burst_loss(self, share: f64, length: f64) -> Self {
-        let share = checked(share);
+        let share = checked_share(share);
         self.each(|faults| faults.burst_loss(share, length))
     }
 
@@ -48,7 +48,7 @@ impl<'a> Links<'a> {
     /// ([`Faults::outages`]).
     #[track_caller]
     pub fn outages(self, share: f64, length: Duration) -> Self {
-        let share = checked(share);
+        let share = checked_share(share);
         self.each(|faults| faults.outages(share, length))
     }
 
@@ -66,14 +66,14 @@ impl<'a> Links<'a> {
     /// Duplicates this share of the datagrams.
     #[track_caller]
     pub fn duplicate(self, share: f64) -> Self {
-        let share = checked(share);
+        let share = checked_share(share);
         self.each(|faults| faults.duplicate(share))
     }
 
     /// Delays this share by `by`, so that later datagrams overtake them.
     #[track_caller]
     pub fn reorder(self, share: f64, by: Duration) -> Self {
-        let share = checked(share);
+        let share = checked_share(share);
         self.each(|faults| faults.reorder(share, by))
     }
 
@@ -89,10 +89,10 @@ impl<'a> Links<'a> {
 
     /// Changes the faults of these links in any way that [`Faults`] supports.
     pub fn each(self, change: impl Fn(Faults) -> Faults) -> Self {
-        match &self.ways {
+        match &self.selection {
             LinkSelection::All => self.network.faults(change),
-            LinkSelection::These(ways) => {
-                for (from, to) in ways {
+            LinkSelection::Pairs(pairs) => {
+                for (from, to) in pairs {
                     self.network.link_faults(*from, *to, &change);
                 }
             }
@@ -104,7 +104,7 @@ impl<'a> Links<'a> {
 /// Rejects an invalid share, which would make a test pass without injecting the fault, or fail for
 /// an unrelated reason.
 #[track_caller]
-fn checked(share: f64) -> f64 {
+fn checked_share(share: f64) -> f64 {
     assert!(
         (0.0..=1.0).contains(&share),
         "`share` must be between 0 and 1, got {share}; use `.loss(0.1)` for 10 %"
@@ -114,6 +114,6 @@ fn checked(share: f64) -> f64 {
 
 impl fmt::Debug for Links<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Links").field("ways", &self.ways).finish_non_exhaustive()
+        f.debug_struct("Links").field("ways", &self.selection).finish_non_exhaustive()
     }
 }

@@ -27,7 +27,7 @@ use crate::service::serve::Serve;
 #[derive(Clone)]
 pub struct TestNode {
     pub(super) node: Node,
-    pub(super) place: usize,
+    pub(super) machine_index: usize,
     pub(super) shared: Arc<SimulatedCluster>,
 }
 
@@ -73,13 +73,17 @@ impl fmt::Debug for TestNode {
 pub struct TestNodeBuilder {
     builder: NodeBuilder,
     services: Vec<ServiceFactory>,
-    place: usize,
+    machine_index: usize,
     shared: Arc<SimulatedCluster>,
 }
 
 impl TestNodeBuilder {
-    pub(super) fn new(builder: NodeBuilder, place: usize, shared: Arc<SimulatedCluster>) -> Self {
-        Self { builder, services: Vec::new(), place, shared }
+    pub(super) fn new(
+        builder: NodeBuilder,
+        machine_index: usize,
+        shared: Arc<SimulatedCluster>,
+    ) -> Self {
+        Self { builder, services: Vec::new(), machine_index, shared }
     }
 
     /// Adds a tag that selectors can match.
@@ -136,9 +140,9 @@ impl TestNodeBuilder {
     /// If the future is dropped, the new node shuts down in the background.
     pub async fn start(self) -> TestNode {
         let shared = self.shared.clone();
-        let place = self.place;
+        let machine_index = self.machine_index;
         let started = self.try_start().await;
-        started.unwrap_or_else(|error| shared.panic_on_start_error(place, &error))
+        started.unwrap_or_else(|error| shared.panic_on_start_error(machine_index, &error))
     }
 
     /// Starts the node.
@@ -158,11 +162,11 @@ impl TestNodeBuilder {
                  more than once; start the service with `node.serve(service)`",
             ));
         }
-        self.shared.machine(self.place, |machine| {
+        self.shared.machine(self.machine_index, |machine| {
             machine.base = self.builder;
             machine.services = self.services;
         });
-        self.shared.launch(self.place).await
+        self.shared.launch(self.machine_index).await
     }
 }
 
@@ -197,22 +201,22 @@ pub(super) struct SimulatedMachine {
     rng: StdRng,
     key: SecretKey,
     /// The offset of its clock, in milliseconds.
-    pub(super) clock: i64,
+    pub(super) clock_offset_ms: i64,
     /// The incarnation of the latest start.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
 }
 
 impl SimulatedMachine {
-    /// Creates a machine with no running node. `place` is its number in the cluster.
-    pub(super) fn new(seed: u64, place: u16, name: String) -> Self {
+    /// Creates a machine with no running node. `number` is unique in the cluster.
+    pub(super) fn new(seed: u64, number: u16, name: String) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_be_bytes());
-        bytes[8..10].copy_from_slice(&place.to_be_bytes());
+        bytes[8..10].copy_from_slice(&number.to_be_bytes());
         let mut rng = StdRng::from_seed(bytes);
         let key = SecretKey::from_bytes(rng.random());
         let base = Node::builder(&name).realm("testing").cookie("of a cluster in a test");
         let base = base.random_seed(rng.random()).encode_local_calls(true);
-        let [high, low] = place.to_be_bytes();
+        let [high, low] = number.to_be_bytes();
         let addr = SocketAddr::from((Ipv4Addr::new(10, 0, high, low), PORT));
         let services = Vec::new();
         Self {
@@ -225,8 +229,8 @@ impl SimulatedMachine {
             seeds: None,
             rng,
             key,
-            clock: 0,
-            life: 0,
+            clock_offset_ms: 0,
+            incarnation: 0,
         }
     }
 
@@ -241,10 +245,10 @@ impl SimulatedMachine {
         // Computed like the incarnation of a node with a key file: from the clock, and always
         // increasing.
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let now = START_TIME_MS.saturating_add(age).saturating_add_signed(self.clock);
-        self.life = now.max(self.life + 1);
-        let builder = self.base.again().memory(network.clone(), self.addr);
-        let builder = builder.key(self.key.clone(), self.life);
+        let now = START_TIME_MS.saturating_add(age).saturating_add_signed(self.clock_offset_ms);
+        self.incarnation = now.max(self.incarnation + 1);
+        let builder = self.base.clone_for_restart().memory(network.clone(), self.addr);
+        let builder = builder.key(self.key.clone(), self.incarnation);
         let seeds = self.seeds(running).iter();
         let builder = seeds.fold(builder, |builder, seed| builder.seed(seed.to_string()));
         self.services.iter().fold(builder, |builder, service| service(builder))
@@ -255,15 +259,15 @@ impl SimulatedMachine {
     /// to all running nodes, so that it does not form a separate cluster. Seeds set by the test are
     /// never changed.
     fn seeds<'s>(&'s mut self, running: &'s [SocketAddr]) -> &'s [SocketAddr] {
-        let named = self.base.has_seeds();
-        let given = self.seeds.get_or_insert_with(|| running.to_vec());
-        let lost = !given.iter().any(|seed| running.contains(seed));
-        if lost && !named && !running.is_empty() { running } else { given }
+        let has_explicit_seeds = self.base.has_seeds();
+        let initial = self.seeds.get_or_insert_with(|| running.to_vec());
+        let are_all_down = !initial.iter().any(|seed| running.contains(seed));
+        if are_all_down && !has_explicit_seeds && !running.is_empty() { running } else { initial }
     }
 
     /// Changes the key, so that the next start is a different node.
     pub(super) fn change_key(&mut self) {
-        self.life = 0;
+        self.incarnation = 0;
         self.key = SecretKey::from_bytes(self.rng.random());
     }
 

@@ -24,7 +24,7 @@ const SUSPICION_WINDOW: Duration = Duration::from_secs(8);
 pub(super) struct RunningNodes {
     pub(super) nodes: Vec<Node>,
     /// For each pair of nodes, whether they can reach each other directly.
-    pub(super) reach: Vec<Vec<bool>>,
+    pub(super) reachability: Vec<Vec<bool>>,
 }
 
 /// Waits until all views agree; with `may_suspect`, until they have agreed for a whole suspicion
@@ -38,69 +38,69 @@ pub(super) async fn settle(
     may_suspect: bool,
 ) -> Result<(), String> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
-    let mut settled = None;
+    let mut settled_at = None;
     loop {
         changed.mark_unchanged();
         let observed = observe();
         // Subscribed before the views are read, so that no change is missed.
         let mut views: Vec<_> =
             observed.nodes.iter().map(|node| node.mesh().watch_view()).collect();
-        let mut shown: Vec<_> =
+        let mut snapshot: Vec<_> =
             observed.nodes.iter().map(|node| node.live().refreshed.subscribe()).collect();
-        let lacks = lacks(&observed);
-        let mut wake = deadline;
-        if lacks.is_empty() {
+        let mismatches = mismatches(&observed);
+        let mut wake_at = deadline;
+        if mismatches.is_empty() {
             // The suspicion timeout grows with the logarithm of the cluster size.
             let digits = observed.nodes.len().checked_ilog10().unwrap_or(0) + 1;
             let suspicion = if may_suspect { SUSPICION_WINDOW * digits } else { Duration::ZERO };
-            wake = *settled.get_or_insert_with(Instant::now) + suspicion;
-            if wake <= Instant::now() {
+            wake_at = *settled_at.get_or_insert_with(Instant::now) + suspicion;
+            if wake_at <= Instant::now() {
                 return Ok(());
             }
         } else {
-            settled = None;
+            settled_at = None;
         }
         // These futures also complete when their node has stopped.
         let views = views.iter_mut().map(|view| view.changed().map(drop).boxed());
-        let shown = shown.iter_mut().map(|shown| shown.changed().map(drop).boxed());
-        let any = select_all(views.chain(shown).chain([changed.changed().map(drop).boxed()]));
-        if timeout_at(wake, any).await.is_err() && settled.is_none() {
-            return Err(table(&lacks));
+        let snapshot = snapshot.iter_mut().map(|snapshot| snapshot.changed().map(drop).boxed());
+        let any = select_all(views.chain(snapshot).chain([changed.changed().map(drop).boxed()]));
+        if timeout_at(wake_at, any).await.is_err() && settled_at.is_none() {
+            return Err(table(&mismatches));
         }
     }
 }
 
 /// The differences in each node's view, by node name. Nodes without differences are omitted.
-fn lacks(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
-    let groups = groups(&observed.reach);
+fn mismatches(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
+    let groups = groups(&observed.reachability);
     let states: Vec<_> = observed.nodes.iter().map(view_of).collect();
-    let of_each = states.iter().zip(&groups).map(|(mine, group)| {
+    let per_node = states.iter().zip(&groups).map(|(local, group)| {
         let reached = states.iter().zip(&groups).filter(|(_, other)| *other == group);
         let reached: Vec<_> = reached.map(|(view, _)| view).collect();
-        (mine.name.clone(), differences(mine, &reached))
+        (local.name.clone(), differences(local, &reached))
     });
-    of_each.filter(|(_, lacks)| !lacks.is_empty()).collect()
+    per_node.filter(|(_, mismatches)| !mismatches.is_empty()).collect()
 }
 
-fn table(lacks: &[(String, Vec<String>)]) -> String {
+fn table(mismatches: &[(String, Vec<String>)]) -> String {
     let mut table =
         format!("the cluster did not settle within {SETTLE_TIMEOUT:?} of virtual time:\n");
-    for (name, lacks) in lacks {
-        let _ = writeln!(table, "  {name:<20} {}", lacks.join(", "));
+    for (name, mismatches) in mismatches {
+        let _ = writeln!(table, "  {name:<20} {}", mismatches.join(", "));
     }
     table
 }
 
 /// Assigns a group number to each node. Nodes that reach each other, directly or through others,
 /// have the same number.
-fn groups(reach: &[Vec<bool>]) -> Vec<usize> {
-    let mut groups: Vec<usize> = (0..reach.len()).collect();
-    for (from, row) in reach.iter().enumerate() {
+fn groups(reachability: &[Vec<bool>]) -> Vec<usize> {
+    let mut groups: Vec<usize> = (0..reachability.len()).collect();
+    for (from, row) in reachability.iter().enumerate() {
         for (to, open) in row.iter().enumerate() {
             if *open && groups[from] != groups[to] {
                 let kept = groups[from];
-                let gone = groups[to];
-                groups.iter_mut().filter(|group| **group == gone).for_each(|group| *group = kept);
+                let merged = groups[to];
+                groups.iter_mut().filter(|group| **group == merged).for_each(|group| *group = kept);
             }
         }
     }
@@ -115,13 +115,13 @@ type RecordVersion = (u64, u64);
 struct MembershipView {
     id: NodeId,
     name: String,
-    own_version: Option<RecordVersion>,
+    record_version: Option<RecordVersion>,
     /// The members, with the latest records that the node has.
     members: BTreeMap<NodeId, Option<RecordVersion>>,
     /// The names in those records.
     names: BTreeMap<NodeId, String>,
     /// The nodes listed by `Node::nodes`.
-    shown: BTreeSet<NodeId>,
+    snapshot: BTreeSet<NodeId>,
 }
 
 fn view_of(node: &Node) -> MembershipView {
@@ -132,33 +132,33 @@ fn view_of(node: &Node) -> MembershipView {
     MembershipView {
         id: node.id(),
         name: node.name().to_owned(),
-        own_version: node.mesh().record(&node.id()).map(|record| version(&record)),
+        record_version: node.mesh().record(&node.id()).map(|record| version(&record)),
         members,
         names: records().filter_map(|(id, record)| Some((id, record?.name.clone()))).collect(),
-        shown: node.nodes().iter().map(|node| node.id()).collect(),
+        snapshot: node.nodes().iter().map(|node| node.id()).collect(),
     }
 }
 
 /// The differences between a node's view and the nodes that it reaches, including itself.
-fn differences(mine: &MembershipView, reached: &[&MembershipView]) -> Vec<String> {
+fn differences(local: &MembershipView, reached: &[&MembershipView]) -> Vec<String> {
     let mut found = Vec::new();
     for other in reached {
-        match mine.members.get(&other.id) {
+        match local.members.get(&other.id) {
             None => found.push(format!("does not know {}", other.name)),
             Some(None) => found.push(format!("has no record of {}", other.name)),
-            Some(known) if *known != other.own_version => {
+            Some(known) if *known != other.record_version => {
                 found.push(format!("has a stale record of {}", other.name));
             }
-            Some(_) if !mine.shown.contains(&other.id) => {
+            Some(_) if !local.snapshot.contains(&other.id) => {
                 found.push(format!("does not list {} in its snapshot", other.name));
             }
             Some(_) => {}
         }
     }
     let reached: BTreeSet<_> = reached.iter().map(|other| other.id).collect();
-    for id in mine.members.keys().chain(&mine.shown).collect::<BTreeSet<_>>() {
-        let name = || mine.names.get(id).cloned().unwrap_or_else(|| id.short());
-        match (reached.contains(id), mine.members.contains_key(id)) {
+    for id in local.members.keys().chain(&local.snapshot).collect::<BTreeSet<_>>() {
+        let name = || local.names.get(id).cloned().unwrap_or_else(|| id.short());
+        match (reached.contains(id), local.members.contains_key(id)) {
             (true, _) => {}
             (false, true) => found.push(format!("still knows {}", name())),
             (false, false) => found.push(format!("still lists {} in its snapshot", name())),
@@ -180,21 +180,21 @@ mod tests {
         MembershipView {
             id: id(number),
             name: format!("n{number}"),
-            own_version: Some((1, 1)),
+            record_version: Some((1, 1)),
             members: members.iter().map(|member| (id(*member), Some((1, 1)))).collect(),
             names: members.iter().map(|member| (id(*member), format!("n{member}"))).collect(),
-            shown: members.iter().map(|member| id(*member)).collect(),
+            snapshot: members.iter().map(|member| id(*member)).collect(),
         }
     }
 
     #[test]
     fn nodes_reach_each_other_through_others() {
-        let reach = |pairs: &[(usize, usize)]| -> Vec<Vec<bool>> {
+        let reachability = |pairs: &[(usize, usize)]| -> Vec<Vec<bool>> {
             let open = |a, b| pairs.contains(&(a, b)) || pairs.contains(&(b, a));
             (0..5).map(|a| (0..5).map(|b| open(a, b)).collect()).collect()
         };
-        assert_eq!(groups(&reach(&[])), [0, 1, 2, 3, 4]);
-        let chain = groups(&reach(&[(0, 4), (4, 2), (1, 3)]));
+        assert_eq!(groups(&reachability(&[])), [0, 1, 2, 3, 4]);
+        let chain = groups(&reachability(&[(0, 4), (4, 2), (1, 3)]));
         assert_eq!((chain[0], chain[4], chain[1]), (chain[4], chain[2], chain[3]));
         assert_ne!(chain[0], chain[1]);
         assert_eq!(groups(&[]), Vec::<usize>::new());
@@ -206,14 +206,14 @@ mod tests {
         assert!(differences(&one, &[&one, &two]).is_empty());
         assert_eq!(differences(&one, &[&one]), ["still knows n2"]);
         assert_eq!(differences(&one, &[&one, &two, &knows(3, &[])]), ["does not know n3"]);
-        let newer = MembershipView { own_version: Some((1, 2)), ..two.clone() };
+        let newer = MembershipView { record_version: Some((1, 2)), ..two.clone() };
         assert_eq!(differences(&one, &[&one, &newer]), ["has a stale record of n2"]);
         let mut lacking = one.clone();
         lacking.members.insert(id(2), None);
         assert_eq!(differences(&lacking, &[&one, &two]), ["has no record of n2"]);
         let mut slow = one.clone();
-        slow.shown.remove(&id(2));
-        slow.shown.insert(id(9));
+        slow.snapshot.remove(&id(2));
+        slow.snapshot.insert(id(9));
         let words = differences(&slow, &[&one, &two]);
         assert_eq!(words[0], "does not list n2 in its snapshot");
         assert!(words[1].starts_with("still lists "), "{words:?}");

@@ -82,8 +82,8 @@ enum ReachName {
 struct StringList(Vec<String>);
 
 impl<'de> Deserialize<'de> for StringList {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(StringListVisitor).map(Self)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(StringListVisitor).map(Self)
     }
 }
 
@@ -101,18 +101,20 @@ impl<'de> de::Visitor<'de> for StringListVisitor {
         Ok(parts.filter(|part| !part.is_empty()).map(str::to_owned).collect())
     }
 
-    fn visit_seq<A: de::SeqAccess<'de>>(self, from: A) -> Result<Self::Value, A::Error> {
-        Vec::deserialize(SeqAccessDeserializer::new(from))
+    fn visit_seq<A: de::SeqAccess<'de>>(self, deserializer: A) -> Result<Self::Value, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(deserializer))
     }
 }
 
-fn listen_addr<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
-    let text = from.deserialize_str(AddrTextVisitor)?;
+fn listen_addr<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
+    let text = deserializer.deserialize_str(AddrTextVisitor)?;
     macula::parse_listen(&text).map(Some).map_err(de::Error::custom)
 }
 
-fn advertised_addr<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
-    let text = from.deserialize_str(AddrTextVisitor)?;
+fn advertised_addr<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<SocketAddr>, D::Error> {
+    let text = deserializer.deserialize_str(AddrTextVisitor)?;
     macula::parse_advertise(&text).map(Some).map_err(de::Error::custom)
 }
 
@@ -140,8 +142,8 @@ impl de::Visitor<'_> for AddrTextVisitor {
 struct HumanDuration(Duration);
 
 impl<'de> Deserialize<'de> for HumanDuration {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(from)?;
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let unit = match unit {
@@ -151,8 +153,9 @@ impl<'de> Deserialize<'de> for HumanDuration {
             "h" => Some(60 * 60 * 1000),
             _ => None,
         };
-        let time = number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
-        time.map(|time| Self(Duration::from_millis(time))).ok_or_else(|| {
+        let duration =
+            number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
+        duration.map(|duration| Self(Duration::from_millis(duration))).ok_or_else(|| {
             de::Error::custom(
                 "invalid duration: expected an integer and `ms`, `s`, `m` or `h`, like `2s`",
             )
@@ -215,7 +218,7 @@ impl NodeSettings {
     /// # Errors
     ///
     /// Returns an error for an invalid setting, with its key, its origin and the expected value.
-    pub(super) fn configured(self) -> Result<Self> {
+    pub(super) fn with_overrides(self) -> Result<Self> {
         self.with_overrides_from(std::env::vars_os())
     }
 
@@ -237,12 +240,12 @@ impl NodeSettings {
     }
 
     fn replace(&mut self, config: SettingOverrides) -> Result<()> {
-        fn set<T>(setting: &mut T, given: Option<impl Into<T>>) {
-            if let Some(given) = given {
-                *setting = given.into();
+        fn set<T>(setting: &mut T, value: Option<impl Into<T>>) {
+            if let Some(value) = value {
+                *setting = value.into();
             }
         }
-        let time = |time: Option<HumanDuration>| time.map(|time| time.0);
+        let duration = |duration: Option<HumanDuration>| duration.map(|duration| duration.0);
         let paths = |list: StringList| Vec::from_iter(list.0.into_iter().map(PathBuf::from));
         set(&mut self.tags, config.tags.map(|list| list.0));
         set(&mut self.realm, config.realm);
@@ -268,30 +271,30 @@ impl NodeSettings {
         #[cfg(feature = "lan")]
         set(&mut self.lan, config.lan);
         set(&mut self.runtime_dir, config.runtime_dir);
-        set(&mut self.default_timeout, time(config.default_timeout));
-        set(&mut self.join_timeout, time(config.join_timeout));
-        set(&mut self.grace, time(config.grace));
+        set(&mut self.default_timeout, duration(config.default_timeout));
+        set(&mut self.join_timeout, duration(config.join_timeout));
+        set(&mut self.grace, duration(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
         for (service, routing) in config.routing {
             let earlier =
-                self.routing.iter().rfind(|(known, _)| known.eq_ignore_ascii_case(&service));
+                self.routing.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(&service));
             let routing = routing.or(earlier.map_or(&Routing::new(), |(_, earlier)| earlier));
             self.routing.push((service, routing));
         }
         if let Some(path) = &config.topology {
             self.topology = Some(Topology::from_file(path)?);
         }
-        let given = config.limits;
+        let overrides = config.limits;
         let limits = self.limits.get_or_insert_default();
-        set(&mut limits.max_body, given.max_body);
-        set(&mut limits.admission_timeout, time(given.admission_timeout));
-        set(&mut limits.max_admissions, given.max_admissions);
-        set(&mut limits.dial_timeout, time(given.dial_timeout));
-        set(&mut limits.idle_timeout, time(given.idle_timeout));
-        set(&mut limits.kept_connections, given.kept_connections);
-        set(&mut limits.unused_connection_time, time(given.unused_connection_time));
-        set(&mut limits.max_calls_per_peer, given.max_calls_per_peer);
-        set(&mut limits.max_members, given.max_members);
+        set(&mut limits.max_body, overrides.max_body);
+        set(&mut limits.admission_timeout, duration(overrides.admission_timeout));
+        set(&mut limits.max_admissions, overrides.max_admissions);
+        set(&mut limits.dial_timeout, duration(overrides.dial_timeout));
+        set(&mut limits.idle_timeout, duration(overrides.idle_timeout));
+        set(&mut limits.kept_connections, overrides.kept_connections);
+        set(&mut limits.unused_connection_time, duration(overrides.unused_connection_time));
+        set(&mut limits.max_calls_per_peer, overrides.max_calls_per_peer);
+        set(&mut limits.max_members, overrides.max_members);
         Ok(())
     }
 }
@@ -303,7 +306,7 @@ mod tests {
     use super::*;
 
     /// Returns the settings made in code, merged with this file and these variables.
-    fn configured(
+    fn with_overrides(
         file: &str,
         variables: &[(&str, &str)],
     ) -> std::result::Result<NodeSettings, String> {
@@ -320,7 +323,7 @@ mod tests {
     fn environment_overrides_the_file_which_overrides_settings_from_code() {
         let file = "realm = 'file'\nseeds = ['a:1', 'b:2']\ngrace = '2m'\n[limits]\nmax_body = 5";
         let settings =
-            configured(file, &[("NODE__REALM", "env"), ("NODE__LIMITS__MAX_MEMBERS", "7")])
+            with_overrides(file, &[("NODE__REALM", "env"), ("NODE__LIMITS__MAX_MEMBERS", "7")])
                 .unwrap();
         assert_eq!(
             (settings.realm.as_deref(), &settings.tags[..]),
@@ -328,7 +331,10 @@ mod tests {
         );
         assert_eq!(settings.seeds, ["a:1", "b:2"]);
         for list in ["c:3, d:4", "['c:3', 'd:4']", "c:3 d:4"] {
-            assert_eq!(configured(file, &[("NODE__SEEDS", list)]).unwrap().seeds, ["c:3", "d:4"]);
+            assert_eq!(
+                with_overrides(file, &[("NODE__SEEDS", list)]).unwrap().seeds,
+                ["c:3", "d:4"]
+            );
         }
         assert_eq!(settings.grace, Duration::from_secs(120));
         let limits = settings.limits.unwrap();
@@ -342,7 +348,7 @@ mod tests {
     #[test]
     fn invalid_setting_is_rejected_with_its_key_and_origin() {
         let refused =
-            |file: &str, variables: &[(&str, &str)]| configured(file, variables).unwrap_err();
+            |file: &str, variables: &[(&str, &str)]| with_overrides(file, variables).unwrap_err();
         for (error, parts) in [
             (refused("relm = 'x'", &[]), ["`relm`", "node.toml", "did you mean `realm`?"]),
             (refused("\n\ngrace = '5'", &[]), ["`grace`", "line 3", "like `2s`"]),
@@ -362,6 +368,6 @@ mod tests {
             assert!(parts.iter().all(|part| error.contains(part)), "{error}");
         }
         let absent = NodeBuilder::new("n".into()).config_file("there/is/none").settings;
-        assert!(absent.configured().unwrap_err().to_string().contains("there/is/none"));
+        assert!(absent.with_overrides().unwrap_err().to_string().contains("there/is/none"));
     }
 }

@@ -12,7 +12,7 @@ use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits, S
 
 use super::NodeBuilder;
 use super::trust::TrustSettings;
-use crate::bootstrap::roles::{NodeStartDecision, Roles, boot};
+use crate::bootstrap::roles::{NodeStartDecision, Roles, decide_start};
 use crate::client::intercept::InterceptorChain;
 use crate::cluster::Topology;
 use crate::cluster::logic::topology::{name_fault, tag_fault};
@@ -109,8 +109,8 @@ impl NodeSettings {
         if let Some(variable) = &self.identity_variable {
             mesh = mesh.identity_from_env(variable);
         }
-        if let Some((key, life)) = &self.key {
-            mesh = mesh.identity_in_life(key.clone(), *life);
+        if let Some((key, incarnation)) = &self.key {
+            mesh = mesh.identity_in_life(key.clone(), *incarnation);
         }
         if let Some(listen) = self.listen {
             mesh = mesh.listen(listen);
@@ -153,10 +153,10 @@ impl NodeSettings {
 pub(super) fn check(settings: &NodeSettings) -> Result<()> {
     let name = ("node name", &settings.name, MAX_NODE_NAME_BYTES);
     let tags = settings.tags.iter().map(|tag| ("tag", tag, MAX_TAG_BYTES));
-    for (what, text, most) in std::iter::once(name).chain(tags) {
-        if text.is_empty() || text.len() > most {
+    for (kind, text, max_bytes) in std::iter::once(name).chain(tags) {
+        if text.is_empty() || text.len() > max_bytes {
             return Err(Error::msg(format!(
-                "invalid {what} `{}`: must be 1 to {most} bytes long, got {}",
+                "invalid {kind} `{}`: must be 1 to {max_bytes} bytes long, got {}",
                 text.chars().take(32).collect::<String>(),
                 text.len(),
             )));
@@ -229,7 +229,7 @@ impl NodeBuilder {
 /// Whether the node must run as a client only.
 pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
     let NodeSettings { name, tags, roles, generic_on_mismatch, .. } = settings;
-    match boot(*roles, name, tags, *generic_on_mismatch) {
+    match decide_start(*roles, name, tags, *generic_on_mismatch) {
         NodeStartDecision::Serve => Ok(false),
         NodeStartDecision::Generic { why } => {
             tracing::warn!(

@@ -23,7 +23,7 @@ use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::routing::RoutingTable;
 use crate::client::statistics::CallStatistics;
 use crate::cluster::callers::{CallerDirectory, find_caller};
-use crate::cluster::live::{LiveCluster, follow};
+use crate::cluster::live::{LiveCluster, run_refresh_loop};
 use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 use crate::context::Caller;
 use crate::contract::ServiceInfo;
@@ -86,26 +86,26 @@ impl NodeBuilder {
             let signals = ReceivedSignals::default();
             // With an in-memory network, the runtime may lack the signal driver.
             if settings.memory.is_none() {
-                signals.watch_if_first_process()?;
+                signals.watch_if_pid_1()?;
             }
             let settings = if settings.has_config() {
-                let configured = tokio::task::spawn_blocking(|| settings.configured()).await;
+                let configured = tokio::task::spawn_blocking(|| settings.with_overrides()).await;
                 configured.map_err(Error::new)??
             } else {
                 settings
             };
             check(&settings)?;
-            let mut services = table(services, &settings.name)?;
+            let mut services = services_by_name(services, &settings.name)?;
             let generic = is_generic(&settings)?;
-            let own_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
-            let later = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
+            let node_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
+            let managed_infos = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
             let infos = || {
-                let here = services.values().map(|served| served.info());
-                here.chain(later.iter().copied())
+                let unmanaged = services.values().map(|served| served.info());
+                unmanaged.chain(managed_infos.iter().copied())
             };
             let mut warning = None;
             if let Some(topology) = &settings.topology {
-                topology_cell::check(&settings.name, &own_tags, infos(), topology)?;
+                topology_cell::check(&settings.name, &node_tags, infos(), topology)?;
                 let serves = !generic && infos().any(ServiceInfo::is_global);
                 warning = UncountedVotesWarning::for_node(&settings.name, serves, topology);
             }
@@ -171,14 +171,14 @@ impl NodeBuilder {
                 Arc::clone(&statistics),
                 recorder,
             );
-            let following = follow(
+            let refresh_loop = run_refresh_loop(
                 live.clone(),
                 mesh.clone(),
                 callers.clone(),
                 Arc::clone(&contracts),
                 monitor,
             );
-            let follower = tokio::spawn(following.boxed());
+            let follower = tokio::spawn(refresh_loop.boxed());
             let tags = settings.tags.iter().map(|tag| tag.as_str().into()).collect();
             let name: Box<str> = settings.name.into();
             let caller = Arc::new(Caller { id: mesh.id(), name: name.clone(), tags });
@@ -195,7 +195,7 @@ impl NodeBuilder {
                 handle: Handle::current(),
                 started: Instant::now(),
                 name,
-                tags: own_tags,
+                tags: node_tags,
                 caller,
                 slots,
                 contracts,
@@ -259,7 +259,7 @@ impl NodeBuilder {
 }
 
 /// Returns the services by name, or an error if two have the same name.
-pub(super) fn table(
+pub(super) fn services_by_name(
     services: Vec<Arc<dyn Dispatch>>,
     node: &str,
 ) -> Result<BTreeMap<&'static str, Arc<ServedService>>> {

@@ -6,14 +6,15 @@ use super::NodeBuilder;
 
 impl NodeBuilder {
     /// A copy of the builder with the same settings and services.
-    pub(crate) fn again(&self) -> Self {
+    pub(crate) fn clone_for_restart(&self) -> Self {
         // Services with a lifecycle cannot be copied: the caller adds them again.
         let settings = self.settings.clone();
         let services = self.services.clone();
         Self { settings, services, managed: Vec::new() }
     }
 
-    /// Whether the builder has services that [`again`](Self::again) cannot copy.
+    /// Whether the builder has services that [`clone_for_restart`](Self::clone_for_restart) cannot
+    /// copy.
     pub(crate) fn has_managed_services(&self) -> bool {
         !self.managed.is_empty()
     }
@@ -23,10 +24,10 @@ impl NodeBuilder {
         !self.settings.seeds.is_empty() || !self.settings.seed_files.is_empty()
     }
 
-    /// Uses this key instead of a key file. `life` is the node's start count.
-    pub(crate) fn key(mut self, key: SecretKey, life: u64) -> Self {
+    /// Uses this key instead of a key file. `incarnation` is the node's start count.
+    pub(crate) fn key(mut self, key: SecretKey, incarnation: u64) -> Self {
         self.settings.identity = None;
-        self.settings.key = Some((key, life));
+        self.settings.key = Some((key, incarnation));
         self
     }
 }

@@ -75,36 +75,39 @@ impl LiveCluster {
             .is_some_and(|seen| seen.methods.contains(&method) || seen.withdrawn.contains(&method))
     }
 
-    /// Maps each node name that `wanted` accepts to the wire ids of the methods that the node has
+    /// Maps each node name that `filter` accepts to the wire ids of the methods that the node has
     /// served. Includes crashed nodes, but not nodes that have left gracefully.
     pub(crate) fn seen(
         &self,
         mesh: &Mesh,
-        wanted: impl Fn(&str) -> bool,
+        filter: impl Fn(&str) -> bool,
     ) -> BTreeMap<String, BTreeSet<u64>> {
         self.remember(mesh, &mesh.view());
         let seen = self.seen.lock();
-        let seen = seen.iter().filter(|(name, _)| wanted(name));
+        let seen = seen.iter().filter(|(name, _)| filter(name));
         seen.map(|(name, seen)| (name.clone(), seen.methods.clone())).collect()
     }
 
     pub(super) fn remember(&self, mesh: &Mesh, view: &View) {
         let mut seen = self.seen.lock();
         for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
-            let known = seen.get(&record.name);
-            if known.is_some_and(|seen| Arc::ptr_eq(&seen.record, record) && !seen.is_forgotten) {
+            let previous = seen.get(&record.name);
+            if previous.is_some_and(|seen| Arc::ptr_eq(&seen.record, record) && !seen.is_forgotten)
+            {
                 continue;
             }
             if record.status != NodeStatus::Serving {
-                if known.is_some_and(|seen| seen.record.node == record.node) {
+                if previous.is_some_and(|seen| seen.record.node == record.node) {
                     seen.remove(&record.name);
                 }
-            } else if seen.len() < MAX_REMEMBERED_NODES || known.is_some() {
+            } else if seen.len() < MAX_REMEMBERED_NODES || previous.is_some() {
                 let methods = record.services.iter().flat_map(|service| &service.methods);
                 let methods: BTreeSet<_> = methods.map(|method| method.id).collect();
-                let same = known.filter(|seen| seen.record.node == record.node);
-                let before = same.into_iter().flat_map(|seen| seen.methods.union(&seen.withdrawn));
-                let withdrawn = before.filter(|id| !methods.contains(id)).take(MAX_METHODS);
+                let same_node = previous.filter(|seen| seen.record.node == record.node);
+                let previous_methods =
+                    same_node.into_iter().flat_map(|seen| seen.methods.union(&seen.withdrawn));
+                let withdrawn =
+                    previous_methods.filter(|id| !methods.contains(id)).take(MAX_METHODS);
                 let withdrawn = withdrawn.copied().collect();
                 let node = SeenProvider {
                     record: record.clone(),
@@ -119,17 +122,17 @@ impl LiveCluster {
     }
 }
 
-/// Removes the nodes that have left gracefully. Their `last` record may have arrived together with
+/// Removes the nodes that have left gracefully. Their last record may have arrived together with
 /// the notice of their departure.
 pub(super) fn forget_departed(
     seen: &mut BTreeMap<String, SeenProvider>,
     view: &View,
-    last: impl Fn(&NodeId) -> Option<Arc<NodeRecord>>,
+    last_record: impl Fn(&NodeId) -> Option<Arc<NodeRecord>>,
 ) {
     seen.retain(|_, seen| {
         let node = &seen.record.node;
         view.node(node).is_some()
-            || last(node).is_none_or(|last| last.status == NodeStatus::Serving)
+            || last_record(node).is_none_or(|last_record| last_record.status == NodeStatus::Serving)
     });
 }
 

@@ -39,9 +39,9 @@ pub(crate) fn hash_of(view: &View, node: &NodeId) -> Option<TopologyHash> {
     record.topology.map(TopologyHash::from_bytes)
 }
 
-/// The nodes that accept calls and whose topology differs from that of `itself`, sorted by name.
-pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
-    let Some(ours) = hash_of(view, itself) else { return Vec::new() };
+/// The nodes that accept calls and whose topology differs from that of `local_id`, sorted by name.
+pub(crate) fn conflicts(view: &View, local_id: &NodeId) -> Vec<TopologyConflict> {
+    let Some(ours) = hash_of(view, local_id) else { return Vec::new() };
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     let mut found: Vec<_> = records
         .filter(|record| record.status == NodeStatus::Serving)
@@ -61,23 +61,23 @@ pub(crate) struct ConflictLog(BTreeMap<NodeId, (TopologyHash, TopologyHash)>);
 
 impl ConflictLog {
     /// Given the full list of current `conflicts`, returns the entries that have not been logged
-    /// yet. A node whose topology is not currently `known` stays remembered, so a flapping node is
+    /// yet. A node without a current record stays remembered, so a flapping node is
     /// logged once. A node whose topology has since matched is forgotten.
     pub(crate) fn take_new<'a>(
         &mut self,
         conflicts: &'a [TopologyConflict],
-        known: impl Fn(&NodeId) -> bool,
+        has_record: impl Fn(&NodeId) -> bool,
     ) -> Vec<&'a TopologyConflict> {
-        let now: BTreeMap<_, _> =
+        let current: BTreeMap<_, _> =
             conflicts.iter().map(|found| (found.node.id, (found.theirs, found.ours))).collect();
-        let is_full = self.0.len() + now.len() > MAX_REMEMBERED_NODES;
-        self.0.retain(|node, _| now.contains_key(node) || !is_full && !known(node));
-        let take_new = conflicts
+        let is_full = self.0.len() + current.len() > MAX_REMEMBERED_NODES;
+        self.0.retain(|node, _| current.contains_key(node) || !is_full && !has_record(node));
+        let unlogged = conflicts
             .iter()
             .filter(|found| self.0.get(&found.node.id) != Some(&(found.theirs, found.ours)))
             .collect();
-        self.0.extend(now);
-        take_new
+        self.0.extend(current);
+        unlogged
     }
 }
 

@@ -21,12 +21,12 @@ use crate::contract::{ServiceInfo, is_internal_service};
 /// The service metadata key that holds the module path of the trait.
 pub(crate) const MODULE_METADATA: &str = "nebula.module";
 /// The maximum number of conflicts reported at a time.
-const MAX_CURRENT: usize = 64;
+const MAX_REPORTED_CONFLICTS: usize = 64;
 /// The maximum number of conflicts logged during a node's lifetime.
-const MAX_LOGGED: usize = 1024;
+const MAX_LOGGED_CONFLICTS: usize = 1024;
 
 /// A contract of this node, and whether the node serves it.
-type OwnContract = (&'static ServiceInfo, bool);
+type LocalContract = (&'static ServiceInfo, bool);
 
 /// Adds a contract's module to its service's metadata, unless the metadata is full.
 pub(crate) fn add_module(metadata: &mut BTreeMap<String, String>, info: &ServiceInfo) {
@@ -39,9 +39,9 @@ pub(crate) fn add_module(metadata: &mut BTreeMap<String, String>, info: &Service
 /// may move between releases.
 fn module_of(info: &ServiceInfo) -> Option<&'static str> {
     let module = info.module();
-    let fits =
+    let is_valid =
         (1..=MAX_METADATA_VALUE_BYTES).contains(&module.len()) && !module.contains(is_hidden);
-    (fits && !is_internal_service(info.service_name())).then_some(module)
+    (is_valid && !is_internal_service(info.service_name())).then_some(module)
 }
 
 /// The conflicts of a node.
@@ -49,7 +49,7 @@ fn module_of(info: &ServiceInfo) -> Option<&'static str> {
 pub(crate) struct ContractConflicts {
     /// The inputs from which `current` was computed.
     view: Arc<View>,
-    contracts: Vec<OwnContract>,
+    contracts: Vec<LocalContract>,
     current: Vec<ContractConflict>,
     /// The service and both modules of each conflict that has already been reported.
     logged: BTreeSet<[String; 3]>,
@@ -60,37 +60,41 @@ impl ContractConflicts {
         &self.current
     }
 
-    /// Compares the contracts of the node `itself` with the view. Returns only new conflicts.
+    /// Compares the contracts of the node `local_id` with the view. Returns only new conflicts.
     pub(crate) fn update(
         &mut self,
         view: Arc<View>,
-        itself: &NodeId,
-        contracts: Vec<OwnContract>,
+        local_id: &NodeId,
+        contracts: Vec<LocalContract>,
     ) -> Vec<ContractConflict> {
-        let id = |(info, is_served): &OwnContract| (std::ptr::from_ref(*info), *is_served);
+        let id = |(info, is_served): &LocalContract| (std::ptr::from_ref(*info), *is_served);
         if Arc::ptr_eq(&self.view, &view)
             && self.contracts.iter().map(id).eq(contracts.iter().map(id))
         {
             return Vec::new();
         }
-        self.current = find(&view, itself, &contracts);
+        self.current = find_conflicts(&view, local_id, &contracts);
         self.view = view;
         self.contracts = contracts;
         let is_new = |it: &&ContractConflict| {
             let key = [&it.service, &it.module, &it.other_module].map(String::clone);
-            self.logged.len() < MAX_LOGGED && self.logged.insert(key)
+            self.logged.len() < MAX_LOGGED_CONFLICTS && self.logged.insert(key)
         };
         self.current.iter().filter(is_new).cloned().collect()
     }
 }
 
-fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<ContractConflict> {
+fn find_conflicts(
+    view: &View,
+    local_id: &NodeId,
+    contracts: &[LocalContract],
+) -> Vec<ContractConflict> {
     // For each local service name: the modules that other nodes serve, each with one of those
     // nodes.
     let mut served: BTreeMap<&str, BTreeMap<&str, (&str, &ServiceRecord)>> =
         contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-    for record in records.filter(|it| it.node != *itself && it.status == NodeStatus::Serving) {
+    for record in records.filter(|it| it.node != *local_id && it.status == NodeStatus::Serving) {
         for service in &record.services {
             if let Some(modules) = served.get_mut(&*service.name)
                 && let Some(module) = service.metadata.get(MODULE_METADATA)
@@ -108,7 +112,7 @@ fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<Contract
         for (&other, &(node, service)) in modules.iter().filter(|(other, _)| **other != module) {
             // A program that only calls a service may have a copy of its trait, or of a part of it.
             let is_copy = !is_served && !modules.contains_key(module) && has_methods(service, info);
-            if !is_copy && found.len() < MAX_CURRENT {
+            if !is_copy && found.len() < MAX_REPORTED_CONFLICTS {
                 found.push(ContractConflict {
                     service: info.service_name().to_owned(),
                     module: module.to_owned(),
@@ -124,7 +128,7 @@ fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<Contract
 
 /// Whether a service has a method for each name in the contract.
 fn has_methods(service: &ServiceRecord, info: &ServiceInfo) -> bool {
-    info.methods().iter().all(|own| service.methods.iter().any(|it| it.id == own.wire_id()))
+    info.methods().iter().all(|method| service.methods.iter().any(|it| it.id == method.wire_id()))
 }
 
 /// Two traits that share a service name in the cluster, so calls for one may reach the other.
@@ -219,7 +223,7 @@ mod tests {
         })))
     }
 
-    fn others(own: OwnContract, served: &[&ServiceInfo]) -> Vec<String> {
+    fn others(own: LocalContract, served: &[&ServiceInfo]) -> Vec<String> {
         let found = find(&view(served), &NodeId::from_bytes([0; 32]), &[own]);
         found.into_iter().map(|conflict| conflict.other_module).collect()
     }
@@ -242,9 +246,9 @@ mod tests {
 
     #[test]
     fn conflict_is_new_once_when_its_nodes_come_and_go() {
-        let (mut conflicts, itself) = (ContractConflicts::default(), NodeId::from_bytes([0; 32]));
+        let (mut conflicts, local_id) = (ContractConflicts::default(), NodeId::from_bytes([0; 32]));
         let mut update = |served: &[&ServiceInfo]| {
-            let new = conflicts.update(view(served), &itself, vec![(&HIRE, true)]);
+            let new = conflicts.update(view(served), &local_id, vec![(&HIRE, true)]);
             (new.len(), conflicts.current().len())
         };
         assert_eq!(update(&[&HIRE]), (0, 0));

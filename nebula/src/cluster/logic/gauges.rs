@@ -33,7 +33,7 @@ pub struct GaugeValues {
 impl GaugeValues {
     /// The value of a gauge. `None` if the node has not set it, or if it is [stale](Self::age).
     pub fn get(&self, name: &str) -> Option<f64> {
-        self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
+        self.iter().find(|(existing, _)| *existing == name).map(|(_, value)| value)
     }
 
     /// The names and values, sorted by name. Empty if they are [stale](Self::age).
@@ -64,7 +64,8 @@ impl GaugeValues {
 /// Keeps the first 16 gauges that have a valid name and a finite value. Their age is zero.
 impl<'a> FromIterator<(&'a str, f64)> for GaugeValues {
     fn from_iter<I: IntoIterator<Item = (&'a str, f64)>>(gauges: I) -> Self {
-        let valid = gauges.into_iter().filter(|(name, value)| is_valid(name) && value.is_finite());
+        let valid =
+            gauges.into_iter().filter(|(name, value)| is_valid_name(name) && value.is_finite());
         let values = valid.take(MAX_GAUGES).map(|(name, value)| (name.into(), value.to_bits()));
         let mut values: Vec<(Box<str>, _)> = values.collect();
         values.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -73,7 +74,7 @@ impl<'a> FromIterator<(&'a str, f64)> for GaugeValues {
     }
 }
 
-pub(crate) fn is_valid(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
@@ -112,7 +113,7 @@ mod tests {
         #[test]
         fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             let gauges = GaugeValues::decode(&bytes, Duration::ZERO);
-            prop_assert!(gauges.iter().all(|(name, value)| is_valid(name) && value.is_finite()));
+            prop_assert!(gauges.iter().all(|(name, value)| is_valid_name(name) && value.is_finite()));
         }
     }
 }

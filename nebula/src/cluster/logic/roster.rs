@@ -49,18 +49,19 @@ impl Roster {
         let declared = topology.map(|it| it.configured(selector)).unwrap_or_default();
 
         // A short name stands for all known nodes that have it, and otherwise for one absent node.
-        let mut asked = BTreeSet::from_iter(named_nodes(selector));
-        let spellings = |name| [name, short_name(name)];
-        for name in topology.iter().flat_map(|it| it.names()).flat_map(spellings) {
-            asked.remove(name);
+        let mut unresolved = BTreeSet::from_iter(named_nodes(selector));
+        let full_and_short = |name| [name, short_name(name)];
+        for name in topology.iter().flat_map(|it| it.names()).flat_map(full_and_short) {
+            unresolved.remove(name);
         }
         let known = matching().map(|node| node.name).chain(live.iter().copied());
-        let is_asked = |name: &&'a str| spellings(name).iter().any(|it| asked.contains(it));
-        let mut named = BTreeSet::from_iter(known.filter(is_asked));
-        for name in seen.keys().chain(&live).copied().flat_map(spellings) {
-            asked.remove(name);
+        let is_named =
+            |name: &&'a str| full_and_short(name).iter().any(|it| unresolved.contains(it));
+        let mut named = BTreeSet::from_iter(known.filter(is_named));
+        for name in seen.keys().chain(&live).copied().flat_map(full_and_short) {
+            unresolved.remove(name);
         }
-        named.extend(asked);
+        named.extend(unresolved);
 
         let mut voting = BTreeSet::from_iter(declared.iter().chain(&named).copied());
         if topology.is_none() {
@@ -69,10 +70,10 @@ impl Roster {
         }
 
         // Without a selector, the topology also yields nodes that are known to have other roles.
-        let is_selected = *selector != Selector::any();
+        let has_selector = *selector != Selector::any();
         let roles = BTreeSet::from_iter(seen.values().filter(|it| it.serves).map(|it| it.tags));
         let has_role = |it: &SeenNode<'_>| it.serves || (it.is_idle && roles.contains(it.tags));
-        let may_serve = |name: &&str| is_selected || seen.get(name).is_none_or(has_role);
+        let may_serve = |name: &&str| has_selector || seen.get(name).is_none_or(has_role);
         let mut expected = named;
         expected.extend(declared.into_iter().filter(may_serve));
         expected.extend(matching().filter(|node| node.is_expected).map(|node| node.name));

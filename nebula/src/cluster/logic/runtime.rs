@@ -12,11 +12,11 @@ use macula::text::is_hidden;
 /// The longest encoding of a sample, in bytes.
 pub(crate) const MAX_BYTES: usize = 128;
 /// The maximum length of a version string, in bytes.
-const MAX_VERSION: usize = 32;
+const MAX_VERSION_BYTES: usize = 32;
 /// The longest name of a machine, in bytes.
-const MAX_MACHINE: usize = 63;
+const MAX_MACHINE_BYTES: usize = 63;
 /// The highest error rate that a sample carries.
-const MAX_ERRORS: u32 = (1 << 21) - 1;
+const MAX_ERROR_RATE: u32 = (1 << 21) - 1;
 
 /// A sample of the resource usage of a node: of its machine, its process and its tokio runtime.
 ///
@@ -91,8 +91,9 @@ impl Runtime {
     /// The memory in use, in thousandths of the machine's memory (0 to 1000), or `None` if the
     /// machine could not be measured.
     pub fn memory_permille(&self) -> Option<u32> {
-        let share = (u128::from(self.memory_used) * 1000).checked_div(self.memory_total.into())?;
-        Some(share.min(1000) as u32)
+        let permille =
+            (u128::from(self.memory_used) * 1000).checked_div(self.memory_total.into())?;
+        Some(permille.min(1000) as u32)
     }
 
     /// Encodes the sample for gossip, in at most 128 bytes. A version that is too long is left out.
@@ -109,7 +110,7 @@ impl Runtime {
             self.queued,
             self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
         );
-        let version = if self.version.len() > MAX_VERSION { "" } else { &self.version };
+        let version = if self.version.len() > MAX_VERSION_BYTES { "" } else { &self.version };
         // These fields take at most 3 and 33 bytes. Older versions omit them.
         let tail = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
@@ -125,9 +126,9 @@ impl Runtime {
         // Writing integers and strings into a vector cannot fail.
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
         // 0.1.0 omits the errors, which take at most 3 bytes. One more is for the length prefix.
-        let errors = self.errors_per_second.min(MAX_ERRORS);
-        let room = (MAX_BYTES - 4).saturating_sub(bytes.len()).min(MAX_MACHINE);
-        let machine = self.machine.get(..self.machine.floor_char_boundary(room));
+        let errors = self.errors_per_second.min(MAX_ERROR_RATE);
+        let available_bytes = (MAX_BYTES - 4).saturating_sub(bytes.len()).min(MAX_MACHINE_BYTES);
+        let machine = self.machine.get(..self.machine.floor_char_boundary(available_bytes));
         let mut bytes =
             postcard::to_extend(&(machine.unwrap_or_default(), errors), bytes).unwrap_or_default();
         let links = [self.tcp_links, self.unix_links];
@@ -154,10 +155,12 @@ impl Runtime {
         let (((is_drained, departures), machine), rest) = last.unwrap_or_default();
         let (errors_per_second, rest) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
         let [tcp_links, unix_links] = rest.first_chunk().copied().unwrap_or_default();
-        let is_sane = machine.len() <= MAX_MACHINE && !machine.chars().any(is_hidden);
+        let is_valid_machine =
+            machine.len() <= MAX_MACHINE_BYTES && !machine.chars().any(is_hidden);
         let micros = |micros: u32| Duration::from_micros(micros.into());
-        let sane = version.len() <= MAX_VERSION && version.bytes().all(|b| b.is_ascii_graphic());
-        let version = if sane { version } else { "" };
+        let is_valid_version =
+            version.len() <= MAX_VERSION_BYTES && version.bytes().all(|b| b.is_ascii_graphic());
+        let version = if is_valid_version { version } else { "" };
         let (cpu, memory_used, memory_total, process_memory, tasks, ..) = wire;
         let (.., workers, busy, in_flight, queued, uptime) = wire;
         Some(Self {
@@ -177,9 +180,9 @@ impl Runtime {
             failed_per_second,
             latency_p50: micros(p50),
             latency_p99: micros(p99),
-            machine: if is_sane { machine } else { "" }.into(),
+            machine: if is_valid_machine { machine } else { "" }.into(),
             is_drained,
-            errors_per_second: errors_per_second.min(MAX_ERRORS),
+            errors_per_second: errors_per_second.min(MAX_ERROR_RATE),
             tcp_links,
             unix_links,
             departures_digest: departures,
@@ -219,7 +222,7 @@ pub(crate) mod tests {
             latency_p99: micros(calls.3),
             machine: if version.len() < 30 { "m1" } else { "" }.into(),
             is_drained: s.4 % 2 == 0,
-            errors_per_second: calls.1 % MAX_ERRORS,
+            errors_per_second: calls.1 % MAX_ERROR_RATE,
             tcp_links: 0,
             unix_links: 0,
             departures_digest: s.8,
@@ -269,7 +272,7 @@ pub(crate) mod tests {
             if let Some(runtime) = Runtime::decode(&bytes) {
                 prop_assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
                 prop_assert!(runtime.memory_permille().is_none_or(|share| share <= 1000));
-                prop_assert!(runtime.version.len() <= MAX_VERSION);
+                prop_assert!(runtime.version.len() <= MAX_VERSION_BYTES);
                 prop_assert!(runtime.version.chars().all(|c| c.is_ascii_graphic()));
             }
         }
@@ -289,7 +292,7 @@ pub(crate) mod tests {
             queued: u32::MAX,
             uptime: Duration::MAX,
             parallelism: u16::MAX,
-            version: "v".repeat(MAX_VERSION).into(),
+            version: "v".repeat(MAX_VERSION_BYTES).into(),
             calls_per_second: u32::MAX,
             failed_per_second: u32::MAX,
             latency_p50: Duration::MAX,
@@ -306,10 +309,11 @@ pub(crate) mod tests {
         let read = Runtime::decode(&largest.encode()).unwrap();
         assert_eq!((read.cpu_permille, read.busy_permille, read.tasks), (1000, 1000, u32::MAX));
         assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), ""));
-        let shorter = Runtime { version: "v".repeat(MAX_VERSION - 3).into(), ..largest.clone() };
+        let shorter =
+            Runtime { version: "v".repeat(MAX_VERSION_BYTES - 3).into(), ..largest.clone() };
         assert_eq!(&*Runtime::decode(&shorter.encode()).unwrap().machine, "é");
         assert_eq!((read.parallelism, read.version), (u16::MAX, largest.version.clone()));
-        let longer = Runtime { version: "v".repeat(MAX_VERSION + 1).into(), ..largest };
+        let longer = Runtime { version: "v".repeat(MAX_VERSION_BYTES + 1).into(), ..largest };
         assert_eq!(&*Runtime::decode(&longer.encode()).unwrap().version, "");
         let steering = Runtime { version: "1\u{1b}[2J".into(), ..longer };
         assert_eq!(&*Runtime::decode(&steering.encode()).unwrap().version, "");

@@ -76,43 +76,43 @@ impl Nodes {
 
     /// All nodes.
     pub fn iter(&self) -> NodesIter {
-        NodesIter { nodes: self.clone(), left: 0..self.len() }
+        NodesIter { nodes: self.clone(), remaining: 0..self.len() }
     }
 
     /// The nodes that the membership protocol considers live and reachable, including draining
     /// ones.
     pub fn connected(&self) -> impl Iterator<Item = NodeInfo> + use<> {
-        self.chosen(NodeInfo::connected)
+        self.filtered(NodeInfo::connected)
     }
 
     /// The nodes with a tag, connected or not.
     pub fn with_tag(&self, tag: &str) -> impl Iterator<Item = NodeInfo> + use<> {
         let tag = tag.to_owned();
-        self.chosen(move |node| node.has_tag(&tag))
+        self.filtered(move |node| node.has_tag(&tag))
     }
 
     /// The nodes that match a selector, connected or not.
     pub fn matching(&self, selector: &Selector) -> impl Iterator<Item = NodeInfo> + use<> {
         let selector = selector.clone();
-        self.chosen(move |node| node.matches(&selector))
+        self.filtered(move |node| node.matches(&selector))
     }
 
     /// The nodes that announce a service with this name, connected or not.
     pub fn serving(&self, service: &str) -> impl Iterator<Item = NodeInfo> + use<> {
         let service = service.to_owned();
-        self.chosen(move |node| node.0.services.contains(&service))
+        self.filtered(move |node| node.0.services.contains(&service))
     }
 
-    /// The nodes for which `chosen` returns true. Only these are cloned.
-    fn chosen<F: Fn(&NodeInfo) -> bool>(
+    /// The nodes for which `predicate` returns true. Only these are cloned.
+    fn filtered<F: Fn(&NodeInfo) -> bool>(
         &self,
-        chosen: F,
+        predicate: F,
     ) -> impl Iterator<Item = NodeInfo> + use<F> {
-        let fallback = self.0.fallback.as_ref().filter(|_| !self.0.by_name.iter().any(&chosen));
+        let fallback = self.0.fallback.as_ref().filter(|_| !self.0.by_name.iter().any(&predicate));
         let Self(inner) = fallback.unwrap_or(self).clone();
         (0..inner.by_name.len()).filter_map(move |i| {
             let node = &inner.by_name[i];
-            chosen(node).then(|| node.clone())
+            predicate(node).then(|| node.clone())
         })
     }
 
@@ -120,7 +120,7 @@ impl Nodes {
     pub fn get(&self, id: NodeId) -> Option<NodeInfo> {
         let NodeIndex { by_name, by_id, fallback } = &*self.0;
         match by_id.binary_search_by_key(&id, |i| by_name[*i].id()) {
-            Ok(place) => Some(by_name[by_id[place]].clone()),
+            Ok(index) => Some(by_name[by_id[index]].clone()),
             Err(_) => fallback.as_ref()?.get(id),
         }
     }
@@ -131,8 +131,8 @@ impl Nodes {
     pub fn by_name(&self, name: &str) -> Option<NodeInfo> {
         let all = &self.0.by_name;
         let from = all.partition_point(|node| node.name() < name);
-        let of_name = all[from..].iter().take_while(|node| node.name() == name);
-        let found = of_name.min_by_key(|node| Reverse(node.connected())).cloned();
+        let same_name = all[from..].iter().take_while(|node| node.name() == name);
+        let found = same_name.min_by_key(|node| Reverse(node.connected())).cloned();
         found.or_else(|| self.0.fallback.as_ref()?.by_name(name))
     }
 }
@@ -165,24 +165,24 @@ impl IntoIterator for &Nodes {
 #[derive(Clone, Debug)]
 pub struct NodesIter {
     nodes: Nodes,
-    left: Range<usize>,
+    remaining: Range<usize>,
 }
 
 impl Iterator for NodesIter {
     type Item = NodeInfo;
 
     fn next(&mut self) -> Option<NodeInfo> {
-        self.left.next().map(|i| self.nodes.0.by_name[i].clone())
+        self.remaining.next().map(|i| self.nodes.0.by_name[i].clone())
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        self.left.size_hint()
+        self.remaining.size_hint()
     }
 }
 
 impl DoubleEndedIterator for NodesIter {
     fn next_back(&mut self) -> Option<NodeInfo> {
-        self.left.next_back().map(|i| self.nodes.0.by_name[i].clone())
+        self.remaining.next_back().map(|i| self.nodes.0.by_name[i].clone())
     }
 }
 

@@ -132,8 +132,8 @@ impl Topology {
 
     /// The full names of the nodes that match a selector, sorted. A majority is counted over them.
     pub fn configured(&self, selector: &Selector) -> Vec<&str> {
-        let meant = self.nodes.iter().filter(|(name, tags)| selector.matches(name, tags));
-        meant.map(|(name, _)| name.as_str()).collect()
+        let matching = self.nodes.iter().filter(|(name, tags)| selector.matches(name, tags));
+        matching.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Checks a selector against the topology: each tag and each name must exist in it, and the
@@ -231,8 +231,8 @@ impl fmt::Debug for TopologyHash {
 ///
 /// Panics if the topology is invalid, which means that the macro and this crate are from different
 /// releases.
-pub fn topology(known: &'static str) -> Topology {
-    match Topology::from_lines(known) {
+pub fn topology(lines: &'static str) -> Topology {
+    match Topology::from_lines(lines) {
         Ok(topology) => topology,
         Err(error) => {
             panic!("invalid topology, although it passed validation at compile time: {error}")

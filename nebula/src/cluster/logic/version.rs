@@ -31,7 +31,7 @@ impl VersionRequirement {
     /// Returns why the requirement rejects a node's version, or `None` if it accepts the version.
     pub(crate) fn rejection_reason(&self, version: &str) -> Option<String> {
         match Version::parse(version) {
-            Ok(known) if self.0.matches(&known) => None,
+            Ok(parsed) if self.0.matches(&parsed) => None,
             Ok(_) => Some(format!("serves version {version}, but `{self}` is required")),
             Err(_) if version.is_empty() => {
                 Some(format!("announces no version, but `{self}` is required"))

@@ -23,14 +23,14 @@ pub(crate) struct LiveRoutesInput<'a> {
     /// The name of this node.
     pub(crate) node: &'a str,
     /// The id of this node.
-    pub(crate) itself: NodeId,
+    pub(crate) local_id: NodeId,
     /// Whether it has joined its cluster.
     pub(crate) joined: bool,
     pub(crate) topology: Option<&'a Topology>,
     /// The methods that this process serves or calls.
     pub(crate) methods: Vec<KnownMethod>,
     /// The wire ids of the methods that this node accepts calls for.
-    pub(crate) here: BTreeSet<u64>,
+    pub(crate) local_methods: BTreeSet<u64>,
     /// The live nodes, including this one.
     pub(crate) nodes: Vec<LiveNode>,
     /// The wire ids of the methods that each node of the topology has served, by name, unless the
@@ -55,7 +55,7 @@ pub(crate) struct LiveNode {
     /// `None` until the record has arrived.
     pub(crate) record: Option<Arc<NodeRecord>>,
     /// Whether the node is unresponsive.
-    pub(crate) silent: bool,
+    pub(crate) is_unresponsive: bool,
 }
 
 /// Builds the map from configuration only. `node` is the local node's name, if any.
@@ -79,10 +79,11 @@ pub(crate) fn configured(
         .collect();
     let rows = methods.len();
     let methods = methods.into_iter().take(MAX_METHODS).map(|((service, method), selector)| {
-        let meant = |node: &RouteNode| {
+        let is_selected = |node: &RouteNode| {
             selector.as_ref().is_none_or(|selector| selector.matches(&node.name, &node.tags))
         };
-        let cell = |node| if meant(node) { RouteCell::Expected } else { RouteCell::NotServed };
+        let cell =
+            |node| if is_selected(node) { RouteCell::Expected } else { RouteCell::NotServed };
         let cells = nodes.iter().map(cell).collect();
         Route { service, method, selector: selector.as_ref().map(Selector::to_string), cells }
     });
@@ -113,7 +114,7 @@ type MethodRows<'a> = BTreeMap<(&'a str, &'a str), Option<&'a KnownMethod>>;
 pub(crate) fn live(input: &LiveRoutesInput<'_>) -> Routes {
     let (columns, nodes_left_out) = columns(input);
     let (rows, methods_left_out) = rows(input);
-    let nodes = columns.iter().map(|(name, column)| input.node_of(name, column)).collect();
+    let nodes = columns.iter().map(|(name, column)| input.route_node(name, column)).collect();
     let methods = rows.into_iter().map(|((service, method), known)| {
         let id = method_id(service, method);
         let cell = |(name, column): (&String, &NodeColumn<'_>)| input.cell(id, known, name, column);
@@ -139,10 +140,10 @@ pub(crate) fn live(input: &LiveRoutesInput<'_>) -> Routes {
 /// Removes the column of a hidden node, which does not appear in its own view.
 pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
     let is_listed = |column: &RouteNode| column.name != node || !column.ids.is_empty();
-    if let Some(at) = routes.nodes.iter().position(|column| !is_listed(column)) {
-        routes.nodes.remove(at);
+    if let Some(index) = routes.nodes.iter().position(|column| !is_listed(column)) {
+        routes.nodes.remove(index);
         for method in &mut routes.methods {
-            method.cells.remove(at);
+            method.cells.remove(index);
         }
     }
     routes
@@ -151,13 +152,13 @@ pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
 /// Returns the nodes by full name, and the number of omitted nodes.
 fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'a>>, usize) {
     let mut columns: BTreeMap<String, NodeColumn<'a>> = BTreeMap::new();
-    let mut left_out = 0;
+    let mut omitted = 0;
     columns.entry(input.node.to_owned()).or_default();
     for name in input.topology.iter().flat_map(|topology| topology.names()) {
         if columns.len() < MAX_NODES || columns.contains_key(name) {
             columns.entry(name.to_owned()).or_default();
         } else {
-            left_out += 1;
+            omitted += 1;
         }
     }
     for member in &input.nodes {
@@ -166,29 +167,31 @@ fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'
             None => member.id.short(),
         };
         if columns.len() >= MAX_NODES && !columns.contains_key(&name) {
-            left_out += 1;
+            omitted += 1;
             continue;
         }
         let column = columns.entry(name).or_default();
         column.members.push(member);
-        let Some(record) = member.serving().filter(|_| member.id != input.itself) else { continue };
+        let Some(record) = member.serving().filter(|_| member.id != input.local_id) else {
+            continue;
+        };
         for method in record.services.iter().flat_map(|service| &service.methods) {
             column.serving.entry(method.id).or_default().insert(method.key);
         }
     }
-    (columns, left_out)
+    (columns, omitted)
 }
 
 /// Returns the methods by service and name, and the number of omitted methods.
 fn rows<'a>(input: &'a LiveRoutesInput<'_>) -> (MethodRows<'a>, usize) {
     let mut rows = BTreeMap::new();
-    let mut left_out = BTreeSet::new();
+    let mut omitted = BTreeSet::new();
     for known in &input.methods {
         let names = (known.service.as_str(), known.method.as_str());
         if rows.len() < MAX_METHODS {
             rows.insert(names, Some(known));
         } else {
-            left_out.insert(names);
+            omitted.insert(names);
         }
     }
     for service in input.nodes.iter().filter_map(LiveNode::serving).flat_map(|r| &r.services) {
@@ -201,15 +204,15 @@ fn rows<'a>(input: &'a LiveRoutesInput<'_>) -> (MethodRows<'a>, usize) {
             if rows.len() < MAX_METHODS {
                 rows.insert(names, None);
             } else {
-                left_out.insert(names);
+                omitted.insert(names);
             }
         }
     }
-    (rows, left_out.len())
+    (rows, omitted.len())
 }
 
 impl LiveRoutesInput<'_> {
-    fn node_of(&self, name: &str, column: &NodeColumn<'_>) -> RouteNode {
+    fn route_node(&self, name: &str, column: &NodeColumn<'_>) -> RouteNode {
         let declared = self.topology.and_then(|topology| topology.tags_of(name));
         let mut states: BTreeSet<_> = column.members.iter().map(|m| self.state(m)).collect();
         if column.members.is_empty() && name == self.node {
@@ -217,8 +220,8 @@ impl LiveRoutesInput<'_> {
         }
         let absent = if self.joined { NodeState::Down } else { NodeState::Unknown };
         // A node's record is more recent than the topology, so it takes precedence.
-        let said = column.members.iter().filter_map(|member| member.record.as_ref());
-        let tags = said.map(|record| &record.tags).next().or(declared);
+        let records = column.members.iter().filter_map(|member| member.record.as_ref());
+        let tags = records.map(|record| &record.tags).next().or(declared);
         RouteNode {
             name: name.to_owned(),
             tags: tags.cloned().unwrap_or_default(),
@@ -230,10 +233,10 @@ impl LiveRoutesInput<'_> {
 
     fn state(&self, member: &LiveNode) -> NodeState {
         match &member.record {
-            _ if member.id == self.itself => NodeState::Itself,
+            _ if member.id == self.local_id => NodeState::Itself,
             None => NodeState::Unknown,
             Some(record) if record.status != NodeStatus::Serving => NodeState::Draining,
-            Some(_) if member.silent => NodeState::Silent,
+            Some(_) if member.is_unresponsive => NodeState::Silent,
             Some(_) => NodeState::Up,
         }
     }
@@ -245,11 +248,13 @@ impl LiveRoutesInput<'_> {
         name: &str,
         column: &NodeColumn<'_>,
     ) -> RouteCell {
-        if name == self.node && self.here.contains(&id) {
+        if name == self.node && self.local_methods.contains(&id) {
             return RouteCell::Local;
         }
         match (column.serving.get(&id), known) {
-            (Some(shapes), Some(known)) if !known.keys.iter().any(|key| shapes.contains(key)) => {
+            (Some(served_keys), Some(known))
+                if !known.keys.iter().any(|key| served_keys.contains(key)) =>
+            {
                 return RouteCell::Incompatible;
             }
             (Some(_), _) => return RouteCell::Available,

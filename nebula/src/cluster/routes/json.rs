@@ -13,7 +13,7 @@ use super::{Route, RouteNode, Routes};
 /// Writes the map as a single-line JSON object.
 pub(super) fn write(map: &Routes) -> String {
     object(&[
-        ("view", text(map.view.name())),
+        ("view", string(map.view.name())),
         ("node", optional(map.node.as_deref())),
         ("joined", map.joined.to_string()),
         ("off_topology", map.off_topology.to_string()),
@@ -26,20 +26,20 @@ pub(super) fn write(map: &Routes) -> String {
 
 fn node(node: &RouteNode) -> String {
     object(&[
-        ("name", text(&node.name)),
-        ("tags", list(node.tags.iter().map(|tag| text(tag)))),
-        ("state", text(node.state.name())),
+        ("name", string(&node.name)),
+        ("tags", list(node.tags.iter().map(|tag| string(tag)))),
+        ("state", string(node.state.name())),
         ("declared", node.declared.map_or("null".to_owned(), |declared| declared.to_string())),
-        ("ids", list(node.ids.iter().map(|id| text(&id.to_string())))),
+        ("ids", list(node.ids.iter().map(|id| string(&id.to_string())))),
     ])
 }
 
 fn method(route: &Route) -> String {
     object(&[
-        ("service", text(&route.service)),
-        ("method", text(&route.method)),
+        ("service", string(&route.service)),
+        ("method", string(&route.method)),
         ("selector", optional(route.selector.as_deref())),
-        ("cells", list(route.cells.iter().map(|cell| text(cell.name())))),
+        ("cells", list(route.cells.iter().map(|cell| string(cell.name())))),
     ])
 }
 
@@ -53,12 +53,12 @@ fn list(items: impl Iterator<Item = String>) -> String {
 }
 
 fn optional(value: Option<&str>) -> String {
-    value.map_or_else(|| "null".to_owned(), text)
+    value.map_or_else(|| "null".to_owned(), string)
 }
 
 /// Writes a string. Control and other hidden characters are escaped, since JSON is often printed to
 /// a terminal.
-fn text(value: &str) -> String {
+fn string(value: &str) -> String {
     let mut out = String::with_capacity(value.len() + 2);
     out.push('"');
     for c in value.chars() {

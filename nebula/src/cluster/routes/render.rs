@@ -61,8 +61,9 @@ struct RoutesPainter<'a> {
 
 impl<'a> RoutesPainter<'a> {
     fn new(map: &'a Routes, coloured: bool) -> Self {
-        let cells = |at: usize| map.methods.iter().filter_map(move |route| route.cells.get(at));
-        let is_idle = |at| cells(at).all(|cell| *cell == RouteCell::NotServed);
+        let cells =
+            |column: usize| map.methods.iter().filter_map(move |route| route.cells.get(column));
+        let is_idle = |column| cells(column).all(|cell| *cell == RouteCell::NotServed);
         Self { map, coloured, idle: (0..map.nodes.len()).map(is_idle).collect() }
     }
 
@@ -81,7 +82,7 @@ impl<'a> RoutesPainter<'a> {
             RoutesSource::Live => "Routes, live",
         };
         writeln!(f, "{}", self.styled(AnsiStyle::Bold, title))?;
-        writeln!(f, "{}", scope(map))?;
+        writeln!(f, "{}", subtitle(map))?;
         if map.off_topology {
             let text = "this node is not in the topology, so it does not count towards majorities";
             writeln!(f, "{}", self.styled(AnsiStyle::Yellow, text))?;
@@ -96,9 +97,9 @@ impl<'a> RoutesPainter<'a> {
         }
         self.headers(f)?;
         self.rows(f)?;
-        for (count, what) in [(map.nodes_left_out, "nodes"), (map.methods_left_out, "methods")] {
+        for (count, noun) in [(map.nodes_left_out, "nodes"), (map.methods_left_out, "methods")] {
             if count > 0 {
-                writeln!(f, "and {count} more {what} not shown")?;
+                writeln!(f, "and {count} more {noun} not shown")?;
             }
         }
         self.legend(f)
@@ -107,20 +108,20 @@ impl<'a> RoutesPainter<'a> {
     /// Writes a header row for each node, from which its vertical line descends.
     fn headers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { map, idle, .. } = self;
-        let mut once = BTreeSet::new();
-        let shared: BTreeSet<&str> = map
+        let mut seen = BTreeSet::new();
+        let ambiguous: BTreeSet<&str> = map
             .nodes
             .iter()
             .map(RouteNode::short_name)
-            .filter(|name| !once.insert(*name))
+            .filter(|name| !seen.insert(*name))
             .collect();
         let rail = |idle: &bool| self.styled(rail_style(*idle), RAIL);
-        for (at, (node, is_idle)) in map.nodes.iter().zip(idle).enumerate() {
-            for rail in idle.iter().take(at).map(rail) {
+        for (column, (node, is_idle)) in map.nodes.iter().zip(idle).enumerate() {
+            for rail in idle.iter().take(column).map(rail) {
                 write!(f, "{rail} ")?;
             }
             let name =
-                if shared.contains(node.short_name()) { &node.name } else { node.short_name() };
+                if ambiguous.contains(node.short_name()) { &node.name } else { node.short_name() };
             let style = match node.state {
                 NodeState::Down => AnsiStyle::Red,
                 NodeState::Draining | NodeState::Silent => AnsiStyle::Yellow,
@@ -130,7 +131,7 @@ impl<'a> RoutesPainter<'a> {
             let tags = tags(node);
             let notes = notes(map, node, *is_idle);
             let corner = self.styled(rail_style(*is_idle), "┌");
-            let name = self.styled(style, &safe(name));
+            let name = self.styled(style, &escape(name));
             writeln!(
                 f,
                 "{corner} {name}{}",
@@ -143,10 +144,10 @@ impl<'a> RoutesPainter<'a> {
 
     fn rows(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { map, idle, .. } = self;
-        let named = |route: &Route| format!("{}.{}", safe(&route.service), safe(&route.method));
+        let named = |route: &Route| format!("{}.{}", escape(&route.service), escape(&route.method));
         let named: Vec<_> = map.methods.iter().map(|route| (route, named(route))).collect();
-        let selecting = named.iter().filter(|(route, _)| route.selector.is_some());
-        let width = selecting.map(|(_, name)| name.chars().count()).max().unwrap_or(0);
+        let with_selector = named.iter().filter(|(route, _)| route.selector.is_some());
+        let width = with_selector.map(|(_, name)| name.chars().count()).max().unwrap_or(0);
         for (route, name) in &named {
             for (cell, is_idle) in route.cells.iter().zip(idle) {
                 let (glyph, style) = match CELLS.iter().find(|(known, ..)| known == cell) {
@@ -157,7 +158,7 @@ impl<'a> RoutesPainter<'a> {
             }
             match &route.selector {
                 Some(selector) => {
-                    let selector = self.styled(AnsiStyle::Dim, &safe(selector));
+                    let selector = self.styled(AnsiStyle::Dim, &escape(selector));
                     writeln!(f, " {name:width$}  {selector}")?;
                 }
                 None => writeln!(f, " {name}")?,
@@ -177,12 +178,12 @@ impl<'a> RoutesPainter<'a> {
             "unknown: this node has not joined"
         });
         let known = CELLS.iter().filter(|(cell, ..)| occurring.contains(cell));
-        let signs = known
+        let entries = known
             .map(|(_, glyph, style, meaning)| format!("{} {meaning}", self.styled(*style, glyph)))
             .chain(
                 unknown.map(|meaning| format!("{} {meaning}", self.styled(AnsiStyle::Dim, RAIL))),
             );
-        writeln!(f, "{}", signs.collect::<Vec<_>>().join("  "))
+        writeln!(f, "{}", entries.collect::<Vec<_>>().join("  "))
     }
 }
 
@@ -190,43 +191,43 @@ fn rail_style(is_idle: bool) -> AnsiStyle {
     if is_idle { AnsiStyle::Dim } else { AnsiStyle::Plain }
 }
 
-fn scope(map: &Routes) -> String {
-    let count = |count: usize, what: &str| match count {
-        1 => format!("1 {what}"),
-        _ => format!("{count} {what}s"),
+fn subtitle(map: &Routes) -> String {
+    let count = |count: usize, noun: &str| match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
     };
     let methods = count(map.methods.len() + map.methods_left_out, "method");
     let nodes = count(map.nodes.len() + map.nodes_left_out, "node");
     match &map.node {
-        Some(node) => format!("{methods} on {nodes}, as seen by {}", safe(node)),
+        Some(node) => format!("{methods} on {nodes}, as seen by {}", escape(node)),
         None => format!("{methods} on {nodes}"),
     }
 }
 
 fn tags(node: &RouteNode) -> String {
-    let tags: Vec<_> = node.tags.iter().map(|tag| format!("&{}", safe(tag))).collect();
+    let tags: Vec<_> = node.tags.iter().map(|tag| format!("&{}", escape(tag))).collect();
     if tags.is_empty() { String::new() } else { format!("  {}", tags.join(" ")) }
 }
 
 fn notes(map: &Routes, node: &RouteNode, is_idle: bool) -> String {
-    let several = node.ids.len();
-    let count = format!("{several} nodes with this name");
+    let node_count = node.ids.len();
+    let count = format!("{node_count} nodes with this name");
     let notes = [
         (node.state == NodeState::Itself, "this node"),
         (node.state == NodeState::Down, "down"),
         (node.state == NodeState::Draining, "shutting down"),
         (node.state == NodeState::Silent, "unresponsive"),
         (node.state == NodeState::Unknown && map.joined, "services not announced yet"),
-        (several > 1, count.as_str()),
+        (node_count > 1, count.as_str()),
         (node.declared == Some(false), "not in the topology"),
         (is_idle && node.state != NodeState::Down, "serves nothing"),
     ];
     let notes: Vec<_> =
-        notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note).collect();
+        notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).collect();
     if notes.is_empty() { String::new() } else { format!("  ({})", notes.join(", ")) }
 }
 
 /// Escapes control characters in a string from another node.
-fn safe(text: &str) -> String {
+fn escape(text: &str) -> String {
     Safe(text).to_string()
 }

@@ -49,7 +49,7 @@ fn member(number: u8, name: &str, tags: &[&str], methods: &[&str]) -> LiveNode {
         services: methods.iter().map(service).collect(),
         topology: None,
     };
-    LiveNode { id: id(number), record: Some(record.into()), silent: false }
+    LiveNode { id: id(number), record: Some(record.into()), is_unresponsive: false }
 }
 
 fn change(member: &mut LiveNode, with: impl FnOnce(&mut NodeRecord)) {
@@ -60,11 +60,11 @@ fn change(member: &mut LiveNode, with: impl FnOnce(&mut NodeRecord)) {
 fn alone(topology: Option<&Topology>) -> LiveRoutesInput<'_> {
     LiveRoutesInput {
         node: "a@h1",
-        itself: id(1),
+        local_id: id(1),
         joined: true,
         topology,
         methods: Vec::new(),
-        here: BTreeSet::new(),
+        local_methods: BTreeSet::new(),
         nodes: vec![member(1, "a@h1", &["db"], &[])],
         seen: BTreeMap::new(),
     }
@@ -83,7 +83,7 @@ fn cluster(topology: &Topology) -> LiveRoutesInput<'_> {
             known("Pages.show", Some(tag("web"))),
             known("Users.find", None),
         ],
-        here: [wire_id("Users.find"), wire_id("Users.put")].into(),
+        local_methods: [wire_id("Users.find"), wire_id("Users.put")].into(),
         nodes: vec![
             member(1, "a@h1", &["db"], &["Users.find", "Users.put"]),
             member(3, "c@h3", &["web"], &["Users.find", "Jobs.run"]),
@@ -153,7 +153,7 @@ fn map_without_methods_says_that_none_were_found() {
 fn map_warns_first_if_the_node_is_not_in_the_topology() {
     // MAP-04
     let topology = topology();
-    let map = build::live(&LiveRoutesInput { node: "x@h9", itself: id(9), ..cluster(&topology) });
+    let map = build::live(&LiveRoutesInput { node: "x@h9", local_id: id(9), ..cluster(&topology) });
     assert!(map.is_off_topology());
     let text = map.to_string();
     let (before, graph) = text.split_once('┌').unwrap();
@@ -219,7 +219,7 @@ this node has not joined its cluster, so the other nodes' state is unknown
     assert_eq!(map.nodes()[1].state, NodeState::Unknown);
     // The state of a live node is also unknown until its record arrives.
     let map = build::live(&LiveRoutesInput {
-        nodes: vec![LiveNode { id: id(7), record: None, silent: false }],
+        nodes: vec![LiveNode { id: id(7), record: None, is_unresponsive: false }],
         ..cluster(&topology)
     });
     let text = map.to_string();
@@ -236,7 +236,7 @@ fn map_text_marks_draining_unresponsive_idle_and_equally_named_nodes() {
         nodes: vec![
             member(1, "a@h1", &["db"], &["Users.put"]),
             leaving,
-            LiveNode { silent: true, ..member(5, "c@h3", &[], &["Users.put"]) },
+            LiveNode { is_unresponsive: true, ..member(5, "c@h3", &[], &["Users.put"]) },
             member(6, "c@h4", &[], &[]),
             member(7, "c@h4", &[], &[]),
         ],

@@ -14,7 +14,7 @@ use crate::cluster::NodeInfo;
 use crate::contract::{LOCK_SERVICE, is_internal_service};
 
 /// How long a departure is kept.
-pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of retained departures, and maximum total size of their strings in bytes.
 const MAX_COUNT: usize = 1024;
 const MAX_BYTES: usize = 1 << 20;
@@ -26,7 +26,7 @@ const DEDUP_WINDOW: Duration = Duration::from_secs(60);
 const FAILURE_DETECTION_TIME: Duration = Duration::from_secs(10);
 /// A node that exposed no services and ran for less than this may be a script that exits without a
 /// graceful shutdown.
-const SHORT_RUN: Duration = Duration::from_secs(60);
+const MAX_SCRIPT_UPTIME: Duration = Duration::from_secs(60);
 
 /// The last known state of a node that has left or was lost. It is kept for a day, or until a node
 /// with the same name joins.
@@ -77,7 +77,7 @@ impl Departure {
             needed_relay: node.needs_relay(),
             machine: node.machine().unwrap_or_default().to_owned(),
             tags: node.tags().iter().cloned().collect(),
-            services: own_services(node).map(str::to_owned).collect(),
+            services: application_services(node).map(str::to_owned).collect(),
             was_relay: node.is_relay(),
             was_voter: node.services().any(|name| name == LOCK_SERVICE),
             uptime: node.runtime().map_or(Duration::ZERO, |runtime| runtime.uptime),
@@ -90,31 +90,32 @@ impl Departure {
     /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
     /// minute.
     pub fn is_missed(&self) -> bool {
-        let had_job = !self.services.is_empty() || self.was_relay || self.was_voter;
-        let is_settled = self.has_left || self.is_forgotten || self.replaced_by.is_some();
-        !is_settled && (had_job || self.uptime >= SHORT_RUN)
+        let had_role = !self.services.is_empty() || self.was_relay || self.was_voter;
+        let is_resolved = self.has_left || self.is_forgotten || self.replaced_by.is_some();
+        !is_resolved && (had_role || self.uptime >= MAX_SCRIPT_UPTIME)
     }
 
     /// Whether a new node has the same role as the departed node. Only an operator can replace a
     /// voter.
-    fn is_like(&self, node: &NodeInfo) -> bool {
-        let does_the_same = if self.services.is_empty() {
-            let is_no_script = node.runtime().is_some_and(|it| it.uptime >= SHORT_RUN);
-            is_no_script && own_services(node).next().is_none()
+    fn has_same_role(&self, node: &NodeInfo) -> bool {
+        let has_same_services = if self.services.is_empty() {
+            let is_long_running = node.runtime().is_some_and(|it| it.uptime >= MAX_SCRIPT_UPTIME);
+            is_long_running && application_services(node).next().is_none()
         } else {
-            own_services(node).any(|name| self.services.iter().any(|own| own == name))
+            application_services(node)
+                .any(|name| self.services.iter().any(|service| service == name))
         };
         let is_same_kind = self.was_relay == node.is_relay() && self.tags.iter().eq(node.tags());
-        does_the_same && is_same_kind && !self.was_voter
+        has_same_services && is_same_kind && !self.was_voter
     }
 
     fn bytes(&self) -> usize {
-        let texts = [&self.name, &self.machine].into_iter().chain(&self.replaced_by);
-        texts.chain(&self.tags).chain(&self.services).map(|text| text.len() + 1).sum()
+        let strings = [&self.name, &self.machine].into_iter().chain(&self.replaced_by);
+        strings.chain(&self.tags).chain(&self.services).map(|text| text.len() + 1).sum()
     }
 }
 
-fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
+fn application_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
     node.services().filter(|name| !is_internal_service(name))
 }
 
@@ -130,19 +131,22 @@ impl DepartureTable {
     /// Merges departures that this node observed or another node reported.
     pub(crate) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
         for new in departures.into_iter().take(MAX_COUNT) {
-            if new.ago >= KEPT_FOR || new.bytes() > MAX_DEPARTURE_BYTES {
+            if new.ago >= RETENTION || new.bytes() > MAX_DEPARTURE_BYTES {
                 continue;
             }
-            let at = now.saturating_sub(new.ago);
+            let departed_at = now.saturating_sub(new.ago);
             match self.by_name.get_mut(&new.name) {
-                Some((known, then)) if known.id == new.id && then.abs_diff(at) < DEDUP_WINDOW => {
-                    known.has_left |= new.has_left;
-                    known.is_forgotten |= new.is_forgotten;
-                    known.replaced_by = known.replaced_by.take().or(new.replaced_by);
-                    *then = at.min(*then);
+                Some((departure, recorded_at))
+                    if departure.id == new.id
+                        && recorded_at.abs_diff(departed_at) < DEDUP_WINDOW =>
+                {
+                    departure.has_left |= new.has_left;
+                    departure.is_forgotten |= new.is_forgotten;
+                    departure.replaced_by = departure.replaced_by.take().or(new.replaced_by);
+                    *recorded_at = departed_at.min(*recorded_at);
                 }
-                Some((_, then)) if *then >= at => {}
-                _ => drop(self.by_name.insert(new.name.clone(), (new, at))),
+                Some((_, recorded_at)) if *recorded_at >= departed_at => {}
+                _ => drop(self.by_name.insert(new.name.clone(), (new, departed_at))),
             }
         }
         self.shrink();
@@ -151,75 +155,84 @@ impl DepartureTable {
     /// Evicts departures, oldest first, until the table is within its limits.
     /// [Missed](Departure::is_missed) departures are evicted last.
     fn shrink(&mut self) {
-        let mut bytes: usize = self.by_name.values().map(|(known, _)| known.bytes()).sum();
+        let mut bytes: usize = self.by_name.values().map(|(departure, _)| departure.bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
-            let first = self.by_name.values().min_by_key(|(known, at)| (known.is_missed(), *at));
-            let Some(name) = first.map(|(known, _)| known.name.clone()) else { return };
-            bytes -= self.by_name.remove(&name).map_or(0, |(known, _)| known.bytes());
+            let first = self
+                .by_name
+                .values()
+                .min_by_key(|(departure, departed_at)| (departure.is_missed(), *departed_at));
+            let Some(name) = first.map(|(departure, _)| departure.name.clone()) else { return };
+            bytes -= self.by_name.remove(&name).map_or(0, |(departure, _)| departure.bytes());
         }
     }
 
     /// Removes departures that are a day old, or whose name belongs to a live node.
-    pub(crate) fn prune<'n>(&mut self, living: impl Iterator<Item = &'n str>, now: Duration) {
-        self.by_name.retain(|_, (_, at)| now.saturating_sub(*at) < KEPT_FOR);
+    pub(crate) fn prune<'n>(&mut self, live_names: impl Iterator<Item = &'n str>, now: Duration) {
+        self.by_name.retain(|_, (_, departed_at)| now.saturating_sub(*departed_at) < RETENTION);
         if !self.by_name.is_empty() {
-            living.for_each(|name| drop(self.by_name.remove(name)));
+            live_names.for_each(|name| drop(self.by_name.remove(name)));
         }
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
 
     /// Marks a departure as graceful when the node's final record arrives late and shows that it
     /// shut down.
     pub(crate) fn set_left(&mut self, name: &str, id: NodeId) {
-        if let Some((known, _)) = self.by_name.get_mut(name) {
-            known.has_left |= known.id == id;
+        if let Some((departure, _)) = self.by_name.get_mut(name) {
+            departure.has_left |= departure.id == id;
         }
     }
 
     /// Marks the named node's departure as forgotten. Returns whether the departure exists.
     pub(crate) fn forget(&mut self, name: &str) -> bool {
-        self.by_name.get_mut(name).map(|(known, _)| known.is_forgotten = true).is_some()
+        self.by_name.get_mut(name).map(|(departure, _)| departure.is_forgotten = true).is_some()
     }
 
-    /// Marks a node that joined at `came` as the replacement of a similar node that was lost
+    /// Marks a node that joined at `joined_at` as the replacement of a similar node that was lost
     /// earlier, if any.
-    pub(crate) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
-        let fits = |(known, at): &&mut (Departure, Duration)| {
+    pub(crate) fn mark_replaced_by(&mut self, node: &NodeInfo, joined_at: Duration) -> bool {
+        let is_replaced = |(departure, departed_at): &&mut (Departure, Duration)| {
             // Nodes that have started together do not replace each other.
-            let unnoticed =
-                if known.uptime >= SHORT_RUN { FAILURE_DETECTION_TIME } else { Duration::ZERO };
-            known.is_missed() && at.saturating_sub(unnoticed) <= came && known.is_like(node)
+            let detection_delay = if departure.uptime >= MAX_SCRIPT_UPTIME {
+                FAILURE_DETECTION_TIME
+            } else {
+                Duration::ZERO
+            };
+            departure.is_missed()
+                && departed_at.saturating_sub(detection_delay) <= joined_at
+                && departure.has_same_role(node)
         };
-        let lost = self.by_name.values_mut().find(fits);
-        lost.map(|(known, _)| known.replaced_by = Some(node.name().to_owned())).is_some()
+        let lost = self.by_name.values_mut().find(is_replaced);
+        lost.map(|(departure, _)| departure.replaced_by = Some(node.name().to_owned())).is_some()
     }
 
     /// Number of departures that are [missed](Departure::is_missed).
     #[cfg(any(test, feature = "metrics"))]
     pub(crate) fn missed(&self) -> usize {
-        self.by_name.values().filter(|(known, _)| known.is_missed()).count()
+        self.by_name.values().filter(|(departure, _)| departure.is_missed()).count()
     }
 
     /// All departures, by name.
     pub(crate) fn read(&self, now: Duration) -> Vec<Departure> {
-        let aged = |(known, at): &(Departure, Duration)| Departure {
-            ago: now.saturating_sub(*at),
-            ..known.clone()
+        let aged = |(departure, departed_at): &(Departure, Duration)| Departure {
+            ago: now.saturating_sub(*departed_at),
+            ..departure.clone()
         };
         self.by_name.values().map(aged).collect()
     }
 
     /// A hash that is equal for tables with the same departures. 0 if the table is empty.
     pub(crate) fn digest(&self) -> u64 {
-        let of_one = |(known, _): &(Departure, Duration)| {
-            let id = known.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
-            let flags = [known.has_left, known.is_forgotten, known.replaced_by.is_some()];
+        let hash_entry = |(departure, _): &(Departure, Duration)| {
+            let id = departure.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
+            let flags =
+                [departure.has_left, departure.is_forgotten, departure.replaced_by.is_some()];
             flags.into_iter().fold(id | 1, |sum, flag| sum.wrapping_mul(3 + 2 * u64::from(flag)))
         };
-        self.by_name.values().map(of_one).fold(0, u64::wrapping_add)
+        self.by_name.values().map(hash_entry).fold(0, u64::wrapping_add)
     }
 }
 
@@ -260,7 +273,7 @@ mod tests {
 
     #[test]
     fn departure_expires_after_a_day_or_when_its_name_rejoins() {
-        let mut table = table([lost("a", 1, KEPT_FOR - MINUTE), lost("b", 2, MINUTE)]);
+        let mut table = table([lost("a", 1, RETENTION - MINUTE), lost("b", 2, MINUTE)]);
         table.prune(["c"].into_iter(), NOW);
         assert_eq!(table.missed(), 2);
         table.prune(["b"].into_iter(), NOW + MINUTE);
@@ -270,9 +283,9 @@ mod tests {
     #[test]
     fn lost_node_is_not_missed_when_it_is_replaced_or_forgotten() {
         let mut table = table([lost("a", 1, MINUTE), lost("b", 2, MINUTE)]);
-        assert!(!table.replace_by(&node("c", 3, &["Orders"]), NOW));
-        assert!(!table.replace_by(&node("c", 3, &["Users"]), NOW - 2 * MINUTE));
-        assert!(table.replace_by(&node("c", 3, &["Orders", "Users"]), NOW));
+        assert!(!table.mark_replaced_by(&node("c", 3, &["Orders"]), NOW));
+        assert!(!table.mark_replaced_by(&node("c", 3, &["Users"]), NOW - 2 * MINUTE));
+        assert!(table.mark_replaced_by(&node("c", 3, &["Orders", "Users"]), NOW));
         let digest = table.digest();
         assert!(table.forget("b") && !table.forget("c"));
         assert!(table.missed() == 0 && table.digest() != digest);
@@ -283,14 +296,14 @@ mod tests {
         let (new, came) = (node("c", 3, &["Users"]), NOW - MINUTE - Duration::from_secs(4));
         for (uptime, is_replaced) in [(MINUTE, true), (MINUTE / 10, false)] {
             let mut table = table([Departure { uptime, ..lost("a", 1, MINUTE) }]);
-            assert_eq!(table.replace_by(&new, came), is_replaced);
+            assert_eq!(table.mark_replaced_by(&new, came), is_replaced);
         }
     }
 
     #[test]
     fn lost_client_is_not_replaced_by_a_script() {
         let web = Departure { uptime: MINUTE, ..Departure::new(&node("web", 1, &[]), false) };
-        assert!(!table([web]).replace_by(&node("script", 2, &[]), NOW));
+        assert!(!table([web]).mark_replaced_by(&node("script", 2, &[]), NOW));
     }
 
     #[test]
@@ -311,6 +324,6 @@ mod tests {
         table
             .merge(vec![Departure { machine: "m".repeat(MAX_BYTES), ..lost("x", 3, MINUTE) }], NOW);
         assert!(table.read(NOW).iter().map(Departure::bytes).sum::<usize>() <= MAX_BYTES);
-        assert!(table.has("db") && !table.has("x"));
+        assert!(table.contains("db") && !table.contains("x"));
     }
 }

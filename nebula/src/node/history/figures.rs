@@ -49,8 +49,8 @@ impl MetricsLog {
     /// Adds a sample. `now` is the time since the start of the node.
     pub(crate) fn add(&mut self, sample: &Runtime, nodes: usize, now: Duration) {
         let step = now.as_secs() / PastFigures::STEP.as_secs();
-        let begun = step.saturating_sub(self.step).max(self.steps.is_empty().into());
-        for _ in 0..begun.min(RETAINED_STEPS) {
+        let new_steps = step.saturating_sub(self.step).max(self.steps.is_empty().into());
+        for _ in 0..new_steps.min(RETAINED_STEPS) {
             if self.steps.len() as u64 == RETAINED_STEPS {
                 self.steps.pop_front();
             }
@@ -72,9 +72,8 @@ impl MetricsLog {
 
     /// The current step, and the steps within `span` before it.
     pub(crate) fn last(&self, span: Duration) -> Vec<PastFigures> {
-        let wanted =
-            (span.as_secs() / PastFigures::STEP.as_secs()).min(RETAINED_STEPS) as usize + 1;
-        self.steps.iter().skip(self.steps.len().saturating_sub(wanted)).copied().collect()
+        let count = (span.as_secs() / PastFigures::STEP.as_secs()).min(RETAINED_STEPS) as usize + 1;
+        self.steps.iter().skip(self.steps.len().saturating_sub(count)).copied().collect()
     }
 }
 

@@ -13,14 +13,14 @@ use macula::{Incident, Mesh};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::history::departures::{Departure, DepartureTable, KEPT_FOR};
+use super::history::departures::{Departure, DepartureTable, RETENTION};
 use super::history::figures::MetricsLog;
 use crate::cluster::Nodes;
 
 /// Maximum number of incidents taken from one node.
 const MAX_INCIDENTS: usize = 512;
 /// Two nodes' reports of the same join or leave are merged if they are at most this far apart.
-const SAME_TIME: Duration = Duration::from_secs(15);
+const DEDUP_WINDOW: Duration = Duration::from_secs(15);
 
 /// Membership changes in the last day: see
 /// [`ClusterHandle::history`](crate::ClusterHandle::history).
@@ -40,7 +40,7 @@ pub struct ClusterHistory {
 /// The departures, past metrics and drain state of one node.
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) table: Mutex<DepartureTable>,
     pub(crate) figures: Mutex<MetricsLog>,
     pub(crate) is_drained: AtomicBool,
@@ -60,7 +60,7 @@ pub(crate) struct DrainedService {
 impl NodeHistory {
     pub(crate) fn new() -> Self {
         Self {
-            began: Instant::now(),
+            started_at: Instant::now(),
             table: Mutex::default(),
             figures: Mutex::default(),
             is_drained: AtomicBool::new(false),
@@ -76,7 +76,7 @@ impl NodeHistory {
     /// The current time on the clock of the [`table`](Self::table): the uptime plus the retention
     /// period, so that departures from before the start can be represented.
     pub(crate) fn now(&self) -> Duration {
-        KEPT_FOR + self.began.elapsed()
+        RETENTION + self.started_at.elapsed()
     }
 
     pub(crate) fn departures(&self) -> Vec<Departure> {
@@ -91,27 +91,27 @@ impl NodeHistory {
     }
 }
 
-/// Merges the histories of this node and others. `living` are the current members.
-pub(crate) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
+/// Merges the histories of this node and others. Departures of current `members` are dropped.
+pub(crate) fn merge(histories: Vec<ClusterHistory>, members: &Nodes) -> ClusterHistory {
     let mut table = DepartureTable::default();
     let mut incidents = Vec::<Incident>::new();
     let witnesses = histories.len().saturating_sub(1);
     for history in histories {
-        table.merge(history.departures, KEPT_FOR);
-        let of_others = incidents.len();
+        table.merge(history.departures, RETENTION);
+        let merged_count = incidents.len();
         for new in history.incidents.into_iter().take(MAX_INCIDENTS) {
-            let is_same = |known: &&mut Incident| {
-                let is_same_time = known.last.abs_diff(new.last) <= SAME_TIME;
-                is_same_time && known.kind == new.kind && known.subject == new.subject
+            let is_same = |existing: &&mut Incident| {
+                let is_same_time = existing.last.abs_diff(new.last) <= DEDUP_WINDOW;
+                is_same_time && existing.kind == new.kind && existing.subject == new.subject
             };
-            match incidents.iter_mut().take(of_others).find(is_same) {
-                Some(known) if known.count < new.count => *known = new,
+            match incidents.iter_mut().take(merged_count).find(is_same) {
+                Some(existing) if existing.count < new.count => *existing = new,
                 Some(_) => {}
                 None => incidents.push(new),
             }
         }
     }
-    let living: Vec<_> = living.iter().collect();
-    table.prune(living.iter().map(|node| node.name()), KEPT_FOR);
-    ClusterHistory { departures: table.read(KEPT_FOR), incidents, witnesses }
+    let members: Vec<_> = members.iter().collect();
+    table.prune(members.iter().map(|node| node.name()), RETENTION);
+    ClusterHistory { departures: table.read(RETENTION), incidents, witnesses }
 }

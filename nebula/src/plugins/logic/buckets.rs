@@ -22,17 +22,17 @@ const SWEEP_INTERVAL: u64 = 100_000_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TokenBucketConfig {
     /// The interval at which one token is added, in nanoseconds.
-    each: u64,
+    token_interval: u64,
     /// The time to refill an empty bucket.
-    fill: u64,
+    refill_time: u64,
 }
 
 impl TokenBucketConfig {
     /// Both arguments are greater than zero. The capacity is at least one.
     pub(crate) fn new(per_second: f64, burst: u32) -> Self {
         // This cast and all arithmetic below saturate.
-        let each = (1e9 / per_second).ceil().max(1.0) as u64;
-        Self { each, fill: each.saturating_mul(u64::from(burst.max(1))) }
+        let token_interval = (1e9 / per_second).ceil().max(1.0) as u64;
+        Self { token_interval, refill_time: token_interval.saturating_mul(u64::from(burst.max(1))) }
     }
 }
 
@@ -43,14 +43,14 @@ struct TokenBucket(u64);
 impl TokenBucket {
     /// Takes a token, or returns the nanoseconds until one is available.
     fn take(&mut self, rate: &TokenBucketConfig, now: u64) -> Result<(), u64> {
-        let latest = now.saturating_add(rate.fill);
+        let latest = now.saturating_add(rate.refill_time);
         // Clamp, so that reducing the capacity cannot leave a negative token count.
         self.0 = self.0.clamp(now, latest);
-        let taken = self.0.saturating_add(rate.each);
-        if taken > latest {
-            return Err(taken - latest);
+        let full_at = self.0.saturating_add(rate.token_interval);
+        if full_at > latest {
+            return Err(full_at - latest);
         }
-        self.0 = taken;
+        self.0 = full_at;
         Ok(())
     }
 
@@ -62,15 +62,15 @@ impl TokenBucket {
 /// Per-key buckets, plus a shared fallback bucket.
 #[derive(Debug)]
 pub(crate) struct KeyedTokenBuckets<K> {
-    own: BTreeMap<K, TokenBucket>,
+    per_key: BTreeMap<K, TokenBucket>,
     shared: TokenBucket,
     /// The earliest time of the next sweep.
-    sweep: u64,
+    next_sweep: u64,
 }
 
 impl<K> Default for KeyedTokenBuckets<K> {
     fn default() -> Self {
-        Self { own: BTreeMap::new(), shared: TokenBucket::default(), sweep: 0 }
+        Self { per_key: BTreeMap::new(), shared: TokenBucket::default(), next_sweep: 0 }
     }
 }
 
@@ -88,17 +88,17 @@ impl<K: Ord> KeyedTokenBuckets<K> {
         now: u64,
     ) -> Result<(), u64> {
         let Some(key) = key else { return self.shared.take(rate, now) };
-        if let Some(bucket) = self.own.get_mut(&key) {
+        if let Some(bucket) = self.per_key.get_mut(&key) {
             return bucket.take(rate, now);
         }
-        if self.own.len() >= MAX_BUCKETS && now >= self.sweep {
+        if self.per_key.len() >= MAX_BUCKETS && now >= self.next_sweep {
             // Evicting a full bucket is harmless, because a new bucket starts full. Other buckets
             // are kept, because evicting one would give its key extra tokens.
-            self.own.retain(|_, bucket| !bucket.is_full(now));
-            self.sweep = now.saturating_add(SWEEP_INTERVAL);
+            self.per_key.retain(|_, bucket| !bucket.is_full(now));
+            self.next_sweep = now.saturating_add(SWEEP_INTERVAL);
         }
-        if self.own.len() < MAX_BUCKETS {
-            self.own.entry(key).or_default().take(rate, now)
+        if self.per_key.len() < MAX_BUCKETS {
+            self.per_key.entry(key).or_default().take(rate, now)
         } else {
             self.shared.take(rate, now)
         }
@@ -121,14 +121,14 @@ mod tests {
 
     impl Model {
         fn take(&mut self, rate: &TokenBucketConfig, now: u64) -> Result<(), u64> {
-            self.level = (self.level + (now - self.at)).min(rate.fill);
+            self.level = (self.level + (now - self.at)).min(rate.refill_time);
             self.at = now;
-            match self.level.checked_sub(rate.each) {
+            match self.level.checked_sub(rate.token_interval) {
                 Some(left) => {
                     self.level = left;
                     Ok(())
                 }
-                None => Err(rate.each - self.level),
+                None => Err(rate.token_interval - self.level),
             }
         }
     }
@@ -146,7 +146,7 @@ mod tests {
         ) {
             let rate = TokenBucketConfig::new(per_second, burst);
             let mut bucket = TokenBucket::default();
-            let mut model = Model { level: rate.fill, at: 0 };
+            let mut model = Model { level: rate.refill_time, at: 0 };
             let (mut now, mut passed) = (0, Vec::new());
             for gap in gaps {
                 now += gap;
@@ -176,7 +176,7 @@ mod tests {
         #[test]
         fn bucket_admits_a_caller_that_retries_after_the_returned_time(per_second in 0.001..1e6_f64, burst in 1..1_000_000_u32) {
             let rate = TokenBucketConfig::new(per_second, burst);
-            let mut bucket = TokenBucket(rate.fill);
+            let mut bucket = TokenBucket(rate.refill_time);
             let mut now = 0;
             for _ in 0..100 {
                 now += bucket.take(&rate, now).unwrap_err();
@@ -197,11 +197,11 @@ mod tests {
         assert_eq!(buckets.take(Some(MAX_BUCKETS), &rate, 0), Ok(()));
         assert_eq!(buckets.take(Some(MAX_BUCKETS + 1), &rate, 0), Err(SECOND));
         assert_eq!(buckets.take(None, &rate, 0), Err(SECOND));
-        assert_eq!(buckets.own.len(), MAX_BUCKETS);
+        assert_eq!(buckets.per_key.len(), MAX_BUCKETS);
         // Slots free up once the other buckets are full.
         assert_eq!(buckets.take(Some(MAX_BUCKETS), &rate, SECOND), Ok(()));
         assert_eq!(buckets.take(Some(MAX_BUCKETS + 1), &rate, SECOND), Ok(()));
-        assert_eq!(buckets.own.len(), 2);
+        assert_eq!(buckets.per_key.len(), 2);
     }
 
     #[test]

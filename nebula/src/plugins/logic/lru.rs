@@ -15,9 +15,9 @@ use bytes::Bytes;
 use hashlink::LinkedHashMap;
 
 /// The approximate overhead of an entry, in addition to its key and value.
-pub(crate) const OVERHEAD: usize = 192;
-/// An entry may take at most `1 / MAX_SHARE` of the byte limit.
-const MAX_SHARE: usize = 8;
+pub(crate) const ENTRY_OVERHEAD: usize = 192;
+/// An entry may take at most `1 / MAX_ENTRY_DIVISOR` of the byte limit.
+const MAX_ENTRY_DIVISOR: usize = 8;
 
 /// The maximum size of the cache.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +54,8 @@ impl ExpiringLruCache {
     /// Inserts a value, and replaces the previous one of its key.
     pub(crate) fn insert(&mut self, key: Bytes, value: Bytes, now: u64, bounds: LruSizeLimits) {
         self.remove(&key);
-        let bytes = key.len() + value.len() + OVERHEAD;
-        if bytes > bounds.bytes / MAX_SHARE {
+        let bytes = key.len() + value.len() + ENTRY_OVERHEAD;
+        if bytes > bounds.bytes / MAX_ENTRY_DIVISOR {
             return;
         }
         self.bytes += bytes;
@@ -121,7 +121,7 @@ mod tests {
     type Model = Vec<(u8, Vec<u8>, u64)>;
 
     fn size(model: &Model) -> usize {
-        model.iter().map(|(_, value, _)| 1 + value.len() + OVERHEAD).sum()
+        model.iter().map(|(_, value, _)| 1 + value.len() + ENTRY_OVERHEAD).sum()
     }
 
     fn shrink(model: &mut Model, bounds: LruSizeLimits) {
@@ -159,7 +159,7 @@ mod tests {
                         let value = vec![n as u8; length];
                         lru.insert(vec![key].into(), value.clone().into(), now, bounds);
                         model.retain(|(known, _, _)| *known != key);
-                        if 1 + length + OVERHEAD <= bounds.bytes / MAX_SHARE {
+                        if 1 + length + ENTRY_OVERHEAD <= bounds.bytes / MAX_ENTRY_DIVISOR {
                             model.push((key, value, now));
                         }
                         shrink(&mut model, bounds);

@@ -82,8 +82,8 @@ impl Rule {
     }
 
     /// Whether the rule matches this call.
-    pub(crate) fn fits(&self, caller: Option<&Caller>, method: &str) -> bool {
-        self.applies_to(method) && self.who.is(caller)
+    pub(crate) fn matches(&self, caller: Option<&Caller>, method: &str) -> bool {
+        self.applies_to(method) && self.who.matches(caller)
     }
 
     /// Whether the rule applies to the method, and depends on the announced name or tags of the
@@ -126,7 +126,7 @@ impl Who {
         }
     }
 
-    fn is(&self, caller: Option<&Caller>) -> bool {
+    fn matches(&self, caller: Option<&Caller>) -> bool {
         let Some(caller) = caller else { return *self == Self::Anyone };
         match self {
             Self::Anyone => true,
@@ -135,7 +135,7 @@ impl Who {
                 let short = caller.name.split('@').next().unwrap_or_default();
                 matches_pattern(&caller.name, pattern) || short == pattern
             }
-            Self::Tag(tag) => caller.tags.iter().any(|known| **known == **tag),
+            Self::Tag(tag) => caller.tags.iter().any(|announced| **announced == **tag),
         }
     }
 }
@@ -143,7 +143,7 @@ impl Who {
 /// Whether a name equals a pattern, or has the prefix before its `*`.
 fn matches_pattern(name: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(beginning) => name.starts_with(beginning),
+        Some(prefix) => name.starts_with(prefix),
         None => name == pattern,
     }
 }
@@ -175,9 +175,9 @@ impl FromStr for Rule {
 /// Whether a string is a valid name, optionally with a trailing `*`.
 fn is_pattern(text: &str) -> bool {
     let name = text.strip_suffix('*').unwrap_or(text);
-    let odd =
+    let is_forbidden =
         |c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | ':' | ',' | '#' | '&');
-    !text.is_empty() && !name.contains(odd)
+    !text.is_empty() && !name.contains(is_forbidden)
 }
 
 impl fmt::Display for Who {
@@ -198,8 +198,8 @@ impl fmt::Display for Rule {
             Verdict::Deny => "deny",
         };
         write!(f, "{verdict} {}", self.who)?;
-        for (at, method) in self.methods.iter().enumerate() {
-            write!(f, "{} {method}", if at == 0 { ":" } else { "," })?;
+        for (index, method) in self.methods.iter().enumerate() {
+            write!(f, "{} {method}", if index == 0 { ":" } else { "," })?;
         }
         Ok(())
     }
@@ -266,7 +266,7 @@ mod tests {
         let web = caller("web-1@h1", &["web", "eu"]);
         let seven = format!("allow #{}", NodeId::from_bytes([7; 32]));
         let eight = format!("allow #{}", NodeId::from_bytes([8; 32]));
-        for (text, fits) in [
+        for (text, matches) in [
             ("allow *", true),
             ("allow &web", true),
             ("allow &we", false),
@@ -284,10 +284,10 @@ mod tests {
             ("deny &web: fi*", true),
             ("deny &web: *", true),
         ] {
-            assert_eq!(rule(text).fits(Some(&web), "find"), fits, "{text}");
+            assert_eq!(rule(text).matches(Some(&web), "find"), matches, "{text}");
         }
-        assert!(rule("allow *").fits(None, "find"), "`*` matches every caller");
-        assert!(!rule("allow @*").fits(None, "find"), "`@*` matches only named callers");
+        assert!(rule("allow *").matches(None, "find"), "`*` matches every caller");
+        assert!(!rule("allow @*").matches(None, "find"), "`@*` matches only named callers");
         let methods: Vec<_> = ["find", "put"].map(str::to_owned).into();
         assert_eq!(
             rule("deny *: find, list_*, put").exact_methods().cloned().collect::<Vec<_>>(),

@@ -35,12 +35,12 @@ impl Instance {
             sections.insert(SectionId::Service, section.clone());
         }
         for plugin in plugins {
-            let part = SectionId::Plugin(plugin.name().into());
-            let section: Option<SectionDefinition> = match known.get(&part) {
+            let section_id = SectionId::Plugin(plugin.name().into());
+            let section: Option<SectionDefinition> = match known.get(&section_id) {
                 Some(section) if is_known(plugin) => Some(section.clone()),
-                _ => plugin.config().map(|schema| schema.section(&part)).transpose()?,
+                _ => plugin.config().map(|schema| schema.section(&section_id)).transpose()?,
             };
-            sections.extend(section.map(|section| (part, section)));
+            sections.extend(section.map(|section| (section_id, section)));
         }
         Ok(sections)
     }
@@ -58,7 +58,7 @@ impl Instance {
             return Ok(false);
         }
         requested.push(plugin);
-        self.rearrange(change_guard, requested, config.map(|config| (name, config))).await?;
+        self.set_plugins(change_guard, requested, config.map(|config| (name, config))).await?;
         Ok(true)
     }
 
@@ -66,11 +66,11 @@ impl Instance {
     pub(super) async fn remove(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
         let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
-        let gone = &find_entry(&entries, &name)?.link.plugin;
+        let removed = &find_entry(&entries, &name)?.hosted.plugin;
         self.check_not_keyed(&name)?;
-        check_not_needed(&entries, gone, None)?;
-        requested.retain(|kept| !Arc::ptr_eq(kept, gone));
-        self.rearrange(change_guard, requested, None).await
+        check_not_needed(&entries, removed, None)?;
+        requested.retain(|kept| !Arc::ptr_eq(kept, removed));
+        self.set_plugins(change_guard, requested, None).await
     }
 
     /// Without the plugin that hosts its actors, a keyed service would answer no call.
@@ -91,34 +91,36 @@ impl Instance {
     ) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
         let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
-        let gone = &find_entry(&entries, &plugin.name())?.link.plugin;
+        let removed = &find_entry(&entries, &plugin.name())?.hosted.plugin;
         self.check_not_keyed(&plugin.name())?;
-        check_not_needed(&entries, gone, Some(&plugin))?;
-        match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, gone)) {
-            Some(place) => *place = plugin,
+        check_not_needed(&entries, removed, Some(&plugin))?;
+        match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, removed)) {
+            Some(slot) => *slot = plugin,
             // The old plugin was only a dependency; the new one is requested explicitly.
             None => requested.push(plugin),
         }
-        self.rearrange(change_guard, requested, None).await
+        self.set_plugins(change_guard, requested, None).await
     }
 
     /// Replaces the plugins of the service with the `requested` ones and their dependencies.
     /// Plugins that are already installed are kept. New plugins are started before calls pass
     /// through them; removed plugins are stopped once no new call passes through them.
-    async fn rearrange(
+    async fn set_plugins(
         self: &Arc<Self>,
         change_guard: MutexGuard<'_, ()>,
         requested: Vec<Arc<dyn ErasedPlugin>>,
         patch: Option<(Arc<str>, Patch)>,
     ) -> Result<(), ServiceError> {
-        let PluginSet { entries: before, reporter, .. } = self.plugin_set.lock().clone();
-        let installed: Vec<_> = before.iter().map(|entry| Arc::clone(&entry.link.plugin)).collect();
+        let PluginSet { entries: previous, reporter, .. } = self.plugin_set.lock().clone();
+        let installed: Vec<_> =
+            previous.iter().map(|entry| Arc::clone(&entry.hosted.plugin)).collect();
         let plugins = resolve(&requested, &installed)?;
-        let entry_of = |plugin: &Arc<dyn ErasedPlugin>| {
-            before.iter().find(|entry| Arc::ptr_eq(&entry.link.plugin, plugin)).cloned()
+        let installed_entry = |plugin: &Arc<dyn ErasedPlugin>| {
+            previous.iter().find(|entry| Arc::ptr_eq(&entry.hosted.plugin, plugin)).cloned()
         };
         let known = self.config.sections();
-        let sections = Self::sections(&plugins, &known, |plugin| entry_of(plugin).is_some())?;
+        let sections =
+            Self::sections(&plugins, &known, |plugin| installed_entry(plugin).is_some())?;
         let mut changes = vec![ConfigChange::Sections(sections)];
         if let Some((plugin, patch)) = patch {
             changes.push(ConfigChange::Layer(LayerValues::plugin(&plugin, patch)?));
@@ -126,19 +128,19 @@ impl Instance {
         let planned = self.config.plan(changes)?;
         let entries: Vec<Arc<InstalledPlugin>> = plugins
             .iter()
-            .map(|plugin| entry_of(plugin).unwrap_or_else(|| self.new_entry(plugin)))
+            .map(|plugin| installed_entry(plugin).unwrap_or_else(|| self.new_entry(plugin)))
             .collect();
-        let leaving: Vec<_> = before
+        let obsolete: Vec<_> = previous
             .iter()
             .filter(|entry| !entries.iter().any(|kept| Arc::ptr_eq(kept, entry)))
             .collect();
-        let cancel_removal = || leaving.iter().for_each(|entry| entry.link.host.release_config());
-        leaving.iter().for_each(|entry| entry.link.host.keep());
+        let cancel_removal = || obsolete.iter().for_each(|entry| entry.hosted.host.unpin_config());
+        obsolete.iter().for_each(|entry| entry.hosted.host.pin_config());
         let committed = self.config.commit(planned).inspect_err(|_| cancel_removal())?;
         // Start only the new plugins. If an existing plugin is down, it has failed and will be
         // restarted with the service.
         let is_new =
-            |entry: &&Arc<InstalledPlugin>| !before.iter().any(|known| Arc::ptr_eq(known, entry));
+            |entry: &&Arc<InstalledPlugin>| !previous.iter().any(|known| Arc::ptr_eq(known, entry));
         let new: Vec<_> = entries.iter().filter(is_new).cloned().collect();
         if let Some(reporter) = reporter {
             for entry in new.iter().rev() {
@@ -164,8 +166,8 @@ impl Instance {
             entries.iter().for_each(|entry| entry.abandon());
         }
         let stopped = async {
-            for gone in leaving {
-                gone.stop(self.hook_scope(), HOOK_TIMEOUT).await;
+            for removed in obsolete {
+                removed.stop(self.hook_scope(), HOOK_TIMEOUT).await;
             }
             drop(change_guard);
         };
@@ -179,12 +181,12 @@ impl Instance {
         let change_guard = self.lock_changes().await?;
         let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
         let entry = find_entry(&entries, &name)?;
-        let Some(reporter) = reporter.filter(|_| entry.is_up()) else { return Ok(()) };
+        let Some(reporter) = reporter.filter(|_| entry.is_started()) else { return Ok(()) };
         let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter);
-        restart_guard.start_again(entry).await?;
+        restart_guard.restart(entry).await?;
         restart_guard.resume();
         drop(change_guard);
-        self.refresh_unchecked().await;
+        self.refresh_if_needed().await;
         Ok(())
     }
 
@@ -206,21 +208,24 @@ impl Instance {
         self: &Arc<Self>,
         plugin: &Arc<dyn ErasedPlugin>,
     ) -> Arc<InstalledPlugin> {
-        let part = SectionId::Plugin(plugin.name().into());
-        InstalledPlugin::new(HostedPlugin { plugin: Arc::clone(plugin), host: self.host(part) })
+        let section_id = SectionId::Plugin(plugin.name().into());
+        InstalledPlugin::new(HostedPlugin {
+            plugin: Arc::clone(plugin),
+            host: self.host(section_id),
+        })
     }
 
     /// Checks readiness again, because the hooks have changed. Do not call this while holding the
     /// change lock: the lifecycle task may need the lock first.
     async fn refresh(&self) {
-        let unchecked = self.unchecked.swap(false, SeqCst);
+        let needs_readiness_check = self.needs_readiness_check.swap(false, SeqCst);
         // No hooks are called if the lifecycle task has exited.
-        let _ = self.lifecycle().refresh(unchecked).await;
+        let _ = self.lifecycle().refresh(needs_readiness_check).await;
     }
 
     /// Checks readiness again if there are plugins whose readiness is unknown.
-    pub(super) async fn refresh_unchecked(&self) {
-        if self.unchecked.load(SeqCst) {
+    pub(super) async fn refresh_if_needed(&self) {
+        if self.needs_readiness_check.load(SeqCst) {
             self.refresh().await;
         }
     }
@@ -243,22 +248,22 @@ fn find_entry<'c>(
     })
 }
 
-/// Returns an error if another plugin depends on `gone`, unless `instead` or a remaining plugin has
-/// the same type.
+/// Returns an error if another plugin depends on `removed`, unless `replacement` or a remaining
+/// plugin has the same type.
 fn check_not_needed(
     entries: &[Arc<InstalledPlugin>],
-    gone: &Arc<dyn ErasedPlugin>,
-    instead: Option<&Arc<dyn ErasedPlugin>>,
+    removed: &Arc<dyn ErasedPlugin>,
+    replacement: Option<&Arc<dyn ErasedPlugin>>,
 ) -> Result<(), ServiceError> {
-    let others = entries.iter().map(|entry| &entry.link.plugin);
-    let mut others = others.filter(|other| !Arc::ptr_eq(other, gone));
-    if others.clone().chain(instead).any(|other| other.kind() == gone.kind()) {
+    let others = entries.iter().map(|entry| &entry.hosted.plugin);
+    let mut others = others.filter(|other| !Arc::ptr_eq(other, removed));
+    if others.clone().chain(replacement).any(|other| other.kind() == removed.kind()) {
         return Ok(());
     }
-    match others.find(|other| other.order().needs(gone.kind())) {
+    match others.find(|other| other.order().needs(removed.kind())) {
         None => Ok(()),
         Some(other) => {
-            let name = gone.name().into_owned();
+            let name = removed.name().into_owned();
             let by = other.name().into_owned();
             Err(ServiceError::Needed { name, by })
         }

@@ -361,8 +361,8 @@ impl ServiceHandle {
             return Err(LifecycleError::WithinHook.into());
         }
         match tokio::spawn(change.boxed()).await {
-            Ok(done) => done,
-            Err(ended) => match ended.try_into_panic() {
+            Ok(result) => result,
+            Err(error) => match error.try_into_panic() {
                 // Plugins can panic in their metadata methods, and values in their destructors.
                 Ok(panic) => Err(ServiceError::Panicked(panic_message(panic))),
                 Err(_) => Err(LifecycleError::Stopped.into()),

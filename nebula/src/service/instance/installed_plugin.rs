@@ -14,29 +14,29 @@ use crate::service::plugin::erased::HostedPlugin;
 
 /// A plugin of one service, which can be started and stopped.
 pub(super) struct InstalledPlugin {
-    pub(super) link: HostedPlugin,
+    pub(super) hosted: HostedPlugin,
     state: Mutex<PluginState>,
 }
 
 enum PluginState {
-    Down,
+    Stopped,
     /// The flag indicates whether a child failure fails the service.
-    Up(ChildrenHandle, Arc<AtomicBool>),
+    Started(ChildrenHandle, Arc<AtomicBool>),
     /// The node is gone: the plugin cannot be started again.
-    Gone,
+    Abandoned,
 }
 
 impl InstalledPlugin {
-    pub(super) fn new(link: HostedPlugin) -> Arc<Self> {
-        Arc::new(Self { link, state: Mutex::new(PluginState::Down) })
+    pub(super) fn new(hosted: HostedPlugin) -> Arc<Self> {
+        Arc::new(Self { hosted, state: Mutex::new(PluginState::Stopped) })
     }
 
     pub(super) fn name(&self) -> &Arc<str> {
-        self.link.host.name()
+        self.hosted.host.name()
     }
 
     pub(super) fn has(&self, hook: Hooks) -> bool {
-        self.link.plugin.hooks().has(hook)
+        self.hosted.plugin.hooks().has(hook)
     }
 
     /// Starts the plugin within `limit`, and then its children, which report failures to
@@ -47,7 +47,7 @@ impl InstalledPlugin {
         limit: Duration,
         reporter: &FailureReporter,
     ) -> Result<(), String> {
-        let HostedPlugin { plugin, host } = &self.link;
+        let HostedPlugin { plugin, host } = &self.hosted;
         let children = if self.has(Hooks::START) {
             let started = hook_scope.call(limit, async { plugin.start(host).await }).await?;
             started.map_err(|error| format!("{error:#}"))?
@@ -58,18 +58,18 @@ impl InstalledPlugin {
         let reporter = reporter.clone();
         let reports_failures = Arc::new(AtomicBool::new(true));
         let is_reporting = Arc::clone(&reports_failures);
-        let gave_up = move |why: String| {
+        let on_failure = move |why: String| {
             if is_reporting.load(SeqCst) {
                 reporter.failed(format!("the plugin `{name}`"), why);
             }
         };
-        match children.start(Arc::clone(self.name()), gave_up) {
+        match children.start(Arc::clone(self.name()), on_failure) {
             Ok(children) => {
                 let mut state = self.state.lock();
-                if let PluginState::Gone = *state {
+                if let PluginState::Abandoned = *state {
                     return Err("the node has stopped".into());
                 }
-                *state = PluginState::Up(children, reports_failures);
+                *state = PluginState::Started(children, reports_failures);
                 Ok(())
             }
             Err(error) => {
@@ -89,7 +89,7 @@ impl InstalledPlugin {
     }
 
     async fn stop_plugin(&self, hook_scope: HookScope, limit: Duration) {
-        let HostedPlugin { plugin, host } = &self.link;
+        let HostedPlugin { plugin, host } = &self.hosted;
         if !self.has(Hooks::STOP) {
             return;
         }
@@ -108,21 +108,21 @@ impl InstalledPlugin {
         );
     }
 
-    pub(super) fn is_up(&self) -> bool {
-        matches!(*self.state.lock(), PluginState::Up(..))
+    pub(super) fn is_started(&self) -> bool {
+        matches!(*self.state.lock(), PluginState::Started(..))
     }
 
     /// Aborts the children without calling the stop hook.
     pub(super) fn abandon(&self) {
-        let before = std::mem::replace(&mut *self.state.lock(), PluginState::Gone);
+        let previous = std::mem::replace(&mut *self.state.lock(), PluginState::Abandoned);
         // Dropped after the lock is released, because destructors may access this entry.
-        drop(before);
+        drop(previous);
     }
 
     fn take(&self) -> Option<ChildrenHandle> {
         let mut state = self.state.lock();
-        match std::mem::replace(&mut *state, PluginState::Down) {
-            PluginState::Up(children, reports_failures) => {
+        match std::mem::replace(&mut *state, PluginState::Stopped) {
+            PluginState::Started(children, reports_failures) => {
                 // The stop hook may terminate the children, which is not a failure.
                 reports_failures.store(false, SeqCst);
                 Some(children)

@@ -107,13 +107,14 @@ impl Service {
             changes.send_replace(());
             events.send(&service, old, new);
         }));
-        let place = node.reserve(&name)?;
-        let started = recorded_start(node, &name).unwrap_or_else(|| milliseconds(now));
+        let reservation = node.reserve(&name)?;
+        let started = recorded_start(node, &name).unwrap_or_else(|| unix_millis(now));
         let version = version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
-        let bare = ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
+        let defaults =
+            ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
         let instance = Arc::new(Instance {
             name: Arc::clone(&name),
-            profile: ServiceInstance { version, class, metadata, ..bare },
+            profile: ServiceInstance { version, class, metadata, ..defaults },
             node: Arc::downgrade(node),
             global: info.is_global(),
             slot: node.slots.slot(&name),
@@ -126,7 +127,7 @@ impl Service {
             start_limit: self.start_limit,
             change_lock: tokio::sync::Mutex::new(()),
             removed: AtomicBool::new(false),
-            unchecked: AtomicBool::new(false),
+            needs_readiness_check: AtomicBool::new(false),
         });
         let already_served = matches!(make, ImplementationSource::Served(_));
         let core = match make {
@@ -155,7 +156,7 @@ impl Service {
         if !already_served {
             core.close();
             if info.is_global() {
-                let offer = ExportOptions {
+                let options = ExportOptions {
                     version,
                     class,
                     metadata,
@@ -163,7 +164,7 @@ impl Service {
                     advertised: false,
                     is_open_to_leaves: self.is_open_to_leaves,
                 };
-                let exported = export(&instance.slot, &core, &node.callers, offer);
+                let exported = export(&instance.slot, &core, &node.callers, options);
                 let served = node.mesh.serve(exported);
                 served.map_err(|error| ServiceError::Record(error.to_string()))?;
             }
@@ -184,7 +185,7 @@ impl Service {
         let hooks = HookRunner { name, cell, managed: instance.clone(), grace };
         let lifecycle = instance.lifecycle.get_or_init(|| LifecycleHandle::new(hooks, initial));
         let handle = ServiceHandle { instance: Arc::clone(&instance) };
-        if let Err(error) = place.fill(handle.clone()) {
+        if let Err(error) = reservation.fill(handle.clone()) {
             handle.abandon();
             return Err(error);
         }
@@ -196,11 +197,11 @@ impl Service {
 /// Returns the start time of a service that is already in the node's record.
 fn recorded_start(node: &ServingNode, service: &str) -> Option<u64> {
     let record = node.mesh.record(&node.mesh.id())?;
-    record.services.iter().find(|known| known.name == service).map(|known| known.started)
+    record.services.iter().find(|entry| entry.name == service).map(|entry| entry.started)
 }
 
 /// Returns the milliseconds since the Unix epoch.
-fn milliseconds(time: SystemTime) -> u64 {
+fn unix_millis(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -72,7 +72,7 @@ pub(crate) struct Instance {
     /// The service was removed from its node. Another service may use the name now.
     removed: AtomicBool,
     /// There are started plugins whose readiness has not been checked.
-    unchecked: AtomicBool,
+    needs_readiness_check: AtomicBool,
 }
 
 /// The plugins of a service.
@@ -100,9 +100,9 @@ impl Instance {
     }
 
     /// Creates the [`Host`] for the service itself or for one of its plugins.
-    fn host(self: &Arc<Self>, part: SectionId) -> Host {
+    fn host(self: &Arc<Self>, section_id: SectionId) -> Host {
         let hosted = Arc::downgrade(self);
-        Host::new(hosted, Arc::clone(&self.name), self.profile.node, part)
+        Host::new(hosted, Arc::clone(&self.name), self.profile.node, section_id)
     }
 
     /// Waits for any change in progress, then removes the service from its node permanently.
@@ -150,7 +150,7 @@ impl Instance {
     /// must already be started. [`refresh`](Self::refresh) calls the hooks later.
     fn close_until_ready(&self, entries: &[Arc<InstalledPlugin>]) {
         if any_has(entries, &[Hooks::READY]) {
-            self.unchecked.store(true, SeqCst);
+            self.needs_readiness_check.store(true, SeqCst);
             self.core().close();
         }
     }
@@ -176,8 +176,8 @@ impl Instance {
 
     /// Sets the plugins that new calls pass through.
     fn set_chain(&self, entries: &[Arc<InstalledPlugin>]) {
-        let links: Vec<HostedPlugin> = entries.iter().map(|entry| entry.link.clone()).collect();
-        self.slot.put(self.core().with(PluginChain::new(&links)));
+        let plugins: Vec<HostedPlugin> = entries.iter().map(|entry| entry.hosted.clone()).collect();
+        self.slot.put(self.core().with_chain(PluginChain::new(&plugins)));
     }
 }
 
@@ -274,7 +274,7 @@ impl ManagedService for Instance {
         let new = new.clone();
         async move {
             for entry in self.entries().iter().filter(|entry| entry.has(Hooks::STATUS)) {
-                let HostedPlugin { plugin, host } = &entry.link;
+                let HostedPlugin { plugin, host } = &entry.hosted;
                 let hook = async { plugin.status_changed(host, &old, &new).await };
                 // A failed hook does not keep the other hooks from being called.
                 if let Err(why) = self.hook_scope().call(limit, hook).await {
@@ -325,7 +325,7 @@ impl Instance {
         let mut entries = self.entries();
         entries.retain(|entry| entry.has(hook));
         let checks = entries.iter().map(async |entry| {
-            let result = self.hook_scope().call(limit, async { check(&entry.link).await }).await;
+            let result = self.hook_scope().call(limit, async { check(&entry.hosted).await }).await;
             result.flatten().err().map(|reason| NotReady::new(entry.name().clone(), reason))
         });
         join_all(checks.map(FutureExt::boxed)).await.into_iter().flatten().collect()

@@ -29,7 +29,7 @@ impl Instance {
         };
         let changed = self.apply_config(change).await;
         drop(change_guard);
-        self.refresh_unchecked().await;
+        self.refresh_if_needed().await;
         changed
     }
 
@@ -42,28 +42,28 @@ impl Instance {
         let mut notified = self.entries();
         notified.reverse();
         notified.retain(|entry| {
-            let part = SectionId::Plugin(Arc::clone(entry.name()));
-            entry.is_up() && entry.has(Hooks::UPDATED) && changed.contains(&part)
+            let section_id = SectionId::Plugin(Arc::clone(entry.name()));
+            entry.is_started() && entry.has(Hooks::UPDATED) && changed.contains(&section_id)
         });
         let mut restart = Vec::new();
-        for (at, entry) in notified.iter().enumerate() {
+        for (index, entry) in notified.iter().enumerate() {
             match self.updated(entry).await {
                 Ok(Updated::Kept) => {}
                 Ok(Updated::Restart) => restart.push(Arc::clone(entry)),
                 Err(message) => {
                     self.config.roll_back(committed)?;
-                    let notified = notified.get(..at).unwrap_or_default();
+                    let notified = notified.get(..index).unwrap_or_default();
                     self.revert(notified, &restart, 0, &reporter).await?;
                     return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
                 }
             }
         }
         let restart_guard = self.begin_restart(&restart, &reporter);
-        for (at, entry) in restart.iter().enumerate() {
+        for (index, entry) in restart.iter().enumerate() {
             entry.stop(self.hook_scope(), HOOK_TIMEOUT).await;
             if let Err(message) = self.start_plugin(entry, &reporter).await {
                 self.config.roll_back(committed)?;
-                self.revert(&notified, &restart, at + 1, &reporter).await?;
+                self.revert(&notified, &restart, index + 1, &reporter).await?;
                 restart_guard.resume();
                 return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
             }
@@ -72,26 +72,30 @@ impl Instance {
         Ok(())
     }
 
-    /// Reverts the `notified` plugins after the configuration was rolled back. `asked` lists the
-    /// plugins that requested a restart. A restart was already attempted for the first `started` of
-    /// them, so these are restarted again. All other plugins are notified of the rollback, and are
-    /// restarted only if they request a restart now and are not in `asked`.
+    /// Reverts the `notified` plugins after the configuration was rolled back. `requested_restart`
+    /// lists the plugins that requested a restart. A restart was already attempted for the first
+    /// `attempted` of them, so these are restarted again. All other plugins are notified of the
+    /// rollback, and are restarted only if they request a restart now and are not in
+    /// `requested_restart`.
     async fn revert(
         &self,
         notified: &[Arc<InstalledPlugin>],
-        asked: &[Arc<InstalledPlugin>],
-        started: usize,
+        requested_restart: &[Arc<InstalledPlugin>],
+        attempted: usize,
         reporter: &FailureReporter,
     ) -> Result<(), ServiceError> {
-        let mut again = Vec::new();
+        let mut to_restart = Vec::new();
         for entry in notified {
-            let asked = asked.iter().position(|other| Arc::ptr_eq(other, entry));
-            if asked.is_some_and(|at| at < started) {
-                again.push(Arc::clone(entry));
+            let requested_restart =
+                requested_restart.iter().position(|other| Arc::ptr_eq(other, entry));
+            if requested_restart.is_some_and(|index| index < attempted) {
+                to_restart.push(Arc::clone(entry));
                 continue;
             }
             match self.updated(entry).await {
-                Ok(Updated::Restart) if asked.is_none() => again.push(Arc::clone(entry)),
+                Ok(Updated::Restart) if requested_restart.is_none() => {
+                    to_restart.push(Arc::clone(entry))
+                }
                 Ok(_) => {}
                 Err(message) => {
                     tracing::error!(target: "nebula::service::instance::reconfigure",
@@ -100,16 +104,16 @@ impl Instance {
                 }
             }
         }
-        let restart_guard = self.begin_restart(&again, reporter);
-        for entry in &again {
-            restart_guard.start_again(entry).await?;
+        let restart_guard = self.begin_restart(&to_restart, reporter);
+        for entry in &to_restart {
+            restart_guard.restart(entry).await?;
         }
         restart_guard.resume();
         Ok(())
     }
 
     async fn updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
-        let HostedPlugin { plugin, host } = &entry.link;
+        let HostedPlugin { plugin, host } = &entry.hosted;
         let updated =
             self.hook_scope().call(HOOK_TIMEOUT, async { plugin.updated(host).await }).await?;
         updated.map_err(|error| format!("{error:#}"))
@@ -139,18 +143,18 @@ impl Instance {
     }
 
     /// Marks the service as failed, because a stopped plugin did not restart.
-    fn fail_service(&self, reporter: &FailureReporter, who: &str, message: &str) {
+    fn fail_service(&self, reporter: &FailureReporter, component: &str, message: &str) {
         // Plugins that are added from now on are not started until the service restarts, which
         // happens before calls pass through them.
         self.plugin_set.lock().reporter = None;
         self.core().hold();
-        reporter.failed(who, message);
+        reporter.failed(component, message);
     }
 }
 
 impl PluginRestartGuard<'_> {
     /// Restarts one of the plugins, which may already be stopped.
-    pub(super) async fn start_again(&self, entry: &InstalledPlugin) -> Result<(), ServiceError> {
+    pub(super) async fn restart(&self, entry: &InstalledPlugin) -> Result<(), ServiceError> {
         let Self { instance, reporter, .. } = self;
         entry.stop(instance.hook_scope(), HOOK_TIMEOUT).await;
         instance.start_plugin(entry, reporter).await.map_err(|message| {

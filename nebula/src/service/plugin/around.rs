@@ -61,7 +61,7 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
         return Err(already_continued());
     }
     let mut cx = call.cx.local_clone();
-    let watched = ReplyHeadersGuard::new(&mut cx, call.cx);
+    let headers_guard = ReplyHeadersGuard::new(&mut cx, call.cx);
     let position = call.method.position();
     let Ok(mut handler) = service.dispatch().start_handler(position, cx, call.values) else {
         return Err(Refusal::Unavailable("is not accepting calls".into()));
@@ -75,7 +75,7 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
         call.progress.ran = executed;
         return Err(refusal);
     }
-    watched.returned();
+    headers_guard.returned();
     Ok(())
 }
 
@@ -91,14 +91,14 @@ fn unanswered(plugin: &str) -> Refusal {
 /// The state of a call while its `around` hooks run. It owns the call's values until the hooks
 /// finish.
 pub(crate) struct AroundCall {
-    pub(super) end: AfterHooksGuard,
+    pub(super) after_hooks: AfterHooksGuard,
     pub(super) values: Box<dyn TypedPayload>,
     pub(super) progress: HookProgress,
 }
 
 pin_project! {
     /// Adapts the `around` hooks of a call to a handler. The future's output is that of
-    /// [`AroundCall::ended`].
+    /// [`AroundCall::finish`].
     pub(super) struct AroundHandler<F> {
         #[pin]
         pub(super) future: F,
@@ -108,14 +108,15 @@ pin_project! {
 impl AroundCall {
     /// Returns the call for the outermost plugin.
     pub(super) fn around(&mut self) -> Option<Around<'_>> {
-        let Self { end: AfterHooksGuard { service, method, cx, .. }, values, progress } = self;
+        let Self { after_hooks: AfterHooksGuard { service, method, cx, .. }, values, progress } =
+            self;
         let (HostedPlugin { host, .. }, rest) = service.chain().around.split_first()?;
         let call = Inbound { method, cx, host, values: &mut **values, progress };
         Some(Around { call, rest, service })
     }
 
     /// Runs the `after` hooks, and returns the values and the result of the call.
-    pub(super) fn ended(
+    pub(super) fn finish(
         mut self,
         caught: thread::Result<Result<(), Refusal>>,
     ) -> (Box<dyn TypedPayload>, Result<(), Box<Failure>>) {
@@ -123,14 +124,14 @@ impl AroundCall {
         let refusal = match caught {
             Ok(Ok(())) if self.values.reply().is_some() => None,
             Ok(Ok(())) => {
-                let top = self.end.service.chain().around.first();
-                Some(unanswered(&top.map(|link| link.plugin.name()).unwrap_or_default()))
+                let outermost = self.after_hooks.service.chain().around.first();
+                Some(unanswered(&outermost.map(|hosted| hosted.plugin.name()).unwrap_or_default()))
             }
             Ok(Err(refusal)) => Some(refusal),
             Err(panic) => {
                 let message = panic_message(panic);
                 if executed {
-                    self.end.report(Ended::Panicked(&message), None);
+                    self.after_hooks.report(Ended::Panicked(&message), None);
                     // The caller catches this panic, as it does for a method without plugins.
                     resume_unwind(Box::new(message));
                 }
@@ -138,21 +139,21 @@ impl AroundCall {
             }
         };
         let has_returned = self.values.reply().is_some();
-        let ended = match refusal {
+        let result = match refusal {
             None => Ok(()),
             Some(refusal @ Refusal::Unavailable(_)) if executed && !has_returned => {
-                self.end.report(Ended::Refused(&refusal), None);
+                self.after_hooks.report(Ended::Refused(&refusal), None);
                 // A remote caller receives the stop reason instead of the handler error.
-                self.end.cx.control().set_stop_reason(StopReason::Closing);
+                self.after_hooks.cx.control().set_stop_reason(StopReason::Closing);
                 Err(StopReason::Closing.into())
             }
             Some(refusal) => Err(Failure::refused(refusal, executed)),
         };
-        self.end.report_result(&ended, &mut *self.values);
-        if ended.is_err() {
+        self.after_hooks.report_result(&result, &mut *self.values);
+        if result.is_err() {
             self.progress.restore_args(&mut *self.values);
         }
-        (self.values, ended)
+        (self.values, result)
     }
 }
 
@@ -165,9 +166,9 @@ where
         task: &mut task::Context<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
-        let (mut own, ended) = ready!(self.project().future.poll(task));
-        values.swap(&mut *own);
-        Poll::Ready(ended)
+        let (mut final_values, result) = ready!(self.project().future.poll(task));
+        values.swap(&mut *final_values);
+        Poll::Ready(result)
     }
 }
 

@@ -146,7 +146,7 @@ impl Inbound<'_> {
     pub fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), WrongType<String>> {
         let values = &mut *self.values;
         let bytes = Bytes::copy_from_slice(reply);
-        if let Some(named) = reply.strip_prefix(NAMED)
+        if let Some(named) = reply.strip_prefix(SELF_DESCRIBED_CBOR_TAG)
             && CallCodec::Cbor.read_reply(&bytes.slice_ref(named), values).is_ok()
         {
             return Ok(());
@@ -156,13 +156,13 @@ impl Inbound<'_> {
 }
 
 /// The prefix of a reply that is encoded with field names: the self-described CBOR tag.
-const NAMED: &[u8] = &[0xd9, 0xd9, 0xf7];
+const SELF_DESCRIBED_CBOR_TAG: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// Encodes the reply in the form that [`Inbound::answer_encoded`] accepts. Returns `None` if there
 /// is no reply, or if it cannot be encoded.
 pub(super) fn encoded_reply(values: &dyn TypedPayload) -> Option<Bytes> {
     match CallCodec::of_types(values.types()).write_reply(values).ok()? {
-        (CallCodec::Cbor, reply) => Some([NAMED, &reply].concat().into()),
+        (CallCodec::Cbor, reply) => Some([SELF_DESCRIBED_CBOR_TAG, &reply].concat().into()),
         (_, reply) => Some(reply),
     }
 }

@@ -41,15 +41,16 @@ pub(crate) struct PluginChain {
 
 impl PluginChain {
     /// Creates a chain from plugins in their order, the outermost first.
-    pub(crate) fn new(links: &[HostedPlugin]) -> Self {
-        let having = |hook| {
-            let having = links.iter().filter(|link| link.plugin.hooks().has(hook)).cloned();
-            having.collect::<Vec<_>>()
+    pub(crate) fn new(plugins: &[HostedPlugin]) -> Self {
+        let with_hook = |hook| {
+            let with_hook =
+                plugins.iter().filter(|hosted| hosted.plugin.hooks().has(hook)).cloned();
+            with_hook.collect::<Vec<_>>()
         };
-        let mut after = having(Hooks::AFTER);
+        let mut after = with_hook(Hooks::AFTER);
         after.reverse();
-        let before = having(Hooks::BEFORE);
-        let around = having(Hooks::AROUND);
+        let before = with_hook(Hooks::BEFORE);
+        let around = with_hook(Hooks::AROUND);
         Self { before: before.into(), around: around.into(), after: after.into() }
     }
 
@@ -89,8 +90,8 @@ impl PluginChain {
 
 impl fmt::Debug for PluginChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |links: &[HostedPlugin]| {
-            links.iter().map(|link| link.plugin.name()).collect::<Vec<_>>()
+        let names = |plugins: &[HostedPlugin]| {
+            plugins.iter().map(|hosted| hosted.plugin.name()).collect::<Vec<_>>()
         };
         f.debug_struct("PluginChain")
             .field("before", &names(&self.before))
@@ -115,29 +116,29 @@ pub(crate) fn begin_with_plugins(
     let info = served.info();
     let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };
     let mut progress = HookProgress::new(local && info.is_global());
-    let began = (!chain.after.is_empty()).then(Instant::now);
+    let started_at = (!chain.after.is_empty()).then(Instant::now);
     let result = chain.before(method, &mut cx, values, &mut progress);
-    let ends_here = result.is_err() || values.reply().is_some();
-    if began.is_none() && !ends_here && !chain.has_around_hooks() {
+    let is_short_circuited = result.is_err() || values.reply().is_some();
+    if started_at.is_none() && !is_short_circuited && !chain.has_around_hooks() {
         *execution =
             Some(HandlerExecution::Handler(served.dispatch().start_handler(position, cx, values)?));
         return Ok(());
     }
-    let mut end = AfterHooksGuard { service: Arc::clone(served), method, cx, began };
-    if ends_here {
+    let mut after_hooks = AfterHooksGuard { service: Arc::clone(served), method, cx, started_at };
+    if is_short_circuited {
         let ended = result.map_err(|refusal| Failure::refused(refusal, false));
-        end.report_result(&ended, values);
+        after_hooks.report_result(&ended, values);
         progress.restore_args(values);
         return ended;
     }
     *execution = Some(match chain.around.first() {
-        Some(top) => {
-            let call = AroundCall { end, values: values.take(), progress };
-            HandlerExecution::Handler(Arc::clone(&top.plugin).wrap(call))
+        Some(outermost) => {
+            let call = AroundCall { after_hooks, values: values.take(), progress };
+            HandlerExecution::Handler(Arc::clone(&outermost.plugin).wrap(call))
         }
         None => HandlerExecution::WithAfterHooks(
-            served.dispatch().start_handler(position, end.cx.local_clone(), values)?,
-            end,
+            served.dispatch().start_handler(position, after_hooks.cx.local_clone(), values)?,
+            after_hooks,
         ),
     });
     Ok(())
@@ -150,13 +151,13 @@ pub(crate) struct AfterHooksGuard {
     pub(super) cx: Context,
     /// The start time of the call, until the `after` hooks have run. `None` if there are no such
     /// hooks.
-    pub(super) began: Option<Instant>,
+    pub(super) started_at: Option<Instant>,
 }
 
 impl AfterHooksGuard {
     /// Polls the handler of the call, and runs the `after` hooks at its end.
     #[inline(never)]
-    pub(crate) fn watch(
+    pub(crate) fn poll_handler(
         &mut self,
         handler: Pin<&mut dyn ErasedHandlerFuture>,
         values: &mut dyn TypedPayload,
@@ -183,7 +184,7 @@ impl AfterHooksGuard {
         ended: &Result<(), Box<Failure>>,
         values: &mut dyn TypedPayload,
     ) {
-        if self.began.is_none() {
+        if self.started_at.is_none() {
             return;
         }
         match ended.as_ref().map_err(Box::as_ref) {
@@ -196,10 +197,10 @@ impl AfterHooksGuard {
 
     /// Runs the `after` hooks, unless they have already run.
     pub(super) fn report(&mut self, ended: Ended<'_>, mut values: Option<&mut dyn TypedPayload>) {
-        let Some(began) = self.began.take() else { return };
+        let Some(started_at) = self.started_at.take() else { return };
         let method = self.method;
         let cx = &self.cx;
-        let elapsed = began.elapsed();
+        let elapsed = started_at.elapsed();
         for HostedPlugin { plugin, host } in &self.service.chain().after {
             let values = values.as_mut().map(|values| &mut **values as _);
             let mut finished = Finished { method, cx, host, elapsed, ended, values };

@@ -103,14 +103,14 @@ impl<P: Plugin> ErasedPlugin for P {
 
     fn wrap(self: Arc<Self>, mut call: AroundCall) -> Pin<Box<dyn ErasedHandlerFuture>> {
         let future = async move {
-            let through = async {
+            let hook = async {
                 match call.around() {
                     Some(around) => Plugin::around(&*self, around).await,
                     None => Ok(()),
                 }
             };
-            let caught = AssertUnwindSafe(through).catch_unwind().await;
-            call.ended(caught)
+            let caught = AssertUnwindSafe(hook).catch_unwind().await;
+            call.finish(caught)
         };
         Box::pin(AroundHandler { future })
     }

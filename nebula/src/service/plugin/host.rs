@@ -33,40 +33,41 @@ pub(crate) trait ServiceForPlugins: Send + Sync {
 /// not keep the service alive: once the service is gone, only its name and its node are available.
 #[derive(Clone)]
 pub struct Host {
-    hosted: Weak<dyn ServiceForPlugins>,
+    instance: Weak<dyn ServiceForPlugins>,
     service: Arc<str>,
     node: NodeId,
     /// The configuration section that this host returns.
-    part: SectionId,
+    section_id: SectionId,
     /// The pinned configuration of a plugin that is being removed, kept for calls in flight.
-    kept: Arc<ArcSwapOption<Option<AnyConfig>>>,
+    pinned_config: Arc<ArcSwapOption<Option<AnyConfig>>>,
 }
 
 impl Host {
     /// Creates a host for a plugin of the named service, or for the service itself, on this node.
     pub(crate) fn new(
-        hosted: Weak<dyn ServiceForPlugins>,
+        instance: Weak<dyn ServiceForPlugins>,
         service: Arc<str>,
         node: NodeId,
-        part: SectionId,
+        section_id: SectionId,
     ) -> Self {
-        Self { hosted, service, node, part, kept: Arc::default() }
+        Self { instance, service, node, section_id, pinned_config: Arc::default() }
     }
 
     /// Pins the current configuration, so that later changes to its section are ignored.
-    pub(crate) fn keep(&self) {
-        let now = self.hosted.upgrade().map(|hosted| hosted.config().value(&self.part));
-        self.kept.store(now.map(Arc::new));
+    pub(crate) fn pin_config(&self) {
+        let current =
+            self.instance.upgrade().map(|instance| instance.config().value(&self.section_id));
+        self.pinned_config.store(current.map(Arc::new));
     }
 
     /// Unpins the configuration, so that the current one is returned again.
-    pub(crate) fn release_config(&self) {
-        self.kept.store(None);
+    pub(crate) fn unpin_config(&self) {
+        self.pinned_config.store(None);
     }
 
     /// The name of the plugin, or of the service if this is the host of the service itself.
     pub(crate) fn name(&self) -> &Arc<str> {
-        match &self.part {
+        match &self.section_id {
             SectionId::Service => &self.service,
             SectionId::Plugin(name) => name,
         }
@@ -79,17 +80,20 @@ impl Host {
 
     /// The methods of the service; empty once the service is gone.
     pub(crate) fn methods(&self) -> &'static [&'static MethodInfo] {
-        let info = self.hosted.upgrade().and_then(|hosted| hosted.info());
+        let info = self.instance.upgrade().and_then(|instance| instance.info());
         info.map_or(&[], |info| info.methods())
     }
 
     /// The state of the node, while the service and the node exist.
     pub(crate) fn node_state(&self) -> Option<Arc<dyn Any + Send + Sync>> {
-        self.hosted.upgrade()?.node()
+        self.instance.upgrade()?.node()
     }
 
     pub(crate) fn is_keyed(&self) -> bool {
-        self.hosted.upgrade().and_then(|service| service.info()).is_some_and(ServiceInfo::is_keyed)
+        self.instance
+            .upgrade()
+            .and_then(|service| service.info())
+            .is_some_and(ServiceInfo::is_keyed)
     }
 
     /// The id of the node that runs the service.
@@ -99,7 +103,7 @@ impl Host {
 
     /// The status of the service, while the service exists.
     pub fn status(&self) -> Option<Arc<ServiceStatus>> {
-        Some(self.hosted.upgrade()?.status())
+        Some(self.instance.upgrade()?.status())
     }
 
     /// The current configuration, if it has the type `C`. Never blocks.
@@ -107,10 +111,13 @@ impl Host {
     /// For a plugin this is the plugin's section; for a service it is everything except the
     /// sections of its plugins. A plugin that is removed or replaced keeps its last configuration.
     pub fn config<C: Send + Sync + 'static>(&self) -> Option<Arc<C>> {
-        if let Some(kept) = &*self.kept.load() {
-            return kept.as_ref().as_ref().and_then(|value| Arc::clone(value).downcast().ok());
+        if let Some(pinned_config) = &*self.pinned_config.load() {
+            return pinned_config
+                .as_ref()
+                .as_ref()
+                .and_then(|value| Arc::clone(value).downcast().ok());
         }
-        self.hosted.upgrade()?.config().get(&self.part)
+        self.instance.upgrade()?.config().get(&self.section_id)
     }
 
     /// Watches the current configuration.
@@ -119,13 +126,13 @@ impl Host {
     /// value. If the plugin is replaced, it returns the configuration of the new plugin, provided
     /// that it has the type `C`.
     pub fn watch_config<C: Send + Sync + 'static>(&self) -> Option<Watched<C>> {
-        self.hosted.upgrade()?.config().watch(&self.part)
+        self.instance.upgrade()?.config().watch(&self.section_id)
     }
 
     /// The shared values of the service. They survive pauses and restarts, and are dropped with the
     /// service.
     pub fn extensions(&self) -> Option<Arc<Extensions>> {
-        Some(Arc::clone(self.hosted.upgrade()?.extensions()))
+        Some(Arc::clone(self.instance.upgrade()?.extensions()))
     }
 }
 
@@ -133,7 +140,7 @@ impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Host")
             .field("service", &self.service)
-            .field("part", &self.part)
+            .field("part", &self.section_id)
             .finish_non_exhaustive()
     }
 }
@@ -166,8 +173,8 @@ impl Extensions {
 
     /// Inserts a value, and returns the previous value of this type.
     pub fn insert<T: Send + Sync + 'static>(&self, value: T) -> Option<Arc<T>> {
-        let before = self.0.write().insert(TypeId::of::<T>(), ErasedValue::new(Arc::new(value)));
-        before?.get()
+        let previous = self.0.write().insert(TypeId::of::<T>(), ErasedValue::new(Arc::new(value)));
+        previous?.get()
     }
 
     /// Returns the value of this type, and creates it with `make` if there is none. `make` runs
@@ -187,8 +194,8 @@ impl Extensions {
 
     /// Removes the value of this type, and returns it.
     pub fn remove<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let before = self.0.write().remove(&TypeId::of::<T>())?;
-        before.get()
+        let previous = self.0.write().remove(&TypeId::of::<T>())?;
+        previous.get()
     }
 
     /// Removes all values.

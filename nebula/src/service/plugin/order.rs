@@ -50,8 +50,8 @@ struct PluginDependency {
 /// How to handle a dependency that is not listed.
 #[derive(Clone, Copy, Debug)]
 enum MissingPluginAction {
-    Make(fn() -> Arc<dyn ErasedPlugin>),
-    Refuse,
+    Create(fn() -> Arc<dyn ErasedPlugin>),
+    Reject,
     Ignore,
 }
 
@@ -63,12 +63,12 @@ impl Order {
 
     /// Depends on `P`. If the service does not have this plugin, `P::default()` is added.
     pub fn after<P: Plugin + Default>(self) -> Self {
-        self.need::<P>(MissingPluginAction::Make(|| Arc::new(P::default())))
+        self.need::<P>(MissingPluginAction::Create(|| Arc::new(P::default())))
     }
 
     /// Depends on `P`. If the service does not have this plugin, the service is rejected.
     pub fn after_listed<P: Plugin>(self) -> Self {
-        self.need::<P>(MissingPluginAction::Refuse)
+        self.need::<P>(MissingPluginAction::Reject)
     }
 
     /// Depends on `P`, if the service has this plugin.
@@ -134,20 +134,20 @@ pub(crate) fn resolve(
     let mut plugins = listed.to_vec();
     let mut orders: Vec<Order> = Vec::new();
     // `plugins` is a worklist: an added dependency may have dependencies of its own.
-    let mut at = 0;
-    while let Some(plugin) = plugins.get(at).cloned() {
+    let mut index = 0;
+    while let Some(plugin) = plugins.get(index).cloned() {
         let order = plugin.order();
         for need in &order.needs {
             if plugins.iter().any(|other| other.kind() == need.kind) {
                 continue;
             }
             match need.missing {
-                MissingPluginAction::Make(make) => {
-                    let known = existing.iter().find(|known| known.kind() == need.kind);
-                    plugins.push(known.cloned().unwrap_or_else(make));
+                MissingPluginAction::Create(make) => {
+                    let installed = existing.iter().find(|installed| installed.kind() == need.kind);
+                    plugins.push(installed.cloned().unwrap_or_else(make));
                 }
                 MissingPluginAction::Ignore => {}
-                MissingPluginAction::Refuse => {
+                MissingPluginAction::Reject => {
                     let plugin = plugin.name().into_owned();
                     return Err(OrderError::Missing { plugin, missing: need.name.to_owned() });
                 }
@@ -157,71 +157,76 @@ pub(crate) fn resolve(
             return Err(OrderError::TooMany(plugins.len()));
         }
         orders.push(order);
-        at += 1;
+        index += 1;
     }
     let names: Vec<String> = plugins.iter().map(|plugin| plugin.name().into_owned()).collect();
-    let duplicate = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name));
+    let duplicate = names.iter().enumerate().find(|(index, name)| names[..*index].contains(name));
     if let Some((_, name)) = duplicate {
         return Err(OrderError::Twice(name.clone()));
     }
-    let mut below: Vec<Vec<usize>> = vec![Vec::new(); plugins.len()];
+    let mut dependencies: Vec<Vec<usize>> = vec![Vec::new(); plugins.len()];
     let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
-    for (at, order) in orders.iter().enumerate() {
+    for (index, order) in orders.iter().enumerate() {
         for need in &order.needs {
             let needed = plugins.iter().enumerate();
             let needed =
-                needed.filter(|(other, plugin)| *other != at && plugin.kind() == need.kind);
-            below[at].extend(needed.map(|(other, _)| other));
+                needed.filter(|(other, plugin)| *other != index && plugin.kind() == need.kind);
+            dependencies[index].extend(needed.map(|(other, _)| other));
         }
         // Only listed plugins: an added plugin has no defined position in a group.
-        let group = order.group.as_deref().filter(|_| at < listed.len());
-        if let Some(earlier) = group.and_then(|group| groups.insert(group, at)) {
-            below[at].push(earlier);
+        let group = order.group.as_deref().filter(|_| index < listed.len());
+        if let Some(earlier) = group.and_then(|group| groups.insert(group, index)) {
+            dependencies[index].push(earlier);
         }
     }
-    let sorted = sort(&below).map_err(|cycle| {
-        OrderError::Cycle(cycle.into_iter().map(|at| names[at].clone()).collect())
+    let sorted = sort(&dependencies).map_err(|cycle| {
+        OrderError::Cycle(cycle.into_iter().map(|index| names[index].clone()).collect())
     })?;
-    Ok(sorted.into_iter().map(|at| plugins[at].clone()).collect())
+    Ok(sorted.into_iter().map(|index| plugins[index].clone()).collect())
 }
 
-/// Topologically sorts the adjacency list `below`: `i` comes before every index in `below[i]`. Ties
-/// go to the lowest index.
+/// Topologically sorts the adjacency list `dependencies`: `i` comes before every index in
+/// `dependencies[i]`. Ties go to the lowest index.
 ///
 /// # Errors
 ///
 /// Returns a shortest cycle, with its first index repeated at the end.
-fn sort(below: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
-    let mut above = vec![0_usize; below.len()];
-    let edges = |at: usize| below[at].iter().copied().filter(move |other| *other != at);
-    (0..below.len()).flat_map(edges).for_each(|other| above[other] += 1);
-    let mut placed = vec![false; below.len()];
-    let mut sorted = Vec::with_capacity(below.len());
-    while let Some(next) = (0..below.len()).find(|at| !placed[*at] && above[*at] == 0) {
+fn sort(dependencies: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
+    let mut in_degree = vec![0_usize; dependencies.len()];
+    let edges =
+        |index: usize| dependencies[index].iter().copied().filter(move |other| *other != index);
+    (0..dependencies.len()).flat_map(edges).for_each(|other| in_degree[other] += 1);
+    let mut placed = vec![false; dependencies.len()];
+    let mut sorted = Vec::with_capacity(dependencies.len());
+    while let Some(next) =
+        (0..dependencies.len()).find(|index| !placed[*index] && in_degree[*index] == 0)
+    {
         placed[next] = true;
         sorted.push(next);
-        edges(next).for_each(|other| above[other] -= 1);
+        edges(next).for_each(|other| in_degree[other] -= 1);
     }
-    if sorted.len() == below.len() {
+    if sorted.len() == dependencies.len() {
         return Ok(sorted);
     }
-    let left: Vec<usize> = (0..below.len()).filter(|at| !placed[*at]).collect();
-    let cycles = left.iter().filter_map(|start| shortest_cycle(*start, below));
-    Err(cycles.min_by_key(Vec::len).unwrap_or(left))
+    let unsorted: Vec<usize> = (0..dependencies.len()).filter(|index| !placed[*index]).collect();
+    let cycles = unsorted.iter().filter_map(|start| shortest_cycle(*start, dependencies));
+    Err(cycles.min_by_key(Vec::len).unwrap_or(unsorted))
 }
 
 /// Finds a shortest path from an index back to itself.
-fn shortest_cycle(start: usize, below: &[Vec<usize>]) -> Option<Vec<usize>> {
+fn shortest_cycle(start: usize, dependencies: &[Vec<usize>]) -> Option<Vec<usize>> {
     let mut came_from: BTreeMap<usize, usize> = BTreeMap::new();
     let mut level = vec![start];
     while !level.is_empty() {
         let mut next = Vec::new();
-        for at in level {
-            for &other in below[at].iter().filter(|other| **other != at) {
+        for index in level {
+            for &other in dependencies[index].iter().filter(|other| **other != index) {
                 if other == start {
-                    let mut path = vec![start, at];
-                    while let Some(&before) = path.last().and_then(|at| came_from.get(at)) {
-                        path.push(before);
+                    let mut path = vec![start, index];
+                    while let Some(&predecessor) =
+                        path.last().and_then(|index| came_from.get(index))
+                    {
+                        path.push(predecessor);
                     }
                     if path.last() != Some(&start) {
                         path.push(start);
@@ -231,7 +236,7 @@ fn shortest_cycle(start: usize, below: &[Vec<usize>]) -> Option<Vec<usize>> {
                 }
                 came_from.entry(other).or_insert_with(|| {
                     next.push(other);
-                    at
+                    index
                 });
             }
         }

@@ -56,10 +56,10 @@ impl SampleMap<'_> {
     /// Sends the entry `name` twice, because serde then names the duplicate field. That needs a
     /// valid value: the one in the sample, or else a guess.
     pub(super) fn entry_use(&self, name: &str) -> EntryUse {
-        let own = self.map.entries().iter().filter(|(key, _)| key.as_text() == Some(name));
-        let own = own.filter(|(_, value)| !value.is_omitted());
+        let matching = self.map.entries().iter().filter(|(key, _)| key.as_text() == Some(name));
+        let matching = matching.filter(|(_, value)| !value.is_omitted());
         let guesses = CONSTANTS.iter().map(|(_, byte)| vec![*byte]);
-        for value in own.map(|(_, value)| value.to_bytes()).chain(guesses) {
+        for value in matching.map(|(_, value)| value.to_bytes()).chain(guesses) {
             let Err(error) = self.round_trip(name, &[&value, &value]) else {
                 return EntryUse::Ignored;
             };
@@ -108,15 +108,16 @@ pub(super) fn describe(
                 EntryUse::Field(field) if field != *name => Some((field, (*name).to_owned())),
                 _ => None,
             };
-            let own_names = names.iter().filter(|it| keys.iter().all(|key| it.contains(key)));
-            let unused =
-                BTreeSet::from_iter(own_names.copied().flatten().filter(|it| !keys.contains(*it)));
+            let struct_names = names.iter().filter(|it| keys.iter().all(|key| it.contains(key)));
+            let unused = BTreeSet::from_iter(
+                struct_names.copied().flatten().filter(|it| !keys.contains(*it)),
+            );
             let aliases = Vec::from_iter(unused.into_iter().filter_map(alias));
             for (key, value) in map.entries() {
                 let Some(name) = key.as_text() else { continue };
                 if value.is_omitted() || matches!(position.entry_use(name), EntryUse::Field(_)) {
-                    let own = aliases.iter().filter(|(field, _)| field == name);
-                    let aliases = own.map(|(_, alias)| alias.clone()).collect();
+                    let matching = aliases.iter().filter(|(field, _)| field == name);
+                    let aliases = matching.map(|(_, alias)| alias.clone()).collect();
                     let field = position.field(&key.entry_path(&path), name, names);
                     fields.insert(Field { aliases, ..field });
                 }

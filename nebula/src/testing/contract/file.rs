@@ -157,11 +157,11 @@ impl MethodFile {
 }
 
 impl Samples {
-    fn to_toml(&self, of: &str) -> String {
+    fn to_toml(&self, prefix: &str) -> String {
         let Self { needs, closed, samples, types } = self;
         let types = Vec::from_iter(types.iter().flatten().map(TypeFile::to_toml));
         format!(
-            "{of}.needs = {}\n{of}.closed = {}\n{of}.samples = {}\n{of}.types = {}\n",
+            "{prefix}.needs = {}\n{prefix}.closed = {}\n{prefix}.samples = {}\n{prefix}.types = {}\n",
             list(needs),
             list(closed),
             list(samples),
@@ -204,7 +204,7 @@ fn text(text: &str) -> String {
 }
 
 fn list(texts: &[String]) -> String {
-    array(&Vec::from_iter(texts.iter().map(|one| text(one))))
+    array(&Vec::from_iter(texts.iter().map(|item| text(item))))
 }
 
 /// One line for each entry, so that changes are visible in a review.

@@ -29,19 +29,19 @@ pub(super) struct Losses {
 
 impl Losses {
     /// Compares one type.
-    pub(super) fn compare(&mut self, last: &TypeFile, ty: &SampledType, rules: Rules<'_>) {
+    pub(super) fn compare(&mut self, released: &TypeFile, ty: &SampledType, rules: Rules<'_>) {
         let names = &(ty.samples)().names;
         let seen = &mut BTreeSet::new();
-        for text in &last.samples {
+        for text in &released.samples {
             let sample = from_hex(text).unwrap_or_default();
             let Some(old) = &CborTree::take(&mut &sample[..]) else {
                 self.reasons.insert(format!("invalid sample `{text}` in the file"));
                 continue;
             };
             match (ty.round_trip)(&old.to_bytes()) {
-                Ok(kept) => {
-                    let Some(new) = &CborTree::take(&mut &kept[..]) else { continue };
-                    Comparison { last, ty, names, seen, rules, old, new, losses: self }
+                Ok(round_tripped) => {
+                    let Some(new) = &CborTree::take(&mut &round_tripped[..]) else { continue };
+                    Comparison { released, ty, names, seen, rules, old, new, losses: self }
                         .values(("", old), ("", new));
                 }
                 Err(why) => {
@@ -57,7 +57,7 @@ impl Losses {
 type Part<'p, 'a> = (&'p str, &'a CborTree<'a>);
 
 struct Comparison<'a> {
-    last: &'a TypeFile,
+    released: &'a TypeFile,
     ty: &'a SampledType,
     names: &'a Names,
     /// The structs whose defaults were compared. Samples repeat most of them.
@@ -80,7 +80,7 @@ impl<'a> Comparison<'a> {
 
     fn maps(&mut self, (old_path, old): Part<'_, 'a>, (new_path, new): Part<'_, 'a>) {
         let sent = SampleMap { ty: self.ty, sample: self.old, map: old };
-        let kept = SampleMap { ty: self.ty, sample: self.new, map: new };
+        let round_tripped = SampleMap { ty: self.ty, sample: self.new, map: new };
         let position = |name| new.entries().iter().position(|(key, _)| key.as_text() == name);
         let mut added =
             BTreeSet::from_iter(new.entries().iter().filter_map(|(key, _)| key.as_text()));
@@ -106,7 +106,7 @@ impl<'a> Comparison<'a> {
                 EntryUse::Other if old.entries().len() == 1 && new.entries().len() == 1 => Some(0),
                 EntryUse::Ignored | EntryUse::Other => None,
             });
-            let Some((new_key, new_value)) = successor.map(|at| &new.entries()[at]) else {
+            let Some((new_key, new_value)) = successor.map(|index| &new.entries()[index]) else {
                 removed.push((path, name));
                 continue;
             };
@@ -115,14 +115,14 @@ impl<'a> Comparison<'a> {
             added.remove(new_name);
             omits_a_field |= self.old_fields(&path).any(|field| field.omitted);
             if is_first && self.old_fields(&path).next().is_some() {
-                self.compare_defaults(&path, &kept.field(&new_path, new_name, self.names));
+                self.compare_defaults(&path, &round_tripped.field(&new_path, new_name, self.names));
             }
             self.values((&path, value), (&new_path, new_value));
         }
         let unknown = added.first().or(removed.first().map(|(_, name)| name));
         let lacks_a_field = omits_a_field || !(added.is_empty() || removed.is_empty());
         if let Some(name) = unknown.filter(|_| self.rules.denies_dropped_fields && lacks_a_field) {
-            let path = self.shown(&format!("{old_path}/{name}"));
+            let path = self.display_path(&format!("{old_path}/{name}"));
             self.losses.reasons.insert(format!(
                 "one release does not know `{path}`, and another field of that struct may be \
                  missing, so `deny_dropped_fields` rejects the message; add and remove fields in \
@@ -136,11 +136,11 @@ impl<'a> Comparison<'a> {
 
     /// The variants of an enum with `tag` can have several fields at one path.
     fn old_fields(&self, path: &str) -> impl Iterator<Item = &Field> {
-        self.last.fields.iter().filter(move |field| field.path == path)
+        self.released.fields.iter().filter(move |field| field.path == path)
     }
 
-    fn shown(&self, path: &str) -> String {
-        format!("{}{path}", self.last.path).trim_start_matches('/').to_owned()
+    fn display_path(&self, path: &str) -> String {
+        format!("{}{path}", self.released.path).trim_start_matches('/').to_owned()
     }
 
     fn is_intended(&self, old: &str, new: &str) -> bool {
@@ -152,10 +152,10 @@ impl<'a> Comparison<'a> {
     fn renamed(&mut self, path: &str, old: &str, new: &str, new_path: &str) {
         let has_alias = self.old_fields(path).flat_map(|field| &field.aliases).any(|it| it == new);
         if has_alias || self.is_intended(old, new) {
-            let paths = [path, new_path].map(|path| format!("{}{path}", self.last.path));
+            let paths = [path, new_path].map(|path| format!("{}{path}", self.released.path));
             self.losses.safely_renamed.extend(paths);
         } else {
-            let path = self.shown(path);
+            let path = self.display_path(path);
             self.losses.reasons.insert(format!(
                 "`{path}` is now sent as `{new}`, which old nodes do not read; first release \
                  `#[serde(alias = \"{new}\")]` on `{old}`, or if all nodes have that alias, add \
@@ -165,15 +165,15 @@ impl<'a> Comparison<'a> {
     }
 
     fn removed(&mut self, path: &str, old: &str, added: &BTreeSet<&str>) {
-        let shown = self.shown(path);
+        let display_path = self.display_path(path);
         if self.old_fields(path).map(|field| field.default.is_none()).min() == Some(true) {
-            let reason = format!("the old types require `{shown}`, which is no longer sent");
+            let reason = format!("the old types require `{display_path}`, which is no longer sent");
             self.losses.reasons.insert(reason);
         }
         for new in added {
             if !self.is_intended(old, new) {
                 self.losses.reasons.insert(format!(
-                    "`{shown}` was removed and `{new}` was added, so if that is a rename, its value \
+                    "`{display_path}` was removed and `{new}` was added, so if that is a rename, its value \
                      is lost; rename it in two releases, or if the fields are unrelated, add \
                      \"{old} -> {new}\" to `intended` in the file"
                 ));
@@ -190,7 +190,7 @@ impl<'a> Comparison<'a> {
             let reason = format!(
                 "`{}` is not sent while it has its default (`skip_serializing_if`), and that has \
                  changed from {old} to {new}; change a default only while both releases send it",
-                self.shown(path)
+                self.display_path(path)
             );
             self.losses.reasons.insert(reason);
         }

@@ -38,15 +38,18 @@ impl Message<'_> {
         let mut needs = BTreeSet::new();
         let mut closed = BTreeSet::new();
         for tree in samples.iter().filter_map(|sample| CborTree::take(&mut &sample[..])) {
-            tree.for_each_removed_entry(|path, without| {
-                if self.read(without).is_err_and(|error| error.is_other_type()) {
+            tree.for_each_removed_entry(|path, reduced| {
+                if self.read(reduced).is_err_and(|error| error.is_other_type()) {
                     needs.insert(path);
                 }
             });
-            tree.for_each_added_entry(|path, more| {
+            tree.for_each_added_entry(|path, extended| {
                 // Matches serde's error message. Variants and arguments reject additional entries
                 // for other reasons.
-                if self.read(more).is_err_and(|error| error.to_string().contains("unknown field")) {
+                if self
+                    .read(extended)
+                    .is_err_and(|error| error.to_string().contains("unknown field"))
+                {
                     closed.insert(path);
                 }
             });
@@ -70,9 +73,9 @@ impl Message<'_> {
     }
 
     /// Lists the reasons why the two releases cannot exchange this message.
-    pub(super) fn compare(&self, last: &Samples, rules: Rules<'_>) -> Vec<String> {
+    pub(super) fn compare(&self, released: &Samples, rules: Rules<'_>) -> Vec<String> {
         let mut losses = Losses::default();
-        let old_types = last.types.clone().unwrap_or_else(|| self.split_samples(last));
+        let old_types = released.types.clone().unwrap_or_else(|| self.split_samples(released));
         for (position, ty) in self.types.iter().enumerate() {
             let by_name = old_types.iter().find(|old| old.path == ty.path);
             if let Some(old) = by_name.or(old_types.get(position).filter(|_| self.is_positional)) {
@@ -81,7 +84,7 @@ impl Message<'_> {
         }
         let Losses { mut reasons, safely_renamed } = losses;
         let mut old = FieldPaths::default();
-        for sample in &last.samples {
+        for sample in &released.samples {
             let Some(sample) = from_hex(sample) else {
                 reasons.insert(format!("invalid sample `{sample}` in the file"));
                 continue;
@@ -95,12 +98,12 @@ impl Message<'_> {
             let mut new = FieldPaths::default();
             new.add(sample);
             reasons.extend(new.changes_since(&old));
-            let missing = last.needs.iter().filter(|entry| new.lacks(entry));
+            let missing = released.needs.iter().filter(|entry| new.lacks(entry));
             for entry in missing.filter(|entry| !safely_renamed.contains(*entry)) {
                 let entry = entry.trim_start_matches('/');
                 reasons.insert(format!("the old types require `{entry}`, which is no longer sent"));
             }
-            let added = last.closed.iter().flat_map(|map| new.added(map, &old));
+            let added = released.closed.iter().flat_map(|map| new.added(map, &old));
             for entry in added.filter(|entry| !safely_renamed.contains(*entry)) {
                 let entry = entry.trim_start_matches('/');
                 reasons.insert(format!(
@@ -112,8 +115,8 @@ impl Message<'_> {
     }
 
     /// Extracts the samples of each type from a file that has only samples of whole messages.
-    fn split_samples(&self, last: &Samples) -> Vec<TypeFile> {
-        let samples = Vec::from_iter(last.samples.iter().filter_map(|sample| from_hex(sample)));
+    fn split_samples(&self, released: &Samples) -> Vec<TypeFile> {
+        let samples = Vec::from_iter(released.samples.iter().filter_map(|sample| from_hex(sample)));
         let trees = Vec::from_iter(samples.iter().filter_map(|it| CborTree::take(&mut &it[..])));
         let paths: Vec<_> = match trees.first().filter(|_| self.is_positional) {
             Some(arguments) => arguments.children("").into_iter().map(|(path, _)| path).collect(),

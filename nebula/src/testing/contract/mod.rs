@@ -89,7 +89,8 @@ pub fn assert_contract<S: 'static>(service: impl Servable<S>, path: impl AsRef<P
     };
     let name = service.info().service_name();
     let describe = |incomplete: &mut _| describe(service, incomplete);
-    if let Err(reason) = check(name, path.as_ref(), describe, |last| compare(last, service)) {
+    if let Err(reason) = check(name, path.as_ref(), describe, |released| compare(released, service))
+    {
         panic!("{reason}");
     }
 }
@@ -119,12 +120,12 @@ pub fn assert_event_contract<E: Event>(path: impl AsRef<Path>) {
         file.event = Some(event.describe(incomplete));
         file
     };
-    let compare = |last: &ContractFile| match &last.event {
-        Some(samples) if last.service == name => {
+    let compare = |released: &ContractFile| match &released.event {
+        Some(samples) if released.service == name => {
             let denies_dropped_fields = E::INFO.deny_dropped_fields;
-            event.compare(samples, Rules { intended: &last.intended, denies_dropped_fields })
+            event.compare(samples, Rules { intended: &released.intended, denies_dropped_fields })
         }
-        _ => vec![format!("the name or the version has changed from `{}`", last.service)],
+        _ => vec![format!("the name or the version has changed from `{}`", released.service)],
     };
     if let Err(reason) = check(&name, path.as_ref(), describe, compare) {
         panic!("{reason}");
@@ -138,7 +139,7 @@ fn check(
     compare: impl FnOnce(&ContractFile) -> Vec<String>,
 ) -> Result<(), String> {
     let file = path.display();
-    let Some(last) = ContractFile::load(path)? else {
+    let Some(released) = ContractFile::load(path)? else {
         let mut incomplete = BTreeSet::new();
         describe(&mut incomplete).save(path)?;
         let mut report = format!(
@@ -156,12 +157,12 @@ fn check(
         }
         return Err(report);
     };
-    let breaks = compare(&last);
-    if breaks.is_empty() {
+    let incompatibilities = compare(&released);
+    if incompatibilities.is_empty() {
         return Ok(());
     }
     let mut report = format!("service `{name}` is incompatible with the release in {file}:\n");
-    for reason in breaks {
+    for reason in incompatibilities {
         let _ = writeln!(report, "  - {reason}");
     }
     report.push_str(
@@ -238,46 +239,46 @@ fn keys(info: &MethodInfo) -> Vec<String> {
     keys.map(|key| SignatureKey::from_bytes(key).to_string()).collect()
 }
 
-/// Lists the reasons why nodes of the release `last` and current nodes cannot call each other.
-fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
+/// Lists the reasons why nodes of the last release and current nodes cannot call each other.
+fn compare(released: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
     let info = service.info();
-    let mut breaks = Vec::new();
-    if last.service != info.service_name() {
-        breaks.push(format!("the service was renamed from `{}`", last.service));
+    let mut incompatibilities = Vec::new();
+    if released.service != info.service_name() {
+        incompatibilities.push(format!("the service was renamed from `{}`", released.service));
     }
-    if last.global && !info.is_global() {
-        breaks.push(
+    if released.global && !info.is_global() {
+        incompatibilities.push(
             "the service is no longer `#[service(global)]`, so other nodes cannot find it"
                 .to_owned(),
         );
     }
-    for method in &last.methods {
+    for method in &released.methods {
         let name = &method.name;
-        let today = info.methods().iter().find(|today| today.method_name() == name);
-        let values = today.and_then(|today| service.empty_values(today.position()).ok());
-        let Some((today, values)) = today.zip(values) else {
-            breaks.push(format!("`{name}` was removed"));
+        let current = info.methods().iter().find(|current| current.method_name() == name);
+        let values = current.and_then(|current| service.empty_values(current.position()).ok());
+        let Some((current, values)) = current.zip(values) else {
+            incompatibilities.push(format!("`{name}` was removed"));
             continue;
         };
-        if !keys(today).iter().any(|key| method.keys.contains(key)) {
-            let signature = today.signature();
-            let last = &method.signature;
-            breaks.push(if signature == last {
+        if !keys(current).iter().any(|key| method.keys.contains(key)) {
+            let signature = current.signature();
+            let released = &method.signature;
+            incompatibilities.push(if signature == released {
                 format!("`{name}` has a different version (`#[api(version = ..)]`)")
             } else {
-                format!("the signature of `{name}` changed from `{last}` to `{signature}`")
+                format!("the signature of `{name}` changed from `{released}` to `{signature}`")
             });
             continue;
         }
         let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
-        let messages = MethodMessages::new(today, &*values, key.unwrap_or_default());
-        let denies_dropped_fields = today.denies_dropped_fields();
-        let rules = Rules { intended: &last.intended, denies_dropped_fields };
-        breaks.extend(messages.arguments.compare(&method.arguments, rules));
+        let messages = MethodMessages::new(current, &*values, key.unwrap_or_default());
+        let denies_dropped_fields = current.denies_dropped_fields();
+        let rules = Rules { intended: &released.intended, denies_dropped_fields };
+        incompatibilities.extend(messages.arguments.compare(&method.arguments, rules));
         if let Some((input, old)) = messages.input.as_ref().zip(method.input.as_ref()) {
-            breaks.extend(input.compare(old, rules));
+            incompatibilities.extend(input.compare(old, rules));
         }
-        breaks.extend(messages.reply.compare(&method.reply, rules));
+        incompatibilities.extend(messages.reply.compare(&method.reply, rules));
     }
-    breaks
+    incompatibilities
 }

@@ -20,7 +20,7 @@ impl<'b> CborTree<'b> {
     /// Parses one value from the front of `bytes` and advances the slice. Returns `None` if the
     /// bytes are invalid.
     pub(super) fn take(bytes: &mut &'b [u8]) -> Option<Self> {
-        let whole = *bytes;
+        let input = *bytes;
         match cbor::take(bytes).ok()? {
             CborToken::Some => Some(Self::Some(Box::new(Self::take(bytes)?))),
             CborToken::Array(length) => take_each(bytes, length, Self::take).map(Self::List),
@@ -28,38 +28,38 @@ impl<'b> CborTree<'b> {
                 let entry = |bytes: &mut &'b [u8]| Some((Self::take(bytes)?, Self::take(bytes)?));
                 take_each(bytes, length, entry).map(Self::Map)
             }
-            _ => whole.get(..whole.len() - bytes.len()).map(Self::Leaf),
+            _ => input.get(..input.len() - bytes.len()).map(Self::Leaf),
         }
     }
 
-    /// For each map entry in the tree, calls `see` with the entry's path and the tree encoded
+    /// For each map entry in the tree, calls `visit` with the entry's path and the tree encoded
     /// without that entry.
-    pub(super) fn for_each_removed_entry(&self, mut see: impl FnMut(String, &[u8])) {
-        for (path, part) in &self.descendants() {
-            let Self::Map(map) = part else { continue };
+    pub(super) fn for_each_removed_entry(&self, mut visit: impl FnMut(String, &[u8])) {
+        for (path, subtree) in &self.descendants() {
+            let Self::Map(map) = subtree else { continue };
             for (at, (key, _)) in map.iter().enumerate() {
-                let mut fewer = map.clone();
+                let mut reduced = map.clone();
                 let mut bytes = Vec::new();
-                fewer.remove(at);
-                self.write_replacing(part, &Self::Map(fewer), &mut bytes);
-                see(key.entry_path(path), &bytes);
+                reduced.remove(at);
+                self.write_replacing(subtree, &Self::Map(reduced), &mut bytes);
+                visit(key.entry_path(path), &bytes);
             }
         }
     }
 
-    /// For each non-empty map in the tree, calls `see` with the map's path and the tree encoded
+    /// For each non-empty map in the tree, calls `visit` with the map's path and the tree encoded
     /// with an unknown entry added to that map.
-    pub(super) fn for_each_added_entry(&self, mut see: impl FnMut(String, &[u8])) {
+    pub(super) fn for_each_added_entry(&self, mut visit: impl FnMut(String, &[u8])) {
         let mut key = Vec::new();
         put_text(UNKNOWN_FIELD, &mut key);
-        for (path, part) in &self.descendants() {
-            let Self::Map(map) = part else { continue };
+        for (path, subtree) in &self.descendants() {
+            let Self::Map(map) = subtree else { continue };
             let Some((_, value)) = map.first() else { continue };
-            let mut more = map.clone();
+            let mut extended = map.clone();
             let mut bytes = Vec::new();
-            more.push((CborTree::Leaf(&key), value.clone()));
-            self.write_replacing(part, &CborTree::Map(more), &mut bytes);
-            see(path.to_owned(), &bytes);
+            extended.push((CborTree::Leaf(&key), value.clone()));
+            self.write_replacing(subtree, &CborTree::Map(extended), &mut bytes);
+            visit(path.to_owned(), &bytes);
         }
     }
 
@@ -80,7 +80,7 @@ impl<'b> CborTree<'b> {
         match self {
             Self::Leaf(_) => Vec::new(),
             Self::Some(inner) => vec![(path.to_owned(), inner)],
-            Self::List(list) => list.iter().map(|one| (format!("{path}/[]"), one)).collect(),
+            Self::List(list) => list.iter().map(|item| (format!("{path}/[]"), item)).collect(),
             Self::Map(map) => map.iter().map(|(key, it)| (key.entry_path(path), it)).collect(),
         }
     }
@@ -132,7 +132,7 @@ impl<'b> CborTree<'b> {
             }
             Self::List(list) => {
                 put_head(ARRAY, list.len() as u64, out);
-                list.iter().for_each(|one| one.write_replacing(old, new, out));
+                list.iter().for_each(|item| item.write_replacing(old, new, out));
             }
             Self::Map(map) => {
                 let map = map.iter().filter(|(_, value)| !value.is_omitted());
@@ -152,9 +152,9 @@ impl<'b> CborTree<'b> {
                 CborToken::Text(_) => CborValueKind::Text,
                 CborToken::Bytes(_) => CborValueKind::List,
                 CborToken::Bool(_) => CborValueKind::Bool,
-                CborToken::Float32(_) | CborToken::Float64(_) => CborValueKind::Fraction,
+                CborToken::Float32(_) | CborToken::Float64(_) => CborValueKind::Float,
                 CborToken::Null => return None,
-                _ => CborValueKind::Number,
+                _ => CborValueKind::Integer,
             },
             Self::Some(inner) => inner.kind()?,
             Self::List(_) => CborValueKind::List,
@@ -206,8 +206,8 @@ pub(super) struct FieldPaths {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum CborValueKind {
     Bool,
-    Number,
-    Fraction,
+    Integer,
+    Float,
     Text,
     List,
     Map,
@@ -217,11 +217,11 @@ impl FieldPaths {
     /// Records the fields of this encoded sample. An invalid sample is ignored.
     pub(super) fn add(&mut self, mut value: &[u8]) {
         let Some(tree) = CborTree::take(&mut value) else { return };
-        for (path, part) in &tree.descendants() {
-            if let CborTree::Map(map) = part {
+        for (path, subtree) in &tree.descendants() {
+            if let CborTree::Map(map) = subtree {
                 self.entries.extend(map.iter().map(|(key, _)| key.entry_path(path)));
             }
-            if let Some(kind) = part.kind() {
+            if let Some(kind) = subtree.kind() {
                 self.kinds.entry(path.to_owned()).or_default().insert(kind);
             }
         }
@@ -234,24 +234,26 @@ impl FieldPaths {
         is_map && !self.entries.contains(entry)
     }
 
-    /// The entries of the map at the path `map` that the last release (`last`) does not have.
+    /// The entries of the map at the path `map` that the last release does not have.
     pub(super) fn added<'a>(
         &'a self,
         map: &'a str,
-        last: &'a Self,
+        released: &'a Self,
     ) -> impl Iterator<Item = &'a str> {
         let is_new = move |entry: &&String| {
-            entry.rsplit_once('/').is_some_and(|(around, _)| around == map)
-                && !last.entries.contains(*entry)
+            entry.rsplit_once('/').is_some_and(|(parent, _)| parent == map)
+                && !released.entries.contains(*entry)
         };
         self.entries.iter().filter(is_new).map(String::as_str)
     }
 
     /// Describes each field whose CBOR type has changed so that the last release cannot decode it.
-    pub(super) fn changes_since(&self, last: &Self) -> Vec<String> {
-        let changed = self.kinds.iter().filter_map(|(path, now)| {
-            let was = last.kinds.get(path)?;
-            let kind = now.iter().find(|kind| !was.iter().any(|was| was.reads(**kind)))?;
+    pub(super) fn changes_since(&self, released: &Self) -> Vec<String> {
+        let changed = self.kinds.iter().filter_map(|(path, current)| {
+            let previous = released.kinds.get(path)?;
+            let kind = current
+                .iter()
+                .find(|kind| !previous.iter().any(|previous| previous.can_decode(**kind)))?;
             let path = path.trim_start_matches('/');
             let kind = kind.name();
             Some(format!("`{path}` is now {kind}, which the old types cannot decode"))
@@ -264,8 +266,8 @@ impl CborValueKind {
     fn name(self) -> &'static str {
         match self {
             Self::Bool => "a boolean",
-            Self::Number => "an integer",
-            Self::Fraction => "a floating-point number",
+            Self::Integer => "an integer",
+            Self::Float => "a floating-point number",
             Self::Text => "a string",
             Self::List => "a list",
             Self::Map => "a map",
@@ -274,11 +276,11 @@ impl CborValueKind {
 
     /// Whether a Rust type that encodes as `self` may be able to decode a value of the CBOR type
     /// `other`.
-    fn reads(self, other: Self) -> bool {
+    fn can_decode(self, other: Self) -> bool {
         // A unit variant is a string, and a variant with content is a map.
         let is_variant = |kind| matches!(kind, Self::Text | Self::Map);
         self == other
-            || (self, other) == (Self::Fraction, Self::Number)
+            || (self, other) == (Self::Float, Self::Integer)
             || is_variant(self) && is_variant(other)
     }
 }

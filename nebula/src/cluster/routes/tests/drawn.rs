@@ -35,7 +35,7 @@ fn map_text_has_a_symbol_for_each_state() {
     change(&mut other, |record| record.services[0].methods[0].key = [2; 8]);
     let map = build::live(&LiveRoutesInput {
         methods: vec![known("S.m", Some(tag("db") | tag("web")))],
-        here: [wire_id("S.m")].into(),
+        local_methods: [wire_id("S.m")].into(),
         nodes: vec![
             member(1, "a@h1", &["db"], &["S.m"]),
             member(3, "c@h3", &["web"], &["S.m"]),
@@ -103,10 +103,10 @@ proptest! {
     fn map_text_has_a_line_for_each_node_and_method(
         members in prop::collection::vec(("\\PC{1,6}|[ab]@h[12]", any::<[bool; 5]>()), 0..6),
         joined in any::<bool>(),
-        here in any::<bool>(),
+        local_methods in any::<bool>(),
     ) {
         let topology = topology();
-        let nodes = members.iter().zip(2..).map(|((name, [first, second, silent, told, drains]), n)| {
+        let nodes = members.iter().zip(2..).map(|((name, [first, second, is_unresponsive, told, drains]), n)| {
             let methods: Vec<_> = [("S.m", first), ("Users.put", second)]
                 .into_iter().filter(|(_, serves)| **serves).map(|(name, _)| name).collect();
             let mut member = member(n, name, &["db"], &methods);
@@ -114,18 +114,18 @@ proptest! {
                 change(&mut member, |record| record.status = NodeStatus::Draining);
             }
             let record = member.record.filter(|_| *told);
-            LiveNode { silent: *silent, record, ..member }
+            LiveNode { is_unresponsive: *is_unresponsive, record, ..member }
         });
         let map = build::live(&LiveRoutesInput {
             nodes: nodes.collect(),
-            here: here.then(|| wire_id("Users.put")).into_iter().collect(),
+            local_methods: local_methods.then(|| wire_id("Users.put")).into_iter().collect(),
             joined,
             ..cluster(&topology)
         });
         for row in map.methods() {
             prop_assert_eq!(row.cells.len(), map.nodes().len());
             prop_assert!(!row.cells.contains(&RouteCell::Expected));
-            prop_assert_eq!(row.cells.contains(&RouteCell::Local), here && row.method == "put");
+            prop_assert_eq!(row.cells.contains(&RouteCell::Local), local_methods && row.method == "put");
         }
         let text = map.to_string();
         let graph = text.split("\n\n").nth(1).unwrap();
