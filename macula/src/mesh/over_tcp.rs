@@ -176,7 +176,7 @@ impl MeshInner {
         }
         sleep(TCP_DELAY / 2).await;
         let udp_passes = timeout(TCP_DELAY / 2, self.probe_udp(addr)).await.is_ok();
-        if udp_passes && !cfg!(mutant = "tcp_after_one_lost_packet") {
+        if udp_passes {
             sleep(RESEND_TIME).await;
         }
     }
@@ -321,7 +321,7 @@ impl MeshInner {
             (Arc::clone(self), channel.link.closed.clone(), channel.link.peer);
         let seek = async move {
             let mut pause = UDP_RETRY_BACKOFF.0;
-            while !cfg!(mutant = "tcp_for_ever") {
+            loop {
                 sleep(pause).await;
                 if inner.answers_over_udp(&relay.id)
                     || timeout(UDP_ANSWER_TIMEOUT, inner.probe_udp(relay.addr)).await.is_ok()

@@ -266,9 +266,7 @@ impl Drop for HeldServices {
 
 /// Pointers to the services that the record lists. A changed service has a new pointer.
 fn advertised(table: &ServiceTable) -> impl Iterator<Item = *const Service> {
-    let is_told =
-        |service: &&Arc<Service>| service.advertised || cfg!(mutant = "hidden_service_is_told");
-    table.services().iter().filter(is_told).map(Arc::as_ptr)
+    table.services().iter().filter(|service| service.advertised).map(Arc::as_ptr)
 }
 
 fn position(services: &[Arc<Service>], name: &str) -> Result<usize, ServeError> {

@@ -165,7 +165,7 @@ impl MeshInner {
         addr: SocketAddr,
     ) -> Result<Arc<Channel>, DialError> {
         let mut channel = self.channel_to(relay, addr).await?;
-        if channel.link.is_relayed && !cfg!(mutant = "relay_through_a_relay") {
+        if channel.link.is_relayed {
             let dial = {
                 let mut pool = self.pool();
                 pool.may_dial(&relay, Instant::now())
@@ -286,9 +286,7 @@ impl MeshInner {
                 socket.table.lock().set_addr(channel.link.token, addr);
             }
             let unconnected = socket.table.lock().take_unconnected();
-            if !cfg!(mutant = "relay_dials_nobody") {
-                unconnected.into_iter().for_each(|node| self.dial_member(node));
-            }
+            unconnected.into_iter().for_each(|node| self.dial_member(node));
         }
     }
 

@@ -112,7 +112,7 @@ impl MeshInner {
 
     /// Fetches a member's current record. Returns false if the member does not answer.
     async fn refresh_one(self: &Arc<Self>, node: NodeId) -> bool {
-        while !cfg!(mutant = "refresh_asks_nobody") {
+        loop {
             let Some(addr) = self.state().alive.get(&node).map(|member| member.addr) else {
                 return true;
             };

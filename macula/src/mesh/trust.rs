@@ -108,7 +108,6 @@ impl MeshInner {
         };
         match checked {
             Ok(()) => self.send_trust_changes(policy, link),
-            Err(_) if cfg!(mutant = "distrusted_link_stays_open") => {}
             Err(reason) => {
                 link.close_distrusted(&reason.to_string());
                 self.not_admitted(link.remote_addr(), &reason.into(), link.has_hidden_node);
@@ -232,7 +231,7 @@ impl MeshInner {
                 let Err(error) = policy.recheck(certificate, &revocations, now) else {
                     return true;
                 };
-                if !policy.tolerates(&error) && !cfg!(mutant = "distrusted_record_stays") {
+                if !policy.tolerates(&error) {
                     distrusted.push((Arc::clone(record.record()), error));
                 }
                 false
