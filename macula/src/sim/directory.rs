@@ -320,7 +320,7 @@ impl Directory {
         record.name = "forged".into();
         let key = &self.nodes[forger].key;
         let forged = SignedRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap();
-        let mut bytes = match self.world.rng.random_range(0..3) {
+        let bytes = match self.world.rng.random_range(0..3) {
             // The record is signed with another key.
             0 => forged.bytes().to_vec(),
             // The record has the signature of another record of the victim.
@@ -329,11 +329,15 @@ impl Directory {
                 let own = self.nodes[victim].own.bytes();
                 [body, own.split_last_chunk::<64>().unwrap().1].concat()
             }
-            // The record is authentic except for one byte.
-            _ => self.nodes[victim].own.bytes().to_vec(),
+            // The record is authentic except for one bit. The other kinds stay intact, because a
+            // flipped bit would get them rejected even without the check that they are meant to test.
+            _ => {
+                let mut bytes = self.nodes[victim].own.bytes().to_vec();
+                let at = self.world.rng.random_range(32..bytes.len());
+                bytes[at] ^= 1 << self.world.rng.random_range(0..8);
+                bytes
+            }
         };
-        let at = self.world.rng.random_range(32..bytes.len());
-        bytes[at] ^= 1 << self.world.rng.random_range(0..8);
         self.forged += 1;
         self.send(forger, to, Message::Record(bytes.into()));
     }
