@@ -224,7 +224,7 @@ mod tests {
     }
 
     fn others(own: LocalContract, served: &[&ServiceInfo]) -> Vec<String> {
-        let found = find(&view(served), &NodeId::from_bytes([0; 32]), &[own]);
+        let found = find_conflicts(&view(served), &NodeId::from_bytes([0; 32]), &[own]);
         found.into_iter().map(|conflict| conflict.other_module).collect()
     }
 
