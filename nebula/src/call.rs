@@ -34,6 +34,9 @@
 //! # }
 //! ```
 
+pub use macula::rpc::admission::Priority;
+pub use macula::rpc::{HeaderError, Headers};
+
 pub use crate::client::background::CastCounts;
 pub use crate::client::call::Call;
 pub use crate::client::call_unicast::{CallWithMetadata, Hedged};
@@ -48,9 +51,9 @@ pub use crate::client::fanout::multicast::Multicast;
 pub use crate::client::fanout::quorum::{First, Quorum};
 pub use crate::client::fanout::rolling::{Rolling, RollingError};
 pub use crate::client::future::Unicast;
-pub use crate::client::key::{
-    ChoosesNodes, EXCLUSIVE_METADATA, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key,
-};
+#[doc(hidden)]
+pub use crate::client::key::EXCLUSIVE_METADATA;
+pub use crate::client::key::{ChoosesNodes, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key};
 pub use crate::client::options::Options;
 #[cfg(feature = "json")]
 pub use crate::client::raw::RawCall;
@@ -64,24 +67,32 @@ pub use crate::client::strategy::threshold::{
     available_majority, majority,
 };
 pub use crate::cluster::logic::snapshot::Path;
-pub use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
+pub use crate::context::trace::{BadTraceContext, KEY_HEADER, TURNS_HEADER, TraceContext};
+pub use crate::contract::Stragglers;
 pub use crate::contract::method::SignatureKey;
+pub use crate::payload::method::Idempotent;
 
 /// The former name of [`AttemptLog`].
+#[doc(hidden)]
 #[deprecated(note = "use `AttemptLog`")]
 pub type Log = AttemptLog;
 /// The former name of [`CandidateReport`].
+#[doc(hidden)]
 #[deprecated(note = "use `CandidateReport`")]
 pub type Why = CandidateReport;
 /// The former name of [`AnyTarget`].
+#[doc(hidden)]
 #[deprecated(note = "use `AnyTarget`")]
 pub type Unsaid = AnyTarget;
 /// The former name of [`PickedTarget`].
+#[doc(hidden)]
 #[deprecated(note = "use `PickedTarget`")]
 pub type Chosen = PickedTarget;
 /// The former name of [`CallWithMetadata`].
+#[doc(hidden)]
 #[deprecated(note = "use `CallWithMetadata`")]
 pub type Replying<'a, M> = CallWithMetadata<'a, M>;
 /// The former name of [`SignatureKey`].
+#[doc(hidden)]
 #[deprecated(note = "use `SignatureKey`")]
 pub type ApiKey = SignatureKey;

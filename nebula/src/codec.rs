@@ -103,6 +103,7 @@ pub fn encode_checked<T: Wire>(value: &T, format: Format) -> Result<Bytes, Codec
 /// # Errors
 ///
 /// As for [`encode`].
+#[doc(hidden)]
 #[deprecated(since = "0.1.1", note = "use `encode_into`")]
 pub fn encode_unchecked<T: Wire>(
     value: &T,

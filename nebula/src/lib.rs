@@ -67,6 +67,10 @@
 //! | offer services over HTTP | the crate `nebula-gateway` | [Gateway](guide::gateway) |
 //! | call services of other clusters | the crate `nebula-federation` | [Bridges](guide::bridges) |
 //!
+//! This page lists the types that most programs need. The others are in the modules, mainly
+//! [`call`], [`server`] and [`nodes`]. Many also have a short path, which is just as stable:
+//! `nebula::Policy` is [`nodes::Policy`].
+//!
 //! # Guarantees
 //!
 //! | guaranteed | not guaranteed |
@@ -105,6 +109,7 @@ extern crate self as nebula;
 #[path = "fuzz.rs"]
 pub mod __fuzz;
 mod bootstrap;
+#[doc(hidden)]
 pub mod bridging;
 mod builtin;
 pub mod call;
@@ -128,6 +133,7 @@ pub mod registry;
 pub mod remote_error;
 mod routing;
 mod schema_macros;
+pub mod server;
 mod service;
 pub mod shared;
 pub mod status;
@@ -135,23 +141,8 @@ pub mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use macula::identity::NodeId;
-pub use macula::rpc::admission::Priority;
-pub use macula::rpc::{HeaderError, Headers};
 #[doc(inline)]
 pub use macula::trust;
-pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
-
-pub use bootstrap::roles::Roles;
-pub use call::{
-    Call, CallError, Entry, Executed, FirstError, FullReply, NoTarget, NodeRef, Options,
-    QuorumError, Replies, Reply, Votes,
-};
-pub use client::intercept;
-pub use client::streams::streaming::Streaming;
-pub use context::errors::{ExtendError, ReplyHeaderError};
-pub use context::{Caller, Context};
-pub use error::{Error, Result};
 /// ```
 /// nebula::topology!(mod cluster = "tests/macros/accepted/cluster.toml");
 ///
@@ -169,45 +160,56 @@ pub use error::{Error, Result};
 /// ```
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, event, on_nodes, plugin, roles, sel, service};
-pub use nebula_supervisor::children::{Children, Outcome, Restart, Strategy};
-pub use nebula_supervisor::lifecycle::{
-    DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
-};
 
 pub use bootstrap::builder::NodeBuilder;
-pub use bootstrap::serve::Servable;
-pub use context::trace::{BadTraceContext, TraceContext};
-pub use contract::{BadServiceName, Stragglers};
-pub use keyed::node::ServeKeyed;
+pub use call::{Call, CallError, Options};
+pub use client::intercept;
+pub use context::Context;
+pub use error::{Error, Result};
 pub use node::Node;
-pub use node::cluster::ClusterHandle;
-pub use nodes::{
-    BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
-    VersionRequirement,
-};
-pub use nodes::{Gauge, Routing, Score, Share};
-pub use payload::method::Idempotent;
-pub use payload::streams::incoming::Incoming;
-pub use registry::Registry;
-pub use remote_error::RemoteError;
-pub use service::events::{Events, NodeEvent, ServiceEvent};
-pub use service::instance::{Service, ServiceError, ServiceHandle};
+pub use nodes::Selector;
+pub use service::instance::{Service, ServiceHandle};
 pub use service::plugin;
-pub use service::plugin::host::Extensions;
-pub use service::serve::{InArc, Serve};
-pub use status::{IntoStatus, Status};
-pub use stream::Stream;
+pub use status::Status;
+
+// Short paths, which are stable. Their items are documented in these modules, so that the crate
+// page stays small.
+#[doc(hidden)]
+pub use self::{
+    call::{
+        BadTraceContext, Entry, Executed, FirstError, FullReply, HeaderError, Headers, Idempotent,
+        NoTarget, NodeRef, Priority, QuorumError, Replies, Reply, Stragglers, TraceContext, Votes,
+    },
+    nodes::{
+        BadVersion, ClusterHandle, Events, Gauge, Io, Limits, MissingServices, NodeEvent, NodeId,
+        NodeInfo, Nodes, Policy, Reach, RelayLimits, Roles, Routing, Score, ServiceInstance, Share,
+        StartError, Topology, VersionRequirement,
+    },
+    registry::Registry,
+    remote_error::RemoteError,
+    server::{
+        BadServiceName, Caller, Children, DesiredState, ExtendError, Extensions, Failure, InArc,
+        LifecycleError, NotReady, Outcome, ReplyHeaderError, Restart, Servable, Serve, ServeKeyed,
+        ServiceError, ServiceEvent, ServiceState, ServiceStatus, Strategy, UnknownStatus,
+    },
+    status::IntoStatus,
+    stream::{Incoming, Stream, Streaming},
+};
 
 /// The former name of [`ExtendError`].
+#[doc(hidden)]
 #[deprecated(note = "use `ExtendError`")]
 pub type Exhausted = ExtendError;
 /// The former name of [`ReplyHeaderError`].
+#[doc(hidden)]
 #[deprecated(note = "use `ReplyHeaderError`")]
 pub type NotSaid = ReplyHeaderError;
 /// The former name of [`DesiredState`].
+#[doc(hidden)]
 #[deprecated(note = "use `DesiredState`")]
 pub type Admin = DesiredState;
 /// The former name of [`ServiceState`].
+#[doc(hidden)]
 #[deprecated(note = "use `ServiceState`")]
 pub type Running = ServiceState;
 

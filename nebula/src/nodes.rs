@@ -1,4 +1,4 @@
-//! Types for membership, node selection and service discovery.
+//! Types for node settings, membership, node selection and service discovery.
 //!
 //! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
 //! with their load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] ranks
@@ -14,9 +14,12 @@
 //! # }
 //! ```
 
+pub use macula::identity::NodeId;
+pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
+pub use crate::bootstrap::roles::Roles;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
@@ -36,7 +39,10 @@ pub use crate::contract::policy::{Policy, UnknownPolicy};
 #[cfg(feature = "json")]
 pub use crate::contract::schemas::MethodSchemas;
 pub use crate::contract::sticky_key::StickyKey;
+pub use crate::node::cluster::ClusterHandle;
+pub use crate::service::events::{Events, NodeEvent};
 
 /// The former name of [`RouteOrder`].
+#[doc(hidden)]
 #[deprecated(note = "use `RouteOrder`")]
 pub type Sort = RouteOrder;

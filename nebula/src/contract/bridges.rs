@@ -1,5 +1,5 @@
 //! Names and headers of the protocol between callers and bridges: see
-//! [`bridging`](crate::bridging).
+//! `nebula::bridging`.
 
 use macula::directory::ServiceRecord;
 use nebula_util::fnv;

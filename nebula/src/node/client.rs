@@ -136,7 +136,6 @@ impl Node {
     }
 }
 
-/// These methods use the same routing information as [`Node::why`].
 impl StoredCall {
     /// Makes the call on one node, and discards the return value.
     ///
@@ -173,12 +172,14 @@ impl StoredCall {
 
     /// Like [`timeout`](Self::timeout), but if neither the call nor its client set a timeout,
     /// prefers the one in `node`'s version of the contract.
+    #[doc(hidden)]
     pub fn timeout_on(&self, node: &Node) -> Duration {
         self.timeout_under(node.contracts().find(self.service(), self.method()))
     }
 
     /// The method's limits in `node`'s version of the contract. If the node neither serves nor
     /// calls the service, the limits at the time when the call was stored.
+    #[doc(hidden)]
     pub fn limits_on(&self, node: &Node) -> ConcurrencyLimits {
         self.limits_under(node.contracts().find(self.service(), self.method()))
     }
@@ -189,6 +190,7 @@ impl Node {
     /// node serves. `service` and `method` are wire names.
     ///
     /// `None` if the node does not accept calls of the method now, or if the service is keyed.
+    #[doc(hidden)]
     pub fn spare_concurrency(&self, service: &str, method: &str) -> Option<ConcurrencyLimits> {
         let served = self.calls().slots.served(service)?;
         let info = Some(served.info()).filter(|info| !served.is_closed() && !info.is_keyed())?;
@@ -202,6 +204,7 @@ impl Node {
     }
 }
 
+/// These methods use the same routing information as [`Node::why`].
 impl ClusterHandle<'_> {
     /// The nodes that the method with these wire names can be called on now, sorted by name. Empty
     /// if no node serves it.

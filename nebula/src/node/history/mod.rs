@@ -46,7 +46,7 @@ pub(crate) struct NodeHistory {
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
     pub(crate) drained: Mutex<Vec<DrainedService>>,
-    /// Counts the [`DrainGuard`](crate::bridging::DrainGuard)s, each of which holds a clone.
+    /// Counts the `DrainGuard`s, each of which holds a clone.
     pub(crate) drain_guards: Arc<()>,
 }
 

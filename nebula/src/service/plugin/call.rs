@@ -83,6 +83,7 @@ impl Inbound<'_> {
     }
 
     /// The former name of [`insert_extension`](Self::insert_extension).
+    #[doc(hidden)]
     #[deprecated(note = "use `insert_extension`")]
     pub fn leave<T: Send + Sync + 'static>(&mut self, value: T) {
         self.insert_extension(value);
