@@ -8,9 +8,9 @@ use nebula::{Node, NodeBuilder};
 use nebula_federation::{Bridge, BridgeError, Quota};
 
 use crate::cli::{self, ClusterOptions, NodeOptions};
-use crate::connect::{address_for_cluster, member, variable};
+use crate::connect::{address_for_cluster, env_var, member_builder};
 use crate::error::{CommandError, CommandResult, usage};
-use crate::locate::{OwnCertificate, TargetCluster};
+use crate::locate::{CliCertificate, TargetCluster};
 use crate::serve::log_to_stderr;
 
 const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
@@ -92,8 +92,8 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     }
     let target = TargetCluster::find(options)?;
     let cookie = outer_cookie(command)?;
-    let own_cookie = target.cookie.clone().or_else(|| std::env::var("MACULA_COOKIE").ok());
-    if command.outer_realm == target.realm || (cookie.is_some() && own_cookie == cookie) {
+    let inner_cookie = target.cookie.clone().or_else(|| std::env::var("MACULA_COOKIE").ok());
+    if command.outer_realm == target.realm || (cookie.is_some() && inner_cookie == cookie) {
         return Err(usage(
             "the name and secret of the outer realm must differ from this cluster's, \
              because other clusters know both",
@@ -105,7 +105,7 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
         None => address_for_cluster(&target).await,
         listen => listen,
     };
-    let inner = member("bridge", &target, &command.node);
+    let inner = member_builder("bridge", &target, &command.node);
     let inner = listen.into_iter().fold(inner, NodeBuilder::listen);
     let inner = inner.overload_protection(!command.no_overload_protection);
     let mut quota = Quota::default();
@@ -138,14 +138,14 @@ fn outer_node(
     let name = command.node.name.as_deref().unwrap_or("bridge").replace('@', "-");
     let mut outer = match &command.outer_certs {
         Some(dir) => {
-            let certs = OwnCertificate::read(dir)?;
+            let certs = CliCertificate::read(dir)?;
             let outer = certs.apply(Node::builder(certs.node_name(&name)));
             outer.allow_cookie(command.outer_allow_cookie)
         }
         None => Node::builder(format!("{name}@{}", command.cluster)),
     };
     outer = cookie.into_iter().fold(outer, NodeBuilder::cookie);
-    outer = variable(ACCEPTED_COOKIE_VARIABLE).into_iter().fold(outer, NodeBuilder::accept_cookie);
+    outer = env_var(ACCEPTED_COOKIE_VARIABLE).into_iter().fold(outer, NodeBuilder::accept_cookie);
     outer = command.outer_seed.iter().fold(outer, NodeBuilder::seed);
     outer = command.outer_advertise.into_iter().fold(outer, NodeBuilder::advertise);
     Ok(outer.realm(&command.outer_realm).listen(command.outer_listen))

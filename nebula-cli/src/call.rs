@@ -99,29 +99,33 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
 /// the method description is available, string parameters are taken verbatim. Numbers keep their
 /// full precision.
 pub(crate) fn parse(
-    written: &[String],
+    words: &[String],
     method: Option<&MethodDescription>,
 ) -> Result<Box<RawValue>, String> {
-    if let [only] = written
+    if let [only] = words
         && let Ok(all @ (Value::Array(_) | Value::Object(_))) = serde_json::from_str(only)
         && !takes_json(&all, method)
     {
         return RawValue::from_string(only.trim().to_owned()).map_err(|error| error.to_string());
     }
-    let named: Vec<_> = written.iter().map_while(|text| split_name(text, method)).collect();
-    if named.is_empty() || named.len() < written.len() && method.is_none() {
-        let ty = |at: usize| method.and_then(|method| Some(&*method.arguments.get(at)?.ty));
-        let values = written.iter().enumerate().map(|(at, text)| value(text, ty(at)));
+    let named: Vec<_> = words.iter().map_while(|text| split_name(text, method)).collect();
+    if named.is_empty() || named.len() < words.len() && method.is_none() {
+        let ty = |index: usize| method.and_then(|method| Some(&*method.arguments.get(index)?.ty));
+        let values = words.iter().enumerate().map(|(index, text)| value(text, ty(index)));
         return to_raw_value(&Vec::from_iter(values)).map_err(|error| error.to_string());
     }
-    if named.len() < written.len() {
+    if named.len() < words.len() {
         return Err("cannot mix named and positional arguments".to_owned());
     }
     let mut all = BTreeMap::new();
     for (name, text) in named {
         let arguments = method.map(|method| &method.arguments);
-        let known = arguments.and_then(|known| known.iter().find(|known| known.name == name));
-        if all.insert(name.to_owned(), value(text, known.map(|known| &*known.ty))).is_some() {
+        let parameter = arguments
+            .and_then(|parameter| parameter.iter().find(|parameter| parameter.name == name));
+        if all
+            .insert(name.to_owned(), value(text, parameter.map(|parameter| &*parameter.ty)))
+            .is_some()
+        {
             return Err(format!("argument `{name}` is given twice"));
         }
     }
@@ -146,9 +150,9 @@ fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(
     let (name, value) = text.split_once('=')?;
     let is_name = |c: char| c == '_' || c.is_alphanumeric();
     let is_known = match method {
-        Some(method) if method.arguments.iter().any(|known| known.name == name) => true,
+        Some(method) if method.arguments.iter().any(|parameter| parameter.name == name) => true,
         // If the method takes a string, `text` may be a positional value that contains `=`.
-        Some(method) => !method.arguments.iter().any(|known| known.ty.contains("String")),
+        Some(method) => !method.arguments.iter().any(|parameter| parameter.ty.contains("String")),
         None => true,
     };
     (!name.is_empty() && name.chars().all(is_name) && is_known).then_some((name, value))
@@ -181,8 +185,8 @@ mod tests {
         .unwrap()
     }
 
-    fn args(written: &[&str], method: Option<&MethodDescription>) -> Result<Value, String> {
-        let json = parse(&written.iter().map(|&text| text.to_owned()).collect::<Vec<_>>(), method)?;
+    fn args(words: &[&str], method: Option<&MethodDescription>) -> Result<Value, String> {
+        let json = parse(&words.iter().map(|&text| text.to_owned()).collect::<Vec<_>>(), method)?;
         Ok(serde_json::from_str(json.get()).unwrap())
     }
 

@@ -5,7 +5,7 @@ use nebula::Node;
 use serde_json::json;
 
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, age, count_of, join_limited, latency, truncate};
+use crate::output::{self, Output, age, join_limited, latency, pluralize, truncate};
 use crate::rows::{
     NamedReport, NodeRow, edges, failure_rows, instance_rows, method_rows, micros, node_rows,
     others, running_rows, wait_for_metrics,
@@ -19,7 +19,10 @@ pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) ->
     let responses = query_all(node).await;
     let reports = reports(&responses);
     if reports.len() < responses.len() {
-        eprintln!("nebula: no response from {}", count_of(responses.len() - reports.len(), "node"));
+        eprintln!(
+            "nebula: no response from {}",
+            pluralize(responses.len() - reports.len(), "node")
+        );
     }
     let running = running_rows(&reports, service);
     let failed = failure_rows(&reports, service);
@@ -59,11 +62,13 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
     wait_for_metrics(node).await;
     let live = Vec::from_iter(others(node).into_iter().filter(|other| other.name() == name));
     let (responses, history) = tokio::join!(query(node, live), node.cluster().history());
-    let (rows, known): (Vec<_>, Vec<_>) =
+    let (rows, other_rows): (Vec<_>, Vec<_>) =
         node_rows(node, &history.departures).into_iter().partition(|row| row.name == name);
     if rows.is_empty() {
-        let known = join_limited(&Vec::from_iter(known.iter().map(|row| &row.name)), 12);
-        return Err(CommandError::NotRun(format!("no node is named {name}; known nodes: {known}")));
+        let other_rows = join_limited(&Vec::from_iter(other_rows.iter().map(|row| &row.name)), 12);
+        return Err(CommandError::NotRun(format!(
+            "no node is named {name}; known nodes: {other_rows}"
+        )));
     }
     for row in rows {
         let response = responses.iter().find(|response| response.id.to_string() == row.id);
@@ -92,11 +97,17 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
 }
 
 fn print_summary(row: &NodeRow) -> CommandResult {
-    output::text(&format!("{} ({}) at {}: {}", row.name, row.id, row.place(), row.state_text()))?;
+    output::text(&format!(
+        "{} ({}) at {}: {}",
+        row.name,
+        row.id,
+        row.location(),
+        row.state_text()
+    ))?;
     let columns = ["TAGS", "VERSION", "UP", "CPU", "MEMORY", "RUNNING", "QUEUED", "GAUGES"];
     let cells = columns.map(|heading| (heading.to_lowercase(), row.cell(heading)));
-    let known = cells.iter().filter(|(_, cell)| !matches!(&**cell, "" | "-"));
-    output::text(&Vec::from_iter(known.map(|(name, cell)| format!("{name}: {cell}"))).join("; "))
+    let present = cells.iter().filter(|(_, cell)| !matches!(&**cell, "" | "-"));
+    output::text(&Vec::from_iter(present.map(|(name, cell)| format!("{name}: {cell}"))).join("; "))
 }
 
 fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {

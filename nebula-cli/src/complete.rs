@@ -20,13 +20,13 @@ use crate::rows::{others, served_rows, voter_rows};
 use crate::survey::{query_all, reports};
 
 /// The environment variable that the completion script sets to request completions.
-const VARIABLE: &str = "NEBULA_COMPLETE";
+const COMPLETE_VARIABLE: &str = "NEBULA_COMPLETE";
 /// Short, because the shell blocks during completion.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints completions and exits, if the process was invoked by a completion script.
 pub(crate) fn complete_if_requested() {
-    CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
+    CompleteEnv::with_factory(Cli::command).var(COMPLETE_VARIABLE).complete();
 }
 
 pub(crate) fn print_script(shell: Shell) -> CommandResult {
@@ -35,7 +35,8 @@ pub(crate) fn print_script(shell: Shell) -> CommandResult {
     let completer = shells.completer(&shell.to_string());
     let completer =
         completer.ok_or_else(|| CommandError::Usage(format!("unsupported shell `{shell}`")))?;
-    let written = completer.write_registration(VARIABLE, "nebula", "nebula", "nebula", &mut script);
+    let written =
+        completer.write_registration(COMPLETE_VARIABLE, "nebula", "nebula", "nebula", &mut script);
     written.map_err(|error| CommandError::NotRun(error.to_string()))?;
     output::line(String::from_utf8_lossy(&script).trim_end())
 }
@@ -61,8 +62,8 @@ pub(crate) fn lost_nodes() -> Vec<CompletionCandidate> {
     from_cluster(async |node| {
         let departures = node.cluster().history().await.departures.into_iter();
         departures
-            .filter(|gone| !gone.has_left && !gone.is_forgotten)
-            .map(|gone| gone.name)
+            .filter(|departure| !departure.has_left && !departure.is_forgotten)
+            .map(|departure| departure.name)
             .collect()
     })
 }

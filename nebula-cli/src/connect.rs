@@ -21,7 +21,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects as a hidden node, which is invisible to the cluster.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
-    let until = Instant::now().checked_add(target.wait);
+    let deadline = Instant::now().checked_add(target.connect_timeout);
     let mut builder = builder(target, name).hidden(true);
     // The CLI must reach all nodes during a migration.
     if std::env::var_os("MACULA_ALLOW_COOKIE").is_none() {
@@ -31,23 +31,26 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
     let node = node.map_err(|error| match error.find() {
         Some(StartError::Cookie(CookieError::Missing { .. })) => {
             let hint = "if the realm uses certificates, give the CLI one with `--certs`";
-            no_node(target, &format!("{error}; {hint}"))
+            no_node_error(target, &format!("{error}; {hint}"))
         }
-        _ => no_node(target, &error.to_string()),
+        _ => no_node_error(target, &error.to_string()),
     })?;
-    let left = until.map_or(target.wait, |until| until.saturating_duration_since(Instant::now()));
+    let remaining = deadline.map_or(target.connect_timeout, |deadline| {
+        deadline.saturating_duration_since(Instant::now())
+    });
     let is_found = || !node.mesh().view().nodes().is_empty();
-    if node.wait_for_nodes(1, left).await.is_ok() || is_found() {
+    if node.wait_for_nodes(1, remaining).await.is_ok() || is_found() {
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await;
         return Ok(node);
     }
-    let tried = node.mesh().joining().borrow().tried.clone();
-    let tried = Vec::from_iter(tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
+    let attempts = node.mesh().joining().borrow().tried.clone();
+    let attempts =
+        Vec::from_iter(attempts.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
     let proxy = node.mesh().incidents().into_iter().find(|it| it.kind == IncidentKind::ProxyFailed);
     let _ = node.shutdown().await;
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
-    if !tried.is_empty() {
-        text += &format!(" ({})", join_limited(&tried, 3));
+    if !attempts.is_empty() {
+        text += &format!(" ({})", join_limited(&attempts, 3));
     } else if target.has_seeds() {
         text += " (a DNS lookup or a dial was still in flight; a longer `--connect-timeout` shows its error)";
     }
@@ -57,10 +60,10 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
             proxy.subject, proxy.detail
         )));
     }
-    Err(no_node(target, &text))
+    Err(no_node_error(target, &text))
 }
 
-fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
+fn no_node_error(target: &TargetCluster, reason: &str) -> CommandError {
     // The seed is right if a node has answered.
     if reason.contains(if target.certs.is_some() {
         "certificate"
@@ -76,7 +79,7 @@ fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
         });
     }
     let seeds = join_limited(&target.seeds, 3);
-    CommandError::NoNodeFound(match (&target.context, target.is_named, target.has_seeds()) {
+    CommandError::NoNodeFound(match (&target.context, target.is_realm_known, target.has_seeds()) {
         (Some(name), _, true) => {
             format!("{reason}; context `{name}` has the seeds {seeds}, see `nebula context`")
         }
@@ -117,26 +120,33 @@ async fn wait_for_snapshot(node: &Node) {
 pub(crate) async fn join(
     default_name: &str,
     target: &TargetCluster,
-    own: &NodeOptions,
-    change: impl FnOnce(NodeBuilder) -> NodeBuilder,
+    options: &NodeOptions,
+    configure: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> Result<Node, CommandError> {
-    let builder = member(default_name, target, own);
-    change(builder).start().await.map_err(|error| CommandError::NoNodeFound(error.to_string()))
+    let builder = member_builder(default_name, target, options);
+    configure(builder).start().await.map_err(|error| CommandError::NoNodeFound(error.to_string()))
 }
 
 /// Returns the builder for a visible member.
-pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptions) -> NodeBuilder {
-    let certified = || Some(target.certs.as_ref()?.node_name(default_name));
-    let name = own.name.clone().or_else(certified);
+pub(crate) fn member_builder(
+    default_name: &str,
+    target: &TargetCluster,
+    options: &NodeOptions,
+) -> NodeBuilder {
+    let certificate_name = || Some(target.certs.as_ref()?.node_name(default_name));
+    let name = options.name.clone().or_else(certificate_name);
     let builder = builder(target, name.as_deref().unwrap_or(default_name));
-    own.identity.iter().fold(builder, NodeBuilder::identity)
+    options.identity.iter().fold(builder, NodeBuilder::identity)
 }
 
 /// Returns a wildcard listen address, so that a new node can reach all others, unless the cluster
 /// is known to be confined to the loopback interface. A cluster that has not started yet may span
 /// machines. By default, a node chooses its address from its seeds alone.
 pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
-    let target = TargetCluster { wait: target.wait.min(PROBE_TIMEOUT), ..target.clone() };
+    let target = TargetCluster {
+        connect_timeout: target.connect_timeout.min(PROBE_TIMEOUT),
+        ..target.clone()
+    };
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
         return Some(wildcard);
@@ -150,12 +160,11 @@ pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<Socket
 }
 
 fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {
-    let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.wait);
+    let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.connect_timeout);
     if let Some(cookie) = &target.cookie {
         builder = builder.cookie(cookie);
-        builder = variable("MACULA_ACCEPTED_COOKIE")
-            .into_iter()
-            .fold(builder, NodeBuilder::accept_cookie);
+        builder =
+            env_var("MACULA_ACCEPTED_COOKIE").into_iter().fold(builder, NodeBuilder::accept_cookie);
     }
     builder = match &target.certs {
         Some(certs) => certs.apply(builder),
@@ -166,6 +175,6 @@ fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {
 }
 
 /// The value of an environment variable, unless it is empty.
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

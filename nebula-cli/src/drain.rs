@@ -25,19 +25,19 @@ pub(crate) async fn drain(
 ) -> CommandResult {
     let selected = select(node, &options.nodes)?;
     if !options.force {
-        let only_here = only_served_by(node, &selected).await;
-        if !only_here.is_empty() {
+        let sole_provided = only_served_by(node, &selected).await;
+        if !sole_provided.is_empty() {
             let names = join_limited(&Vec::from_iter(selected.iter().map(NodeInfo::name)), 8);
             let (serves, it) =
                 if selected.len() == 1 { ("serves", "it") } else { ("serve", "them") };
-            let services = join_limited(&only_here, 8);
+            let services = join_limited(&sole_provided, 8);
             let text =
                 format!("only {names} {serves} {services}; add `--force` to drain {it} anyway");
             return Err(CommandError::NotRun(text));
         }
     }
-    change_each(node, &selected, true, async |other| {
-        drain_one(node, other, options.timeout, output).await
+    change_each(node, &selected, true, async |peer| {
+        drain_one(node, peer, options.timeout, output).await
     })
     .await
 }
@@ -49,34 +49,31 @@ async fn change_each(
     is_drained: bool,
     change: impl AsyncFn(&NodeInfo) -> CommandResult,
 ) -> CommandResult {
-    for (done, other) in selected.iter().enumerate() {
-        match change(other).await {
+    for (done, peer) in selected.iter().enumerate() {
+        match change(peer).await {
             Ok(()) | Err(CommandError::BrokenPipe) => {}
             Err(error) if done == 0 => return Err(error),
             Err(error) => {
                 error.print();
-                let text = format!(
-                    "stopped at {}, after {done} of {} nodes",
-                    other.name(),
-                    selected.len()
-                );
+                let text =
+                    format!("stopped at {}, after {done} of {} nodes", peer.name(), selected.len());
                 return Err(CommandError::Partial(text));
             }
         }
     }
-    join_all(selected.iter().map(|other| wait_until_shown(node, other, is_drained))).await;
+    join_all(selected.iter().map(|peer| wait_until_visible(node, peer, is_drained))).await;
     Ok(())
 }
 
 async fn drain_one(
     node: &Node,
-    other: &NodeInfo,
-    limit: Duration,
+    peer: &NodeInfo,
+    max_wait: Duration,
     output: Output,
 ) -> CommandResult {
-    let busy = node.cluster().drain(other.id(), limit).await.map_err(admin_error)?;
+    let busy = node.cluster().drain(peer.id(), max_wait).await.map_err(admin_error)?;
     if !busy.is_empty() {
-        let name = other.name();
+        let name = peer.name();
         let busy = join_limited(&busy, 8);
         let text = format!(
             "{name} accepts no new calls, but {busy} still has work in flight; run the \
@@ -84,36 +81,37 @@ async fn drain_one(
         );
         return Err(CommandError::Failed(text));
     }
-    print(other.name(), "drained", output)
+    print(peer.name(), "drained", output)
 }
 
 /// Waits briefly until the new state is visible to later commands. The state propagates with the
 /// load metrics.
-async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
-    let is_shown = |other: NodeInfo| other.runtime().is_some_and(|it| it.is_drained == is_drained);
-    let shown = async {
-        while !node.nodes().get(other.id()).is_none_or(is_shown) {
+async fn wait_until_visible(node: &Node, peer: &NodeInfo, is_drained: bool) {
+    let is_visible = |peer: NodeInfo| peer.runtime().is_some_and(|it| it.is_drained == is_drained);
+    let visible = async {
+        while !node.nodes().get(peer.id()).is_none_or(is_visible) {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let _ = timeout(Duration::from_secs(4), shown).await;
+    let _ = timeout(Duration::from_secs(4), visible).await;
 }
 
 /// The services that have no provider or standby on another node.
 async fn only_served_by(node: &Node, selected: &[NodeInfo]) -> Vec<String> {
-    let is_selected = |id| selected.iter().any(|other| other.id() == id);
-    let is_alone =
-        |name: &&str| node.cluster().instances(name).iter().all(|one| is_selected(one.node));
+    let is_selected = |id| selected.iter().any(|peer| peer.id() == id);
+    let has_no_other_provider = |name: &&str| {
+        node.cluster().instances(name).iter().all(|instance| is_selected(instance.node))
+    };
     let services = BTreeSet::from_iter(selected.iter().flat_map(NodeInfo::services));
     let services = services.into_iter().filter(|name| !is_internal_service(name));
-    let mut services: Vec<_> = services.filter(is_alone).map(str::to_owned).collect();
+    let mut services: Vec<_> = services.filter(has_no_other_provider).map(str::to_owned).collect();
     if !services.is_empty() {
         let responses = query_all(node).await;
         let mut others = reports(&responses);
-        others.retain(|(name, _)| selected.iter().all(|other| other.name() != *name));
+        others.retain(|(name, _)| selected.iter().all(|peer| peer.name() != *name));
         let all = others.into_iter().flat_map(|(_, report)| &report.services);
-        let standing_by: Vec<_> = all.filter(|service| service.state == "stands by").collect();
-        services.retain(|name| standing_by.iter().all(|service| service.name != *name));
+        let standbys: Vec<_> = all.filter(|service| service.state == "stands by").collect();
+        services.retain(|name| standbys.iter().all(|service| service.name != *name));
     }
     services
 }
@@ -124,17 +122,17 @@ pub(crate) async fn resume(
     output: Output,
 ) -> CommandResult {
     let selected = select(node, nodes)?;
-    change_each(node, &selected, false, async |other| resume_one(node, other, output).await).await
+    change_each(node, &selected, false, async |peer| resume_one(node, peer, output).await).await
 }
 
-async fn resume_one(node: &Node, other: &NodeInfo, output: Output) -> CommandResult {
-    let failures = node.cluster().resume(other.id()).await.map_err(admin_error)?;
+async fn resume_one(node: &Node, peer: &NodeInfo, output: Output) -> CommandResult {
+    let failures = node.cluster().resume(peer.id()).await.map_err(admin_error)?;
     if failures.is_empty() {
-        print(other.name(), "up", output)
+        print(peer.name(), "up", output)
     } else {
         Err(CommandError::Failed(format!(
             "{} was resumed with errors: {}",
-            other.name(),
+            peer.name(),
             failures.join("; ")
         )))
     }
@@ -150,7 +148,7 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
             )));
         }
         print(name, "forgotten", output)?;
-        if departures.iter().any(|gone| gone.name == *name && gone.was_voter) {
+        if departures.iter().any(|departure| departure.name == *name && departure.was_voter) {
             eprintln!("nebula: forgetting a node does not remove its voter; see `nebula voters`");
         }
     }
@@ -209,7 +207,7 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
         return Ok(vec![find(node, nodes.node.as_deref().unwrap_or_default())?]);
     };
     let mut matching = others(node);
-    matching.retain(|other| other.matches(selector));
+    matching.retain(|peer| peer.matches(selector));
     if matching.is_empty() {
         Err(CommandError::NotRun(format!("no live node matches `{selector}`; see `nebula nodes`")))
     } else {
@@ -223,7 +221,7 @@ fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
     let mut found: Vec<_> =
         all.iter().filter(|it| it.name() == name || it.id().to_string() == name).collect();
     if found.is_empty() {
-        found = all.iter().filter(|other| other.short_name() == name).collect();
+        found = all.iter().filter(|peer| peer.short_name() == name).collect();
     }
     match found[..] {
         [only] => Ok(only.clone()),
@@ -232,8 +230,8 @@ fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
             Err(CommandError::NotRun(format!("unknown node {name}; live nodes: {names}")))
         }
         _ => {
-            let ids = found.iter().map(|other| {
-                format!("{} ({} at {})", other.id(), other.name(), NodeRow::live(other).place())
+            let ids = found.iter().map(|peer| {
+                format!("{} ({} at {})", peer.id(), peer.name(), NodeRow::live(peer).location())
             });
             let ids = join_limited(&Vec::from_iter(ids), 8);
             Err(CommandError::NotRun(format!("ambiguous node name {name}; use a node id: {ids}")))

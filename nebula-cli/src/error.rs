@@ -76,8 +76,8 @@ pub(crate) fn usage(message: impl ToString) -> CommandError {
 
 /// Converts the error of a call whose timeout the user sets with `--timeout`.
 pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
-    if let CallError::App(own) = &error {
-        return CommandError::Failed(format!("the method returned an error: {own}"));
+    if let CallError::App(app_error) = &error {
+        return CommandError::Failed(format!("the method returned an error: {app_error}"));
     }
     CommandError::from_executed(error.executed(), with_timeout_option(&error.to_string()))
 }

@@ -42,8 +42,9 @@ pub(crate) fn event_rows(
             _ => (name, 1),
         };
         let row = rows.entry((name.to_owned(), version)).or_default();
-        row.subscribers
-            .extend(node.cluster().instances(&service).into_iter().map(|one| one.node_name));
+        row.subscribers.extend(
+            node.cluster().instances(&service).into_iter().map(|instance| instance.node_name),
+        );
     }
     rows
 }

@@ -18,8 +18,8 @@ pub(crate) fn is_local_host(headers: &HeaderMap, address: SocketAddr) -> bool {
         Some((name, port)) if port.bytes().all(|c| c.is_ascii_digit()) => name,
         _ => host,
     };
-    let own = address.ip().to_string();
-    ["localhost", "127.0.0.1", "[::1]", &own].contains(&name)
+    let listen_ip = address.ip().to_string();
+    ["localhost", "127.0.0.1", "[::1]", &listen_ip].contains(&name)
 }
 
 /// Middleware that forwards only requests addressed to this machine.
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn only_local_host_headers_are_accepted() {
         let address = "127.0.0.1:7070".parse().unwrap();
-        for (host, is_own) in [
+        for (host, is_local) in [
             ("localhost:7070", true),
             ("127.0.0.1", true),
             ("[::1]:7070", true),
@@ -50,7 +50,7 @@ mod tests {
             ("", false),
         ] {
             let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
-            assert_eq!(is_local_host(&headers, address), is_own, "{host}");
+            assert_eq!(is_local_host(&headers, address), is_local, "{host}");
         }
     }
 }

@@ -6,7 +6,7 @@ use nebula::{CallError, Node};
 use serde_json::json;
 
 use crate::error::{CommandError, CommandResult, request_error};
-use crate::output::{self, Output, age, count_of, join_limited};
+use crate::output::{self, Output, age, join_limited, pluralize};
 use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
 };
@@ -58,8 +58,8 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
     let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();
     output::table(&headings, &optional, nodes.iter().map(cells))?;
-    let gone = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
-    for node in gone.take(MAX_NOTES) {
+    let departed = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
+    for node in departed.take(MAX_NOTES) {
         output::text(&format!("{} served {}", node.name, join_limited(&node.services, 8)))?;
     }
     if left.is_empty() {
@@ -95,7 +95,7 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
 /// Lists the incidents within `since`, newest last, optionally for one node or service only.
 pub(crate) async fn history(
     node: &Node,
-    about: Option<&str>,
+    subject: Option<&str>,
     since: Duration,
     output: Output,
 ) -> CommandResult {
@@ -104,26 +104,29 @@ pub(crate) async fn history(
     let mut incidents = incident_rows(&reports, &history);
     incidents.retain(|it| {
         let is_about = |name| it.is_about(name) || it.nodes.iter().any(|node| node == name);
-        u128::from(it.last_ms) <= since.as_millis() && about.is_none_or(is_about)
+        u128::from(it.last_ms) <= since.as_millis() && subject.is_none_or(is_about)
     });
     incidents.reverse();
     if reports.len() < responses.len() {
-        eprintln!("nebula: no response from {}", count_of(responses.len() - reports.len(), "node"));
+        eprintln!(
+            "nebula: no response from {}",
+            pluralize(responses.len() - reports.len(), "node")
+        );
     }
     if output == Output::Json {
         return output::json(&json!(incidents), output);
     }
     if incidents.is_empty() {
-        let about = about.map(|name| format!(" for a node or service named {name}"));
-        return output::text(&format!("no incidents{}", about.unwrap_or_default()));
+        let subject = subject.map(|name| format!(" for a node or service named {name}"));
+        return output::text(&format!("no incidents{}", subject.unwrap_or_default()));
     }
     let rows = incidents.into_iter().map(|incident| {
-        let lasted = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {
+        let duration = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {
             0 => String::new(),
             seconds => age(seconds),
         };
         let kind = incident.kind.name().replace('_', " ");
-        vec![age(incident.last_ms / 1000), lasted, kind, incident.text]
+        vec![age(incident.last_ms / 1000), duration, kind, incident.text]
     });
     output::table(&["AGE", "DURATION", "KIND", "MESSAGE"], &["KIND"], rows)
 }
@@ -148,14 +151,19 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
 /// Builds the error for a service without a provider, naming its last provider.
 pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) -> CommandError {
     let departures = node.cluster().history().await.departures;
-    let served = departures.iter().filter(|gone| gone.services.iter().any(|name| name == service));
-    CommandError::NotRun(match served.min_by_key(|gone| gone.ago).map(NodeRow::gone) {
-        Some(last) => {
-            let name = &last.name;
-            let state = last.state_text();
-            let place = last.place();
-            format!("`{service}` has no node; its last provider was {name} at {place} ({state})")
-        }
-        None => error.to_string(),
-    })
+    let served =
+        departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));
+    CommandError::NotRun(
+        match served.min_by_key(|departure| departure.ago).map(NodeRow::departed) {
+            Some(last) => {
+                let name = &last.name;
+                let state = last.state_text();
+                let location = last.location();
+                format!(
+                    "`{service}` has no node; its last provider was {name} at {location} ({state})"
+                )
+            }
+            None => error.to_string(),
+        },
+    )
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::cli::KeysCommand;
 use crate::error::{CommandError, CommandResult};
 use crate::inspect::not_served;
-use crate::output::{self, Output, age, count_of, truncate};
+use crate::output::{self, Output, age, pluralize, truncate};
 use crate::rows::{ActorRow, sort_actors};
 use crate::survey::MAX_CONCURRENT_QUERIES;
 
@@ -38,12 +38,12 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     let mut responses =
         stream::iter(node.cluster().instances(service)).map(query).buffered(MAX_CONCURRENT_QUERIES);
     let mut nodes = Vec::new();
-    let mut objects = Vec::new();
-    let mut silent = Vec::new();
+    let mut actors = Vec::new();
+    let mut unresponsive = Vec::new();
     while let Some((name, report)) = responses.next().await {
         match report {
             Ok(Some(report)) => {
-                objects.extend(report.busiest.iter().map(|it| ActorRow::new(service, &name, it)));
+                actors.extend(report.busiest.iter().map(|it| ActorRow::new(service, &name, it)));
                 nodes.push((name, report.count, report.max_objects));
             }
             Ok(None) => {}
@@ -53,22 +53,22 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
                     truncate(&name, 100),
                     truncate(&error.to_string(), 400)
                 );
-                silent.push(name);
+                unresponsive.push(name);
             }
         }
     }
-    sort_actors(&mut objects, *limit as usize);
+    sort_actors(&mut actors, *limit as usize);
     if output == Output::Json {
         let row =
             |(node, count, max)| json!({ "node": node, "objects": count, "max_objects": max });
         let nodes: Vec<_> = nodes.into_iter().map(row).collect();
         return output::json(
-            &json!({ "nodes": nodes, "objects": objects, "silent": silent }),
+            &json!({ "nodes": nodes, "objects": actors, "silent": unresponsive }),
             output,
         );
     }
-    if !objects.is_empty() {
-        let rows = objects.into_iter().map(|row| {
+    if !actors.is_empty() {
+        let rows = actors.into_iter().map(|row| {
             let calls = format!("{:.1}", row.per_second);
             let idle = age(row.idle_ms / 1000);
             vec![row.key, row.node, calls, row.load.to_string(), idle]
@@ -77,9 +77,9 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     } else if let Some(key) = key {
         output::text(&format!("no responding node has an actor with key `{key}`"))?;
     }
-    let count = nodes.iter().fold(0, |all: u64, (_, count, _)| all.saturating_add(*count));
-    let count = count_of(usize::try_from(count).unwrap_or(usize::MAX), "actor");
-    output::text(&format!("{count} on {}", count_of(nodes.len(), "node")))
+    let count = nodes.iter().fold(0, |sum: u64, (_, count, _)| sum.saturating_add(*count));
+    let count = pluralize(usize::try_from(count).unwrap_or(usize::MAX), "actor");
+    output::text(&format!("{count} on {}", pluralize(nodes.len(), "node")))
 }
 
 /// The remote clusters that have a service, if only bridges provide it in this cluster.

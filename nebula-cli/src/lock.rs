@@ -39,27 +39,27 @@ pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResul
         lock = acquire(node, options) => lock?,
         _ = signals.next() => return Err(not_run("interrupted while waiting for the lock".into())),
     };
-    let began = Instant::now();
-    let mut job = GuardedProcess::start(&options.command, &lock)?;
+    let started = Instant::now();
+    let mut guarded = GuardedProcess::start(&options.command, &lock)?;
     let mut is_interrupted = false;
     let status = loop {
         tokio::select! {
             biased;
-            status = job.child.wait() => break status,
+            status = guarded.child.wait() => break status,
             () = lock.lost() => {
-                job.stop().await;
+                guarded.stop().await;
                 let text = format!("lock `{}` was lost, and the command was stopped", lock.name());
                 return Err(CommandError::MayHaveRun(text));
             }
             signal = signals.next() => {
                 is_interrupted = true;
-                job.forward(signal);
+                guarded.forward(signal);
             }
         }
     };
     if !is_interrupted {
         tokio::select! {
-            () = sleep(options.at_least.unwrap_or_default().saturating_sub(began.elapsed())) => {}
+            () = sleep(options.at_least.unwrap_or_default().saturating_sub(started.elapsed())) => {}
             () = lock.lost() => {}
             _ = signals.next() => {}
         }
@@ -120,8 +120,8 @@ struct GuardedProcess {
 }
 
 impl GuardedProcess {
-    fn start(words: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
-        let (program, arguments) = words
+    fn start(command_line: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
+        let (program, arguments) = command_line
             .split_first()
             .ok_or_else(|| CommandError::Usage("missing command to run".to_owned()))?;
         let mut command = Command::new(program);

@@ -16,7 +16,7 @@ use self::results::Results;
 use self::rollout::Rollout;
 use crate::cli::{CallCommand, MulticastOptions, QuorumSize};
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, count_of, natural_order};
+use crate::output::{self, Output, natural_order, pluralize};
 
 type Json = Box<RawValue>;
 type Request<'a> = RawCall<'a, Json>;
@@ -42,8 +42,9 @@ pub(crate) async fn call(
         })?;
     }
     let mut nodes = request.available_nodes();
-    let positions =
-        BTreeMap::from_iter(command.among.iter().enumerate().rev().map(|(at, name)| (&**name, at)));
+    let positions = BTreeMap::from_iter(
+        command.among.iter().enumerate().rev().map(|(index, name)| (&**name, index)),
+    );
     nodes.sort_by_key(|node| positions.get(&*node.name));
     if options.dry_run {
         return dry_run(&request, &nodes, options, output);
@@ -77,14 +78,14 @@ async fn missing_nodes(
 ) -> BTreeSet<String> {
     // This node has just joined, so only other nodes remember the providers that were lost.
     let departures = node.cluster().history().await.departures;
-    let lost = departures.into_iter().filter(|gone| {
-        let tags = gone.tags.iter().cloned().collect();
-        gone.is_missed()
+    let lost = departures.into_iter().filter(|departure| {
+        let tags = departure.tags.iter().cloned().collect();
+        departure.is_missed()
             && command.among.is_empty()
-            && gone.services.contains(&command.method.service)
-            && command.on.as_ref().is_none_or(|selector| selector.matches(&gone.name, &tags))
+            && departure.services.contains(&command.method.service)
+            && command.on.as_ref().is_none_or(|selector| selector.matches(&departure.name, &tags))
     });
-    request.missing_nodes().await.into_iter().chain(lost.map(|gone| gone.name)).collect()
+    request.missing_nodes().await.into_iter().chain(lost.map(|departure| departure.name)).collect()
 }
 
 /// Prints the missing nodes, or returns them as an error with `--require-all`.
@@ -94,7 +95,7 @@ fn report_missing(names: BTreeSet<String>, options: &MulticastOptions) -> Result
     }
     let mut names = Vec::from_iter(names);
     names.sort_by(|a, b| natural_order(a, b));
-    let text = format!("{}: {}", count_of(names.len(), "missing node"), names.join(", "));
+    let text = format!("{}: {}", pluralize(names.len(), "missing node"), names.join(", "));
     if options.require_all {
         return Err(text);
     }
@@ -113,7 +114,7 @@ fn dry_run(
         return Err(CommandError::NotRun(request.why().to_string()));
     }
     if output == Output::Table {
-        let count = count_of(nodes.len(), "node");
+        let count = pluralize(nodes.len(), "node");
         output::line(&match options.batch.map(|batch| batch.nodes(nodes.len())) {
             Some(batch) => format!("would call {count} in this order, {batch} at a time:"),
             None if options.is_multicast() => format!("would call {count}:"),
@@ -133,11 +134,11 @@ async fn call_concurrently(
     options: &MulticastOptions,
     results: &mut Results,
 ) -> CommandResult {
-    let why = request.why();
+    let eligibility = request.why();
     let call = request.multicast();
     let not_run = |error: &dyn std::fmt::Display| Err(CommandError::NotRun(error.to_string()));
     // `None` if every node has to succeed.
-    let is_reached = match options.quorum {
+    let is_quorum_reached = match options.quorum {
         Some(size) => {
             // The library warns if nothing defines the total of a majority.
             let log =
@@ -155,15 +156,15 @@ async fn call_concurrently(
             // The CLI's node waits for the stragglers when it shuts down.
             match votes.await {
                 Ok(votes) => {
-                    let total = count_of(votes.total(), "node");
+                    let total = pluralize(votes.total(), "node");
                     output::note(&format!("reached a quorum of {} of {total}", votes.required()));
                     results.add_all(votes).map(|()| Some(true))?
                 }
-                Err(QuorumError::NotReached(all) | QuorumError::Deadline(all)) => {
-                    results.add_all(all).map(|()| Some(false))?
+                Err(QuorumError::NotReached(entries) | QuorumError::Deadline(entries)) => {
+                    results.add_all(entries).map(|()| Some(false))?
                 }
                 Err(QuorumError::Unreachable { workers, required }) => {
-                    let method = format!("{}.{}", why.service(), why.method());
+                    let method = format!("{}.{}", eligibility.service(), eligibility.method());
                     return not_run(&unreachable_quorum_text(&method, workers, required));
                 }
                 Err(error) => return not_run(&error),
@@ -171,16 +172,18 @@ async fn call_concurrently(
         }
         None if options.first => match call.first().await {
             Ok(reply) => results.add_all([reply.into()]).map(|()| Some(true))?,
-            Err(FirstError::NoSuccess(all)) => results.add_all(all).map(|()| Some(false))?,
+            Err(FirstError::NoSuccess(entries)) => {
+                results.add_all(entries).map(|()| Some(false))?
+            }
             Err(error) => return not_run(&error),
         },
         None => results.follow(call.stream()).await.map(|()| None)?,
     };
     if results.names.is_empty() {
-        return not_run(&why);
+        return not_run(&eligibility);
     }
     results.print_groups()?;
-    results.result(is_reached)
+    results.result(is_quorum_reached)
 }
 
 /// Replaces the library's message, which refers to `.why()` of the Rust API.
@@ -188,7 +191,7 @@ fn unreachable_quorum_text(method: &str, live: usize, required: usize) -> String
     format!(
         "cannot reach a quorum of {required} with {}, so the method did not run; \
          `nebula why {method}` shows why nodes are excluded",
-        count_of(live, "live node")
+        pluralize(live, "live node")
     )
 }
 

@@ -44,22 +44,22 @@ pub(crate) fn table(
     optional: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> CommandResult {
-    line(&lay_out(headings, optional, rows, width()).join("\n"))
+    line(&render_table(headings, optional, rows, width()).join("\n"))
 }
 
 /// The terminal width, unless `COLUMNS` overrides it.
 fn width() -> usize {
-    let given = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
-    let of_terminal = || terminal::size().ok().filter(|_| io::stdout().is_terminal());
-    let width = given.or_else(|| of_terminal().map(|(columns, _)| columns.into()));
+    let from_env = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
+    let terminal_size = || terminal::size().ok().filter(|_| io::stdout().is_terminal());
+    let width = from_env.or_else(|| terminal_size().map(|(columns, _)| columns.into()));
     width.filter(|width| *width > 0).unwrap_or(usize::MAX)
 }
 
 /// Whether the output may have colours: see <https://no-color.org>.
 pub(crate) fn has_colours() -> bool {
-    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_dumb = std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb");
-    io::stdout().is_terminal() && !is_refused && !is_dumb && enable_escapes()
+    io::stdout().is_terminal() && !is_disabled && !is_dumb && enable_escapes()
 }
 
 /// A Windows console prints escape sequences literally until ANSI support is enabled.
@@ -81,7 +81,7 @@ pub(crate) fn text(text: &str) -> CommandResult {
 /// Escapes hidden characters and truncates to `max` characters.
 pub(crate) fn truncate(text: &str, max: usize) -> String {
     // Truncate first, to avoid escaping input of unbounded length.
-    let end = text.char_indices().nth(max + 1).map_or(text.len(), |(at, _)| at);
+    let end = text.char_indices().nth(max + 1).map_or(text.len(), |(index, _)| index);
     let safe = Safe(&text[..end]).to_string();
     if safe.chars().count() > max {
         safe.chars().take(max.saturating_sub(1)).chain(['…']).collect()
@@ -100,22 +100,22 @@ pub(crate) fn json(value: &Value, output: Output) -> CommandResult {
 
 /// Like [`json`], but takes valid serialized JSON, so that numbers keep their full precision.
 pub(crate) fn json_text(json: &str, output: Output) -> CommandResult {
-    line(&escaped(&lay_out_json(json, output)))
+    line(&escaped(&format_json(json, output)))
 }
 
-fn lay_out_json(json: &str, output: Output) -> String {
+fn format_json(json: &str, output: Output) -> String {
     let mut out = String::new();
     let mut depth = 0_usize;
-    let mut is_text = false;
+    let mut in_string = false;
     let mut is_escaped = false;
     for c in json.chars() {
-        if is_text {
-            is_text = c != '"' || is_escaped;
+        if in_string {
+            in_string = c != '"' || is_escaped;
             is_escaped = c == '\\' && !is_escaped;
         } else if c.is_ascii_whitespace() {
             continue;
         } else {
-            is_text = c == '"';
+            in_string = c == '"';
             let has_opened = out.ends_with(['[', '{']);
             let closes = matches!(c, ']' | '}');
             depth = (depth + usize::from(has_opened)).saturating_sub(usize::from(closes));
@@ -159,16 +159,16 @@ pub(crate) fn line(text: &str) -> CommandResult {
 /// Maximum cell length in characters: for the last column, and for the other columns.
 const MAX_LAST_CELL: usize = 1000;
 const MAX_CELL: usize = 64;
-/// Columns shrink to `NARROW` before any are dropped, and then to `NARROWEST`.
-const NARROW: usize = 28;
-const NARROWEST: usize = 8;
-const GAP: usize = 2;
+/// Columns shrink to `NARROW_COLUMN_WIDTH` before any are dropped, and then to `MIN_COLUMN_WIDTH`.
+const NARROW_COLUMN_WIDTH: usize = 28;
+const MIN_COLUMN_WIDTH: usize = 8;
+const COLUMN_GAP: usize = 2;
 
 /// Renders a table as lines. Cells may come from other nodes, and are escaped.
 ///
 /// If the table is wider than `width`, long names are elided in the middle, the `optional` columns
 /// are dropped in the given order, and the last column wraps.
-pub(crate) fn lay_out(
+pub(crate) fn render_table(
     headings: &[&str],
     optional: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
@@ -177,39 +177,41 @@ pub(crate) fn lay_out(
     let last = headings.len().saturating_sub(1);
     let safe = |row: Vec<String>| {
         let cells = row.into_iter().enumerate();
-        Vec::from_iter(cells.map(|(at, cell)| {
-            if at == last {
+        Vec::from_iter(cells.map(|(index, cell)| {
+            if index == last {
                 truncate(&cell, MAX_LAST_CELL)
             } else {
-                shorten(&truncate(&cell, MAX_LAST_CELL), MAX_CELL)
+                elide_middle(&truncate(&cell, MAX_LAST_CELL), MAX_CELL)
             }
         }))
     };
     let headings_row = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let rows: Vec<_> = [headings_row].into_iter().chain(rows).map(safe).collect();
-    let widest = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|it| width_of(it)).max();
-    let mut columns: Vec<_> = (0..=last).map(|at| (at, widest(at).unwrap_or(0))).collect();
-    let needs = |columns: &[(usize, usize)], max: usize| {
-        columns.iter().map(|(_, width)| (*width).min(max) + GAP).sum::<usize>() - GAP
+    let widest = |index: usize| {
+        rows.iter().filter_map(|row| row.get(index)).map(|it| display_width(it)).max()
+    };
+    let mut columns: Vec<_> = (0..=last).map(|index| (index, widest(index).unwrap_or(0))).collect();
+    let table_width = |columns: &[(usize, usize)], max: usize| {
+        columns.iter().map(|(_, width)| (*width).min(max) + COLUMN_GAP).sum::<usize>() - COLUMN_GAP
     };
     for heading in optional {
-        if needs(&columns, NARROW) > width {
-            columns.retain(|(at, _)| headings[*at] != *heading);
+        if table_width(&columns, NARROW_COLUMN_WIDTH) > width {
+            columns.retain(|(index, _)| headings[*index] != *heading);
         }
     }
-    let fits = |max: &usize| needs(&columns, *max) <= width;
-    let max = (NARROWEST..=MAX_LAST_CELL).rev().find(fits).unwrap_or(NARROWEST);
+    let fits = |max: &usize| table_width(&columns, *max) <= width;
+    let max = (MIN_COLUMN_WIDTH..=MAX_LAST_CELL).rev().find(fits).unwrap_or(MIN_COLUMN_WIDTH);
     let mut lines = Vec::new();
     for row in &rows {
         let mut line = String::new();
-        for (at, width) in columns.iter().map(|(at, width)| (*at, (*width).min(max))) {
-            let cell = row.get(at).map_or("", String::as_str);
-            if at != last {
-                let cell = shorten(cell, width);
-                line += &format!("{cell}{}", " ".repeat(width + GAP - width_of(&cell)));
+        for (index, width) in columns.iter().map(|(index, width)| (*index, (*width).min(max))) {
+            let cell = row.get(index).map_or("", String::as_str);
+            if index != last {
+                let cell = elide_middle(cell, width);
+                line += &format!("{cell}{}", " ".repeat(width + COLUMN_GAP - display_width(&cell)));
                 continue;
             }
-            let indent = " ".repeat(width_of(&line));
+            let indent = " ".repeat(display_width(&line));
             for (number, part) in wrap(cell, width).into_iter().enumerate() {
                 if number > 0 {
                     lines.push(std::mem::replace(&mut line, indent.clone()));
@@ -223,20 +225,20 @@ pub(crate) fn lay_out(
 }
 
 /// The display width of `text`, in terminal columns.
-fn width_of(text: &str) -> usize {
+fn display_width(text: &str) -> usize {
     Span::raw(text).width()
 }
 
 /// Elides the middle of `text` if it is too wide, because names often differ only at the end.
-fn shorten(text: &str, width: usize) -> String {
-    if width_of(text) <= width {
+fn elide_middle(text: &str, width: usize) -> String {
+    if display_width(text) <= width {
         return text.to_owned();
     }
     let take = |chars: &mut dyn Iterator<Item = char>, mut remaining: usize| {
         let fits = |c: &char| {
             remaining
-                .checked_sub(width_of(c.encode_utf8(&mut [0; 4])))
-                .map(|left| remaining = left)
+                .checked_sub(display_width(c.encode_utf8(&mut [0; 4])))
+                .map(|rest| remaining = rest)
                 .is_some()
         };
         Vec::from_iter(chars.take_while(fits))
@@ -249,9 +251,9 @@ fn shorten(text: &str, width: usize) -> String {
 /// Wraps `text` at word boundaries.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ').map(|word| shorten(word, width)) {
+    for word in text.split(' ').map(|word| elide_middle(word, width)) {
         match lines.last_mut() {
-            Some(line) if width_of(line) + 1 + width_of(&word) <= width => {
+            Some(line) if display_width(line) + 1 + display_width(&word) <= width => {
                 *line += &format!(" {word}")
             }
             _ => lines.push(word),
@@ -299,8 +301,8 @@ pub(crate) fn join_limited(names: &[impl AsRef<str>], max: usize) -> String {
 }
 
 /// Pluralizes: `1 node`, `2 nodes`.
-pub(crate) fn count_of(count: usize, thing: &str) -> String {
-    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
+pub(crate) fn pluralize(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Natural sort order: `db-2` comes before `db-10`.
@@ -331,8 +333,8 @@ mod tests {
     fn serialized_json_is_formatted_like_a_value() {
         let json = r#" {"a": [1, [], {}, [{"b": "\"[, :\\"}]], "c": {"d": null}, "e": "{"} "#;
         let value: Value = serde_json::from_str(json).unwrap();
-        assert_eq!(lay_out_json(json, Output::Json), format!("{value}"));
-        assert_eq!(lay_out_json(json, Output::Table), format!("{value:#}"));
+        assert_eq!(format_json(json, Output::Json), format!("{value}"));
+        assert_eq!(format_json(json, Output::Table), format!("{value:#}"));
     }
 
     #[test]
@@ -346,7 +348,7 @@ mod tests {
     fn lines(name: &str, width: usize) -> Vec<String> {
         let rows = [[name, "0.1.0", "one two three four"], ["db", "0.1.0", ""]];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec());
-        lay_out(&["NODE", "VERSION", "NOTE"], &["VERSION"], rows, width)
+        render_table(&["NODE", "VERSION", "NOTE"], &["VERSION"], rows, width)
     }
 
     #[test]
@@ -362,7 +364,7 @@ mod tests {
         {
             for width in 18..200 {
                 let lines = lines(&name, width);
-                let fits = |line: &String| width_of(line) <= width && !line.contains('\u{1b}');
+                let fits = |line: &String| display_width(line) <= width && !line.contains('\u{1b}');
                 assert!(lines.iter().all(fits), "{width}: {lines:#?}");
             }
         }

@@ -15,14 +15,16 @@ pub(crate) fn write(path: &Path, content: &str) -> CommandResult {
     std::os::unix::fs::DirBuilderExt::mode(&mut dirs, 0o700);
     dirs.recursive(true)
         .create(path.parent().unwrap_or(path))
-        .and_then(|()| disk::replace_with(path, content.as_bytes(), |file| keep_access(file, path)))
+        .and_then(|()| {
+            disk::replace_with(path, content.as_bytes(), |file| preserve_ownership(file, path))
+        })
         .map(drop)
         .map_err(|error| access_error(path, &error))
 }
 
 /// Keeps the owner and group of the replaced file, so that a node can read what root has renewed.
 #[cfg(unix)]
-fn keep_access(new: &File, old: &Path) -> io::Result<()> {
+fn preserve_ownership(new: &File, old: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 
     let Ok(old) = fs::metadata(old) else { return Ok(()) };
@@ -34,7 +36,7 @@ fn keep_access(new: &File, old: &Path) -> io::Result<()> {
 }
 
 #[cfg(not(unix))]
-fn keep_access(_: &File, _: &Path) -> io::Result<()> {
+fn preserve_ownership(_: &File, _: &Path) -> io::Result<()> {
     Ok(())
 }
 

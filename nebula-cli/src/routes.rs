@@ -18,12 +18,12 @@ use crate::tui;
 const MAX_COLUMNS: usize = 16;
 
 /// The application's methods, excluding nebula's internal ones.
-fn routes_of_program(node: &Node) -> Routes {
+fn application_routes(node: &Node) -> Routes {
     node.cluster().routes().only(|route| !is_internal_service(&route.service))
 }
 
 pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
-    let routes = routes_of_program(node);
+    let routes = application_routes(node);
     match output {
         Output::Json => output::line(&routes.to_json()),
         Output::Table if routes.nodes().len() <= MAX_COLUMNS => {
@@ -34,7 +34,7 @@ pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
             };
             output::line(text.trim_end())
         }
-        Output::Table => output::line(&listed(&routes).join("\n")),
+        Output::Table => output::line(&render_list(&routes).join("\n")),
     }
 }
 
@@ -46,16 +46,16 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
         // A key press scrolls without recomputing the routes, so that the view stays responsive in
         // a large cluster.
         if key.is_none() || text.is_empty() {
-            let routes = routes_of_program(node);
+            let routes = application_routes(node);
             text = if routes.nodes().len() <= MAX_COLUMNS {
                 routes.to_string()
             } else {
-                listed(&routes).join("\n")
+                render_list(&routes).join("\n")
             };
         }
         let height = usize::from(frame.area().height);
-        let last = text.lines().count().saturating_sub(height);
-        scroll = tui::moved(scroll, key, height).min(last);
+        let max_scroll = text.lines().count().saturating_sub(height);
+        scroll = tui::move_cursor(scroll, key, height).min(max_scroll);
         let shown: Vec<_> = text.lines().skip(scroll).take(height).map(str::to_owned).collect();
         frame.render_widget(Paragraph::new(Text::from(shown.join("\n"))), frame.area());
     };
@@ -63,21 +63,21 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
 }
 
 /// Renders the routes as a list, grouping each service's methods by their providers.
-fn listed(routes: &Routes) -> Vec<String> {
+fn render_list(routes: &Routes) -> Vec<String> {
     let mut groups = BTreeMap::<(&str, Vec<usize>, Vec<usize>), Vec<String>>::new();
     for route in routes.methods() {
-        let places = |is_wanted: fn(RouteCell) -> bool| -> Vec<usize> {
+        let columns = |predicate: fn(RouteCell) -> bool| -> Vec<usize> {
             let cells = route.cells.iter().enumerate();
-            cells.filter(|(_, cell)| is_wanted(**cell)).map(|(at, _)| at).collect()
+            cells.filter(|(_, cell)| predicate(**cell)).map(|(index, _)| index).collect()
         };
         let is_broken = |cell| {
             matches!(cell, RouteCell::Down | RouteCell::WorkerDown | RouteCell::Incompatible)
         };
-        let group = (&*route.service, places(RouteCell::serves), places(is_broken));
+        let group = (&*route.service, columns(RouteCell::serves), columns(is_broken));
         groups.entry(group).or_default().push(truncate(&route.method, 40));
     }
-    let names = |places: &[usize]| -> Vec<String> {
-        let nodes = places.iter().filter_map(|at| routes.nodes().get(*at));
+    let names = |columns: &[usize]| -> Vec<String> {
+        let nodes = columns.iter().filter_map(|index| routes.nodes().get(*index));
         nodes.map(|node| truncate(&node.name, 40)).collect()
     };
     let methods = routes.methods().len();
@@ -91,9 +91,9 @@ fn listed(routes: &Routes) -> Vec<String> {
             lines.push(format!("  ✗ missing on {}", join_limited(&names(broken), 8)));
         }
     }
-    let left_out = routes.left_out();
-    if left_out != (0, 0) {
-        lines.push(format!("and {} more nodes and {} more methods", left_out.0, left_out.1));
+    let omitted = routes.left_out();
+    if omitted != (0, 0) {
+        lines.push(format!("and {} more nodes and {} more methods", omitted.0, omitted.1));
     }
     lines
 }
@@ -115,7 +115,7 @@ mod tests {
             let part = tag(format!("part-{}", service % 100));
             RouteMethod::new(format!("Service-{service}"), format!("method-{method}")).on(part)
         };
-        let lines = listed(&Routes::configured(&topology, (0..2000).map(method)));
+        let lines = render_list(&Routes::configured(&topology, (0..2000).map(method)));
         assert_eq!((lines[0].as_str(), lines.len()), ("2000 methods on 500 nodes", 402));
         assert_eq!(
             lines[2],

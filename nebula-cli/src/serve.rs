@@ -78,8 +78,8 @@ pub(crate) async fn gateway(
         None => address_for_cluster(&target).await,
         listen => listen,
     };
-    let listen_there = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
-    let node = join("gateway", &target, &gateway.node, listen_there).await?;
+    let set_listen = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
+    let node = join("gateway", &target, &gateway.node, set_listen).await?;
     let exposed = gateway
         .expose
         .iter()
@@ -111,13 +111,13 @@ pub(crate) async fn gateway(
         let methods = [&gateway.expose[..], &tools].concat();
         let node = node.clone();
         let events = gateway.events.clone();
-        async move { print_unknown(&node, &methods, &events).await }
+        async move { warn_of_unknown_names(&node, &methods, &events).await }
     });
     serve(listener, router, &node).await
 }
 
 /// Warns about methods and events that no node provides yet, which may be typos.
-async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
+async fn warn_of_unknown_names(node: &Node, methods: &[MethodName], events: &[String]) {
     if others(node).is_empty() {
         return eprintln!("nebula: no other node of this realm has been found yet");
     }

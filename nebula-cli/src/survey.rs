@@ -75,9 +75,10 @@ impl Survey {
             let mut responses = query_all(node).await;
             if attempts == Attempts::Two && responses.iter().any(|it| it.report.is_err()) {
                 sleep(DEPARTURE_DELAY).await;
-                let silent = responses.extract_if(.., |response| response.report.is_err());
-                let again = silent.filter_map(|response| node.nodes().get(response.id)).collect();
-                responses.extend(query(node, again).await);
+                let unresponsive = responses.extract_if(.., |response| response.report.is_err());
+                let to_retry =
+                    unresponsive.filter_map(|response| node.nodes().get(response.id)).collect();
+                responses.extend(query(node, to_retry).await);
             }
             responses
         };
@@ -86,7 +87,7 @@ impl Survey {
             let is_unresponsive = |voter: &VoterRow| {
                 voter.state == VoterState::Silent && node.nodes().by_name(&voter.name).is_some()
             };
-            let has_no_leader = locks.is_err() && VoterRow::lacking_majority(&voters).is_none();
+            let has_no_leader = locks.is_err() && VoterRow::no_majority_reason(&voters).is_none();
             if attempts == Attempts::Two && (has_no_leader || voters.iter().any(is_unresponsive)) {
                 query_voters(node).await
             } else {
@@ -129,9 +130,10 @@ impl Survey {
 /// Falls back to departed voters: if no voter is running, the departures are the only evidence that
 /// the cluster had voters.
 pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
-    let gone = departures.iter().filter(|gone| gone.was_voter && !gone.is_forgotten);
+    let departed =
+        departures.iter().filter(|departed| departed.was_voter && !departed.is_forgotten);
     if voters.is_empty() {
-        gone.map(|gone| VoterRow::missing(&gone.name)).collect()
+        departed.map(|departed| VoterRow::missing(&departed.name)).collect()
     } else {
         voters
     }
@@ -140,7 +142,7 @@ pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) ->
 /// The voters, and the held locks or why they cannot be listed.
 pub(crate) async fn query_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLock>, String>) {
     let voters = voter_rows(node).await;
-    if let Some(reason) = VoterRow::lacking_majority(&voters) {
+    if let Some(reason) = VoterRow::no_majority_reason(&voters) {
         return (voters, Err(reason));
     }
     let locks = match timeout(ELECTION_TIMEOUT, node.cluster().held_locks()).await {
@@ -172,19 +174,19 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
     if let Ok(style) = ProgressStyle::with_template("querying nodes {wide_bar} {pos}/{len}") {
         progress.set_style(style);
     }
-    let query = |other: NodeInfo| {
+    let query = |peer: NodeInfo| {
         let progress = &progress;
         async move {
-            let id = other.id();
-            let name = other.name().to_owned();
-            let began = Instant::now();
+            let id = peer.id();
+            let name = peer.name().to_owned();
+            let started = Instant::now();
             let report = node.cluster().report(id).await.map_err(|error| without_advice(&error));
             progress.inc(1);
             ReportResponse {
                 id,
                 name,
                 report,
-                elapsed: began.elapsed(),
+                elapsed: started.elapsed(),
                 received_at: SystemTime::now(),
             }
         }

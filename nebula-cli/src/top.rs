@@ -14,13 +14,13 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 
 use crate::error::CommandResult;
-use crate::output::{age, count_of, latency, natural_order, truncate};
+use crate::output::{age, latency, natural_order, pluralize, truncate};
 use crate::rows::{MemberState, NodeRow, actor_rows, failure_rows, method_rows, node_rows};
 use crate::survey::follow_departures;
-use crate::tui::{moved, run};
+use crate::tui::{move_cursor, run};
 
 /// Length of the call history, in seconds.
-const HISTORY: usize = 120;
+const HISTORY_SECONDS: usize = 120;
 /// Width of the totals next to the call history, in terminal columns.
 const TOTALS_WIDTH: u16 = 40;
 
@@ -76,9 +76,9 @@ impl TopView {
         }
         sort(nodes, COLUMNS[self.sort].0);
         let id = self.selected_id.as_ref();
-        let place = id.and_then(|id| nodes.iter().position(|node| node.id == *id));
-        let place = moved(place.unwrap_or(self.selected), key, page);
-        self.selected = place.min(nodes.len().saturating_sub(1));
+        let position = id.and_then(|id| nodes.iter().position(|node| node.id == *id));
+        let position = move_cursor(position.unwrap_or(self.selected), key, page);
+        self.selected = position.min(nodes.len().saturating_sub(1));
         // The first row stays selected until the user presses a key.
         if key.is_some() {
             self.selected_id = nodes.get(self.selected).map(|node| node.id.clone());
@@ -86,13 +86,13 @@ impl TopView {
     }
 
     /// Appends the total call rate to the history, once per second.
-    fn note(&mut self, nodes: &[NodeRow], second: u64) {
+    fn record_call_rate(&mut self, nodes: &[NodeRow], second: u64) {
         if self.second.replace(second) == Some(second) {
             return;
         }
         let metrics = nodes.iter().filter_map(|node| node.metrics.as_ref());
         self.calls.push_back(metrics.map(|metrics| u64::from(metrics.calls_per_second)).sum());
-        if self.calls.len() > HISTORY {
+        if self.calls.len() > HISTORY_SECONDS {
             self.calls.pop_front();
         }
     }
@@ -116,7 +116,7 @@ impl TopView {
     }
 
     fn draw_totals(&self, frame: &mut Frame<'_>, area: Rect, nodes: &[NodeRow]) {
-        let width = area.width.saturating_sub(TOTALS_WIDTH).min(HISTORY as u16 / 2);
+        let width = area.width.saturating_sub(TOTALS_WIDTH).min(HISTORY_SECONDS as u16 / 2);
         let [text, history] =
             Layout::horizontal([Constraint::Fill(1), Constraint::Length(width)]).areas(area);
         let lost = nodes.iter().filter(|node| node.state == MemberState::Lost).count();
@@ -128,7 +128,7 @@ impl TopView {
         let slowest = metrics().map(|metrics| metrics.p99_us).max().unwrap_or_default();
         let failed_style = if failed > 0 { Style::new().red().bold() } else { Style::new() };
         let lines = vec![
-            Line::from_iter([count_of(live_count, "node").bold(), lost.red().bold()]),
+            Line::from_iter([pluralize(live_count, "node").bold(), lost.red().bold()]),
             Line::from(format!("{calls} calls/s   highest p99 {}", latency(slowest))),
             Line::from(format!("{failed} failed/s")).style(failed_style),
         ];
@@ -140,23 +140,24 @@ impl TopView {
     }
 
     fn draw_nodes(&mut self, frame: &mut Frame<'_>, area: Rect, nodes: &[NodeRow]) {
-        let is_shown = |at: &usize| area.width >= COLUMNS[*at].2;
+        let is_shown = |index: &usize| area.width >= COLUMNS[*index].2;
         let shown: Vec<usize> = (0..COLUMNS.len()).filter(is_shown).collect();
-        let headings = shown.iter().map(|at| {
-            let is_sorted = if *at == self.sort { Modifier::REVERSED } else { Modifier::empty() };
-            Line::from(COLUMNS[*at].0).style(Style::new().bold().add_modifier(is_sorted))
+        let headings = shown.iter().map(|index| {
+            let highlight =
+                if *index == self.sort { Modifier::REVERSED } else { Modifier::empty() };
+            Line::from(COLUMNS[*index].0).style(Style::new().bold().add_modifier(highlight))
         });
         // Build only the visible rows.
         let height = usize::from(area.height.saturating_sub(1)).max(1);
         self.scroll = self.scroll.clamp((self.selected + 1).saturating_sub(height), self.selected);
-        let rows = nodes.iter().enumerate().skip(self.scroll).take(height).map(|(at, node)| {
+        let rows = nodes.iter().enumerate().skip(self.scroll).take(height).map(|(index, node)| {
             let row = Row::new(shown.iter().map(|column| cell(node, COLUMNS[*column].0)));
             let style = row_style(node);
-            row.style(if at == self.selected { style.reversed() } else { style })
+            row.style(if index == self.selected { style.reversed() } else { style })
         });
-        let widths = shown.iter().map(|at| match at {
+        let widths = shown.iter().map(|index| match index {
             0 => Constraint::Min(COLUMNS[0].1.min(area.width / 3)),
-            at => Constraint::Length(COLUMNS[*at].1),
+            index => Constraint::Length(COLUMNS[*index].1),
         });
         let table = Table::new(rows, widths).header(Row::new(headings)).column_spacing(1);
         frame.render_widget(table, area);
@@ -195,7 +196,7 @@ fn sort(nodes: &mut [NodeRow], heading: &str) {
 }
 
 fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Option<&ReportResult>) {
-    let title = format!(" {} at {} ", truncate(&node.name, 40), truncate(&node.place(), 100));
+    let title = format!(" {} at {} ", truncate(&node.name, 40), truncate(&node.location(), 100));
     let block = Block::default().borders(Borders::TOP).title(title.bold());
     let lines = match report {
         _ if !node.is_live() => {
@@ -217,10 +218,10 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let methods = method_rows(&reports, None);
     let failures = failure_rows(&reports, None);
     let shown = height.saturating_sub(failures.len().min(height / 2));
-    let mut objects = actor_rows(&reports, None);
-    objects.retain(|row| row.per_second > 0.0 || row.load > 0);
-    objects.truncate(shown.saturating_sub(methods.len()).max(shown / 2));
-    let methods = methods.into_iter().take(shown - objects.len()).map(|row| {
+    let mut actors = actor_rows(&reports, None);
+    actors.retain(|row| row.per_second > 0.0 || row.load > 0);
+    actors.truncate(shown.saturating_sub(methods.len()).max(shown / 2));
+    let methods = methods.into_iter().take(shown - actors.len()).map(|row| {
         let name = truncate(&format!("{}.{}", row.service, row.method), 26);
         let calls = row.per_second;
         let failed = row.failed_per_second;
@@ -236,7 +237,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
         }
         Line::from(text)
     });
-    let objects = objects.into_iter().map(|row| {
+    let actors = actors.into_iter().map(|row| {
         let name = truncate(&format!("{}[{}]", row.service, row.key), 26);
         let calls = row.per_second;
         Line::from(format!("{name:<26} {calls:>6.0} calls/s  {} running or queued", row.load))
@@ -247,7 +248,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
         Line::from(truncate(&format!("{ago} ago, {count} × {}: {}", row.method, row.error), 400))
             .red()
     });
-    let lines: Vec<_> = methods.chain(objects).chain(failures).collect();
+    let lines: Vec<_> = methods.chain(actors).chain(failures).collect();
     if lines.is_empty() { vec![Line::from("no calls and no failures").dim()] } else { lines }
 }
 
@@ -263,7 +264,7 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
         nodes.retain(|node| node.state != MemberState::Left);
         top.update(&mut nodes, key, usize::from(frame.area().height / 2));
         let second = started.elapsed().as_secs();
-        top.note(&nodes, second);
+        top.record_call_rate(&nodes, second);
         let selected = nodes.get(top.selected).filter(|node| node.is_live());
         let selected = selected.map(|node| node.id.clone());
         if top.has_details
@@ -347,7 +348,7 @@ mod tests {
         let mut nodes: Vec<_> = (1000..1500).map(node).collect();
         let mut top = TopView::new();
         top.update(&mut nodes, Some(KeyCode::Enter), 10);
-        (0..200).for_each(|second| top.note(&nodes, second));
+        (0..200).for_each(|second| top.record_call_rate(&nodes, second));
         let method = serde_json::json!({
             "service": "Slow", "method": "work", "calls": 3000, "failed": 2400, "refused": 2400,
             "p50": seconds(0), "p99": seconds(1),

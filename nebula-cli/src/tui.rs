@@ -22,12 +22,12 @@ pub(crate) async fn run(mut draw: impl FnMut(&mut Frame<'_>, Option<KeyCode>)) -
             "cannot initialize the terminal: {error}; use `--json` instead"
         ))
     })?;
-    let result = show(&mut terminal, &mut draw).await;
+    let result = event_loop(&mut terminal, &mut draw).await;
     ratatui::restore();
     result.map_err(|error| CommandError::NotRun(format!("cannot draw to the terminal: {error}")))
 }
 
-async fn show(
+async fn event_loop(
     terminal: &mut DefaultTerminal,
     draw: &mut impl FnMut(&mut Frame<'_>, Option<KeyCode>),
 ) -> std::io::Result<()> {
@@ -77,14 +77,14 @@ fn read_events(events: &mpsc::Sender<Event>) {
 
 /// Returns the list position after a key press. The result may be past the end of the list. `page`
 /// is the number of visible lines.
-pub(crate) fn moved(at: usize, key: Option<KeyCode>, page: usize) -> usize {
+pub(crate) fn move_cursor(position: usize, key: Option<KeyCode>, page: usize) -> usize {
     match key {
-        Some(KeyCode::Down | KeyCode::Char('j')) => at + 1,
-        Some(KeyCode::Up | KeyCode::Char('k')) => at.saturating_sub(1),
-        Some(KeyCode::PageDown | KeyCode::Char(' ')) => at + page,
-        Some(KeyCode::PageUp) => at.saturating_sub(page),
+        Some(KeyCode::Down | KeyCode::Char('j')) => position + 1,
+        Some(KeyCode::Up | KeyCode::Char('k')) => position.saturating_sub(1),
+        Some(KeyCode::PageDown | KeyCode::Char(' ')) => position + page,
+        Some(KeyCode::PageUp) => position.saturating_sub(page),
         Some(KeyCode::Home) => 0,
         Some(KeyCode::End) => usize::MAX,
-        _ => at,
+        _ => position,
     }
 }

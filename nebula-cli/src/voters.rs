@@ -56,24 +56,24 @@ pub(crate) async fn voters(
 
 fn print(voters: &[VoterRow]) -> CommandResult {
     let rows = voters.iter().map(|voter| {
-        let known = [
+        let cells = [
             voter.behind.map(|it| it.to_string()),
             voter.file_bytes.map(size),
             voter.free_bytes.map(size),
         ];
-        let known = known.map(|text| text.unwrap_or_else(|| "-".to_owned()));
-        [voter.name.clone(), voter.state.to_string()].into_iter().chain(known).collect()
+        let cells = cells.map(|text| text.unwrap_or_else(|| "-".to_owned()));
+        [voter.name.clone(), voter.state.to_string()].into_iter().chain(cells).collect()
     });
     output::table(&["VOTER", "STATE", "BEHIND", "FILE", "DISK FREE"], &["FILE", "BEHIND"], rows)
 }
 
 async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
     let voters = Voters::of(node);
-    let now = voter_rows(node).await;
-    let members = now.iter().filter(|voter| voter.state.has_vote());
+    let current = voter_rows(node).await;
+    let members = current.iter().filter(|voter| voter.state.has_vote());
     let mut names: Vec<_> = members.clone().map(|voter| voter.name.clone()).collect();
-    match (command, VoterRow::lacking_majority(&now)) {
-        _ if now.is_empty() => Err(CommandError::NotRun("no voter is running".to_owned())),
+    match (command, VoterRow::no_majority_reason(&current)) {
+        _ if current.is_empty() => Err(CommandError::NotRun("no voter is running".to_owned())),
         (VotersCommand::Recover { .. }, None) => Err(CommandError::NotRun(
             "nothing to recover: a majority of the voters is available; remove or replace \
              the others"
@@ -114,17 +114,17 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
                 );
                 return Err(CommandError::NotRun(text));
             }
-            let left =
+            let remaining =
                 Vec::from_iter(members.filter(|voter| !nodes.contains(&voter.name)).cloned());
-            if left.is_empty() {
+            if remaining.is_empty() {
                 return Err(CommandError::NotRun("cannot remove the last voter".to_owned()));
             }
-            if let Some(reason) = VoterRow::lacking_majority(&left) {
+            if let Some(reason) = VoterRow::no_majority_reason(&remaining) {
                 return Err(CommandError::NotRun(format!(
                     "cannot remove the voters: the rest would have no majority: {reason}"
                 )));
             }
-            voters.set(left.into_iter().map(|voter| voter.name)).await.map_err(command_error)
+            voters.set(remaining.into_iter().map(|voter| voter.name)).await.map_err(command_error)
         }
     }
 }
@@ -137,8 +137,10 @@ async fn recover(node: &Node) -> Result<(), VoterError> {
             Err(VoterError::Unconfirmed(_)) => {}
             response => return response.map(drop),
         }
-        let now = voter_rows(node).await;
-        if now.iter().any(|it| it.state.votes()) && VoterRow::lacking_majority(&now).is_none() {
+        let current = voter_rows(node).await;
+        if current.iter().any(|it| it.state.votes())
+            && VoterRow::no_majority_reason(&current).is_none()
+        {
             return Ok(());
         }
     }
@@ -156,21 +158,21 @@ fn command_error(error: VoterError) -> CommandError {
 
 /// If no voter is running, returns a message that lists the voters that ran in the last day.
 pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
-    let gone = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
-    let names = Vec::from_iter(gone.iter().map(|voter| &voter.name));
+    let departed = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
+    let names = Vec::from_iter(departed.iter().map(|voter| &voter.name));
     (!names.is_empty()).then(|| format!("no voter is running; restart {}", join_limited(&names, 8)))
 }
 
 /// Lists locks and singletons.
 pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
-    let cannot = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
+    let unavailable = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
     let (voters, locks) = query_voters(node).await;
     if voters.is_empty()
         && let Some(reason) = absent_voters(node).await
     {
         return Err(CommandError::NotRun(reason));
     }
-    let locks = locks.map_err(cannot)?;
+    let locks = locks.map_err(unavailable)?;
     if output == Output::Json {
         let locks = locks.iter().map(|lock| {
             let node = &lock.leader.node;

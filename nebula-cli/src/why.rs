@@ -53,42 +53,44 @@ pub(crate) async fn why(
     let responses = responses.unwrap_or_default();
     let mut eligible = Vec::new();
     let mut overloaded = Vec::new();
-    let mut rest = Vec::new();
-    let stays_here = is_keyed_and_imported(node, &method.service).await;
+    let mut excluded = Vec::new();
+    let stays_local = is_keyed_and_imported(node, &method.service).await;
     let report = match on {
         Some(selector) => {
             node.call_raw(&method.service, &method.method, json!([])).on(selector).why()
         }
         None => node.why(&method.service, &method.method),
     };
-    for (other, reason) in report.nodes() {
+    for (peer, reason) in report.nodes() {
         // A bridge is listed as `bridge-1 → hq`.
-        if let Some((_, clusters)) = other.split_once(" → ").filter(|_| stays_here) {
+        if let Some((_, clusters)) = peer.split_once(" → ").filter(|_| stays_local) {
             let cluster = clusters.split(',').next().unwrap_or(clusters);
             let remote = format!("{}@{cluster}", method.service);
             let reason =
                 format!("a keyed call stays in its own cluster unless it names `{remote}`");
-            rest.push((other.to_owned(), reason));
+            excluded.push((peer.to_owned(), reason));
             continue;
         }
-        let response = responses.binary_search_by_key(&other, |response| &response.name).ok();
-        let response = response.map(|at| &responses[at]);
+        let response = responses.binary_search_by_key(&peer, |response| &response.name).ok();
+        let response = response.map(|index| &responses[index]);
         if reason != ELIGIBLE_LABEL {
-            let own = response.and_then(|response| why_withdrawn(response, &method.service));
-            rest.push((other.to_owned(), own.unwrap_or_else(|| reason.to_owned())));
+            let withdrawal = response.and_then(|response| why_withdrawn(response, &method.service));
+            excluded.push((peer.to_owned(), withdrawal.unwrap_or_else(|| reason.to_owned())));
             continue;
         }
-        overloaded.extend(response.filter(|it| is_overloaded(it, &name)).map(|_| other.to_owned()));
-        eligible.push(other.to_owned());
+        overloaded.extend(response.filter(|it| is_overloaded(it, &name)).map(|_| peer.to_owned()));
+        eligible.push(peer.to_owned());
     }
-    let gone = history.departures.iter().filter(|gone| gone.services.contains(&method.service));
-    let gone = gone
-        .map(NodeRow::gone)
+    let departed =
+        history.departures.iter().filter(|departed| departed.services.contains(&method.service));
+    let departed = departed
+        .map(NodeRow::departed)
         .map(|row| (row.name.clone(), format!("former provider; {}", row.state_text())));
-    rest.extend(gone);
+    excluded.extend(departed);
     let unknown = if eligible.is_empty() { unknown_method(node, method).await } else { None };
     if output == Output::Json {
-        let others = rest.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
+        let others =
+            excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
         let others: Vec<_> = others.collect();
         let value = json!({
             "method": name, "can_be_asked": eligible, "overloaded": overloaded, "others": others,
@@ -104,7 +106,7 @@ pub(crate) async fn why(
                 (node, "eligible".to_owned())
             }
         });
-        let rows = eligible.chain(rest).map(|(node, reason)| vec![node, reason]);
+        let rows = eligible.chain(excluded).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;
     }
     match unknown {

@@ -53,7 +53,8 @@ pub(crate) async fn why_from(
                 "calls": calls, "errors": errors, "failed": failed,
             })
         });
-        let others = view.excluded.iter().map(|(node, why)| json!({ "node": node, "reason": why }));
+        let others =
+            view.excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
         let order = Vec::from_iter(order);
         let others = Vec::from_iter(others);
         let value = json!({ "method": name, "from": from, "order": order, "others": others });
@@ -70,10 +71,9 @@ pub(crate) async fn why_from(
         row.push(state(it));
         row
     });
-    let excluded = view
-        .excluded
-        .iter()
-        .map(|(node, why)| [vec![node.clone()], vec![unknown(); 6], vec![why.clone()]].concat());
+    let excluded = view.excluded.iter().map(|(node, reason)| {
+        [vec![node.clone()], vec![unknown(); 6], vec![reason.clone()]].concat()
+    });
     let headings = ["NODE", "LOAD", "IN FLIGHT", "RTT", "CALLS", "ERRORS", "FAILED", "STATE"];
     output::table(&headings, &["RTT", "IN FLIGHT", "LOAD"], candidates.chain(excluded))
 }
@@ -84,6 +84,7 @@ fn state(candidate: &RouteCandidate) -> String {
         (candidate.is_ejected, "ejected as an outlier"),
         (candidate.is_shedding, "shedding load"),
     ];
-    let states = Vec::from_iter(states.iter().filter(|(is, _)| *is).map(|(_, text)| *text));
+    let states =
+        Vec::from_iter(states.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
     if states.is_empty() { "healthy".to_owned() } else { states.join(", ") }
 }

@@ -29,7 +29,7 @@ impl Audience {
         self.0.iter().find(|pattern| !is_valid(pattern))
     }
 
-    pub(crate) fn is_everybody(&self) -> bool {
+    pub(crate) fn includes_all(&self) -> bool {
         self.0.contains("*")
     }
 
@@ -37,11 +37,11 @@ impl Audience {
         self.0.iter().any(|pattern| matches(pattern, cluster))
     }
 
-    /// The value that keeps other clusters from importing the export in vain, if it fits into a
+    /// The metadata value that lets excluded clusters skip the export, if it fits into a
     /// record. The exporting bridge checks each call regardless.
     pub(crate) fn metadata(&self) -> Option<String> {
         let text = Vec::from_iter(self.0.iter().map(String::as_str)).join(",");
-        (!self.is_everybody() && (1..=MAX_METADATA_VALUE_BYTES).contains(&text.len()))
+        (!self.includes_all() && (1..=MAX_METADATA_VALUE_BYTES).contains(&text.len()))
             .then_some(text)
     }
 }

@@ -178,11 +178,12 @@ impl BridgeBuilder {
             tokio::spawn(state.stopping.clone().run_until_cancelled_owned(peering).boxed());
             match DirectoryWatcher::start(Arc::clone(&state), services, events).await {
                 Ok(watcher) => {
-                    let follower = tokio::spawn(watcher.run().boxed()).map(drop).boxed().shared();
+                    let watcher_stopped =
+                        tokio::spawn(watcher.run().boxed()).map(drop).boxed().shared();
                     stop_tasks.disarm();
                     stop_inner.disarm();
                     stop_outer.disarm();
-                    Ok(Bridge { state, follower, grace })
+                    Ok(Bridge { state, watcher_stopped, grace })
                 }
                 Err(error) => {
                     tokio::join!(stop_inner, stop_outer);
@@ -214,7 +215,7 @@ fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeEr
 
 fn warn_of_unproved_audiences(outer: &Node, lists: [&AllowList; 2]) {
     let mut exports = lists.into_iter().flat_map(|list| &list.exports);
-    let restricted = exports.find(|(_, audience)| !audience.is_everybody());
+    let restricted = exports.find(|(_, audience)| !audience.includes_all());
     if let Some((export, _)) = restricted.filter(|_| !outer.mesh().requires_certificates()) {
         tracing::warn!(
             target: "nebula_federation::bridge",
@@ -232,15 +233,15 @@ async fn start_node(
     cluster: &str,
     imports: Option<String>,
 ) -> Result<Node, BridgeError> {
-    let failed = |error: &dyn fmt::Display| {
+    let start_error = |error: &dyn fmt::Display| {
         BridgeError::Node(format!("cannot start the {side} node of the bridge: {error}"))
     };
-    let node = node.start().await.map_err(|error| failed(&error))?;
+    let node = node.start().await.map_err(|error| start_error(&error))?;
     let marker = bridge_marker(cluster);
     let marker = imports.into_iter().fold(marker, |it, text| it.metadata(IMPORTS_METADATA, text));
     if let Err(error) = node.mesh().serve(marker) {
         let _ = node.shutdown().await;
-        return Err(failed(&error));
+        return Err(start_error(&error));
     }
     Ok(node)
 }
@@ -253,7 +254,7 @@ async fn start_node(
 pub struct Bridge {
     state: Arc<BridgeState>,
     /// Resolves when the bridge has withdrawn the services that it offers.
-    follower: Shared<BoxFuture<'static, ()>>,
+    watcher_stopped: Shared<BoxFuture<'static, ()>>,
     grace: Duration,
 }
 
@@ -308,7 +309,7 @@ impl Bridge {
     pub async fn run_until_signal(&self) -> Result<(), BridgeError> {
         tokio::select! {
             signal = self.inner().until_signal() => signal.map_err(BridgeError::node)?,
-            () = self.follower.clone() => {}
+            () = self.watcher_stopped.clone() => {}
         }
         self.shutdown().await
     }
@@ -339,7 +340,7 @@ impl Bridge {
             let outer = self.outer().mesh();
             // Events are handed over first, because a draining node rejects the calls for that.
             self.state.closing.cancel();
-            self.follower.clone().await;
+            self.watcher_stopped.clone().await;
             inner.drain();
             outer.drain();
             // Every call needs both nodes, so neither may leave until all calls have finished.
@@ -348,20 +349,20 @@ impl Bridge {
                     sleep(DRAIN_POLL_INTERVAL).await;
                 }
             };
-            let ended = timeout(self.grace, idle).await;
-            if ended.is_err() {
+            let drained = timeout(self.grace, idle).await;
+            if drained.is_err() {
                 tokio::join!(inner.shutdown(Duration::ZERO), outer.shutdown(Duration::ZERO));
             }
             let (inner, outer) = tokio::join!(self.inner().shutdown(), self.outer().shutdown());
-            ended.map_err(|_| BridgeError::CallsCutOff(self.grace))?;
+            drained.map_err(|_| BridgeError::CallsCutOff(self.grace))?;
             inner.and(outer).map_err(BridgeError::node)
         })
     }
 }
 
 /// Logs the error of a shutdown whose future was dropped.
-fn log_error(stopped: Result<(), BridgeError>) {
-    if let Err(error) = stopped {
+fn log_error(result: Result<(), BridgeError>) {
+    if let Err(error) = result {
         tracing::warn!(target: "nebula_federation::bridge", %error, "shutdown was not graceful");
     }
 }

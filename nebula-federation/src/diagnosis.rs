@@ -22,14 +22,14 @@ const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const MAX_LISTED: usize = 5;
 
 /// Maps a service of the outer realm and its cluster to the name in an allowlist.
-type NameOf = for<'v> fn(&'v str, &str) -> Option<&'v str>;
+type NameMapper = for<'v> fn(&'v str, &str) -> Option<&'v str>;
 /// The missing imports, each with its cause and a message.
 type MissingImports = BTreeMap<String, (IncidentCause, String)>;
 
 pub(crate) struct Diagnosis {
     bridge: Arc<BridgeState>,
     started: Instant,
-    /// What was logged, and has been missing since.
+    /// The exports and imports that were already logged as missing.
     unserved: BTreeSet<String>,
     unpublished: BTreeSet<String>,
     missing: MissingImports,
@@ -69,8 +69,8 @@ impl Diagnosis {
                     "exported service has no provider"
                 );
             }
-            let why = "exported, but no node of this cluster serves it";
-            self.bridge.note_missing_with_cause(name, IncidentCause::NoProvider, why);
+            let reason = "exported, but no node of this cluster serves it";
+            self.bridge.report_missing_with_cause(name, IncidentCause::NoProvider, reason);
         }
         for name in unpublished {
             if self.unpublished.insert(name.to_owned()) {
@@ -96,11 +96,11 @@ impl Diagnosis {
             return;
         }
         missing.extend(self.missing_imports(events, event_name));
-        for (import, (cause, why)) in &missing {
-            if self.missing.get(import).is_none_or(|(_, logged)| logged != why) {
-                tracing::warn!(target: "nebula_federation::directory", import, reason = why, "import is missing");
+        for (import, (cause, reason)) in &missing {
+            if self.missing.get(import).is_none_or(|(_, logged)| logged != reason) {
+                tracing::warn!(target: "nebula_federation::directory", import, reason, "import is missing");
             }
-            self.bridge.note_missing_with_cause(import, *cause, why);
+            self.bridge.report_missing_with_cause(import, *cause, reason);
         }
         self.missing = missing;
     }
@@ -108,28 +108,34 @@ impl Diagnosis {
     fn missing_imports(
         &self,
         (list, sources): (&AllowList, &[Source<'_>]),
-        name_of: NameOf,
+        map_name: NameMapper,
     ) -> MissingImports {
-        let found = sources.iter().filter_map(|source| list.import_of(source.name, source.cluster));
+        let found =
+            sources.iter().filter_map(|source| list.matching_import(source.name, source.cluster));
         let found = BTreeSet::from_iter(found);
         let view = self.bridge.outer.mesh().view();
         let missing = list.distinct_imports().filter(|import| !found.contains(import));
         missing
-            .map(|import| (import.to_owned(), self.why_missing(import, &view, name_of)))
+            .map(|import| (import.to_owned(), self.missing_reason(import, &view, map_name)))
             .collect()
     }
 
-    fn why_missing(&self, import: &str, view: &View, name_of: NameOf) -> (IncidentCause, String) {
+    fn missing_reason(
+        &self,
+        import: &str,
+        view: &View,
+        map_name: NameMapper,
+    ) -> (IncidentCause, String) {
         let outer = self.bridge.outer.mesh();
-        let tried = outer.joining().borrow().tried.first().cloned();
-        if let Some(tried) = tried.filter(|_| view.nodes().len() < 2) {
-            let why = format!(
+        let attempt = outer.joining().borrow().tried.first().cloned();
+        if let Some(attempt) = attempt.filter(|_| view.nodes().len() < 2) {
+            let reason = format!(
                 "no other node found in the outer realm ({}: {})",
-                tried.target, tried.outcome
+                attempt.target, attempt.outcome
             );
-            return (IncidentCause::Unreachable, why);
+            return (IncidentCause::Unreachable, reason);
         }
-        let from = import.split_once('@').map_or("", |(_, cluster)| cluster);
+        let source_cluster = import.split_once('@').map_or("", |(_, cluster)| cluster);
         let mut clusters = BTreeSet::new();
         let mut exports = BTreeSet::new();
         for record in offers::serving(view).filter(|it| !outer.peer(&it.node).suspect) {
@@ -139,52 +145,59 @@ impl Diagnosis {
                 continue;
             };
             clusters.insert(cluster);
-            if from == "*" || from == cluster {
+            if source_cluster == "*" || source_cluster == cluster {
                 let offered =
                     record.services.iter().filter(|it| is_offered_to(it, &self.bridge.cluster));
-                exports.extend(offered.filter_map(|it| name_of(&it.name, cluster)));
+                exports.extend(offered.filter_map(|it| map_name(&it.name, cluster)));
             }
         }
-        let is_reachable = clusters.contains(from) || from == "*" && !clusters.is_empty();
+        let is_reachable =
+            clusters.contains(source_cluster) || source_cluster == "*" && !clusters.is_empty();
         let cause =
             if is_reachable { IncidentCause::NotOffered } else { IncidentCause::Unreachable };
-        let why = if from == "*" {
-            format!("no reachable cluster offers it{}", listed("exported", &exports))
-        } else if clusters.contains(from) {
-            let exports = listed("exported", &exports);
-            format!("cluster `{from}` does not export it, or has no node that serves it{exports}")
+        let reason = if source_cluster == "*" {
+            format!("no reachable cluster offers it{}", format_hint("exported", &exports))
+        } else if clusters.contains(source_cluster) {
+            let exports = format_hint("exported", &exports);
+            format!(
+                "cluster `{source_cluster}` does not export it, or has no node that serves it{exports}"
+            )
         } else {
-            format!("no bridge of cluster `{from}` is reachable{}", listed("reachable", &clusters))
+            format!(
+                "no bridge of cluster `{source_cluster}` is reachable{}",
+                format_hint("reachable", &clusters)
+            )
         };
-        (cause, why)
+        (cause, reason)
     }
 
     /// Puts the reasons into the inner node's record, from which callers add them to their errors.
     fn announce(&mut self, missing: &MissingImports) {
         let fitting = missing.iter().filter(|(import, _)| import.len() <= MAX_METADATA_KEY_BYTES);
         let reasons =
-            BTreeMap::from_iter(fitting.take(MAX_METADATA - 1).map(|(import, (_, why))| {
-                let why = &why[..why.floor_char_boundary(MAX_METADATA_VALUE_BYTES)];
-                (import.clone(), why.replace(is_hidden, " "))
+            BTreeMap::from_iter(fitting.take(MAX_METADATA - 1).map(|(import, (_, reason))| {
+                let reason = &reason[..reason.floor_char_boundary(MAX_METADATA_VALUE_BYTES)];
+                (import.clone(), reason.replace(is_hidden, " "))
             }));
         if reasons == self.announced {
             return;
         }
         let mesh = self.bridge.inner.mesh();
-        let plain = || bridge_marker(&self.bridge.cluster);
-        let _held = mesh.hold_services();
+        let base_marker = || bridge_marker(&self.bridge.cluster);
+        let _batch_guard = mesh.hold_services();
         mesh.remove_service(BRIDGE_METHOD.0);
-        let marker = reasons.iter().fold(plain(), |it, (import, why)| it.metadata(import, why));
+        let marker =
+            reasons.iter().fold(base_marker(), |it, (import, reason)| it.metadata(import, reason));
         // The reasons are left out if the record is full.
-        if let Err(error) = mesh.serve(marker).or_else(|_| mesh.serve(plain())) {
-            self.bridge.note_missing(BRIDGE_METHOD.0, &error.to_string());
+        if let Err(error) = mesh.serve(marker).or_else(|_| mesh.serve(base_marker())) {
+            self.bridge.report_missing(BRIDGE_METHOD.0, &error.to_string());
         }
         self.announced = reasons;
     }
 }
 
 /// Formats a hint such as ` (exported: Stock, Till)`, or nothing without names.
-fn listed(label: &str, names: &BTreeSet<&str>) -> String {
+fn format_hint(label: &str, names: &BTreeSet<&str>) -> String {
     let shown = Vec::from_iter(names.iter().copied().take(MAX_LISTED)).join(", ");
     match names.len() {
         0 => String::new(),

@@ -26,32 +26,33 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a bridge offers in one realm.
 #[derive(Default)]
-struct Offered {
-    wanted: BTreeMap<String, Offer>,
+struct OfferTable {
+    desired: BTreeMap<String, Offer>,
     /// Why an offer could not be served, by name.
     failed: BTreeMap<String, String>,
 }
 
-impl Offered {
+impl OfferTable {
     fn set(
         &mut self,
         bridge: &Arc<BridgeState>,
         direction: Direction,
-        wanted: BTreeMap<String, Offer>,
+        desired: BTreeMap<String, Offer>,
     ) {
-        if wanted == self.wanted {
+        if desired == self.desired {
             return;
         }
-        let mesh = bridge.callers_of(direction).mesh();
-        let _held = mesh.hold_services();
-        let before = std::mem::replace(&mut self.wanted, wanted);
+        let mesh = bridge.caller_side(direction).mesh();
+        let _batch_guard = mesh.hold_services();
+        let previous = std::mem::replace(&mut self.desired, desired);
         let failed = std::mem::take(&mut self.failed);
-        let is_kept =
-            |name: &String| before.get(name) == self.wanted.get(name) && !failed.contains_key(name);
-        for name in before.keys().filter(|name| !is_kept(name)) {
+        let is_unchanged = |name: &String| {
+            previous.get(name) == self.desired.get(name) && !failed.contains_key(name)
+        };
+        for name in previous.keys().filter(|name| !is_unchanged(name)) {
             mesh.remove_service(name);
         }
-        let mut new = Vec::from_iter(self.wanted.iter().filter(|(name, _)| !is_kept(name)));
+        let mut new = Vec::from_iter(self.desired.iter().filter(|(name, _)| !is_unchanged(name)));
         // If the node record cannot hold all offers, prefer names without an `@cluster` qualifier.
         new.sort_by_key(|(name, _)| name.contains('@'));
         for (name, offer) in new {
@@ -75,8 +76,8 @@ pub(crate) struct DirectoryWatcher {
     bridge: Arc<BridgeState>,
     services: AllowList,
     events: AllowList,
-    exports: Offered,
-    imports: Offered,
+    exports: OfferTable,
+    imports: OfferTable,
     known_clusters: KnownClusters,
     event_exports: EventExports,
     event_imports: EventImports,
@@ -94,8 +95,8 @@ impl DirectoryWatcher {
         let mut watcher = Self {
             event_imports: EventImports::start(&bridge, &events).await?,
             event_exports: EventExports::start(&bridge, &events).await?,
-            exports: Offered::default(),
-            imports: Offered::default(),
+            exports: OfferTable::default(),
+            imports: OfferTable::default(),
             known_clusters: KnownClusters::new(&services),
             diagnosis: Diagnosis::new(Arc::clone(&bridge)),
             pings: JoinSet::new(),
@@ -142,13 +143,14 @@ impl DirectoryWatcher {
         let bridge = Arc::clone(&self.bridge);
         let inner = bridge.inner.mesh();
         let outer = bridge.outer.mesh();
-        let own = &*bridge.cluster;
-        let near = inner.view();
-        let far = outer.view();
-        let far = (&*far, outer.requires_certificates());
-        let mut exported = offers::exported(&near, inner.id(), own, &self.services);
-        let mut imported = offers::imported(far, own, &self.services, offers::service_name);
-        let mut feeds = offers::imported(far, own, &self.events, event_name);
+        let local_cluster = &*bridge.cluster;
+        let inner_view = inner.view();
+        let outer_view = outer.view();
+        let outer_view = (&*outer_view, outer.requires_certificates());
+        let mut exported = offers::exported(&inner_view, inner.id(), local_cluster, &self.services);
+        let mut imported =
+            offers::imported(outer_view, local_cluster, &self.services, offers::service_name);
+        let mut feeds = offers::imported(outer_view, local_cluster, &self.events, event_name);
         if is_tick {
             while self.pings.try_join_next().is_some() {}
             self.ping(inner, &exported);
@@ -167,8 +169,8 @@ impl DirectoryWatcher {
         } else {
             (offers::exports(&exported, &self.services), offers::offers(&imported, true))
         };
-        self.known_clusters.count(&mut imports);
-        offers::remove_colliding_ids(&mut imports, &near);
+        self.known_clusters.set_counts(&mut imports);
+        offers::remove_colliding_ids(&mut imports, &inner_view);
         self.exports.set(&bridge, Direction::Export, exports);
         self.imports.set(&bridge, Direction::Import, imports);
         if is_tick {
@@ -180,7 +182,10 @@ impl DirectoryWatcher {
                 self.event_exports.unpublished(),
             );
             self.diagnosis.check_imports((&self.services, &imported), (&self.events, &feeds));
-            self.imports.failed.iter().for_each(|(name, why)| bridge.note_missing(name, why));
+            self.imports
+                .failed
+                .iter()
+                .for_each(|(name, reason)| bridge.report_missing(name, reason));
         }
     }
 

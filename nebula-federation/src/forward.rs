@@ -34,9 +34,9 @@ pub(crate) fn service(
 ) -> Service {
     let gate = Gate::new(MAX_CALLS, 0);
     let methods = offer.methods.iter().filter_map(|(method, keys)| {
-        let (key, more) = keys.split_first()?;
+        let (key, other_keys) = keys.split_first()?;
         let method = Method::new(method, method_id(name, method), *key, Arc::clone(&gate));
-        Some(method.more_keys(more.iter().copied()))
+        Some(method.more_keys(other_keys.iter().copied()))
     });
     let handler = RouteHandler(Arc::new(Route::new(bridge, direction, offer)));
     let mut service = Service::new(name, methods, Arc::new(handler));
@@ -58,36 +58,37 @@ impl Route {
         self: &Arc<Self>,
         call: &mut Incoming,
         key: [u8; 8],
-    ) -> Result<Crossing, HandlerError> {
+    ) -> Result<BridgedCall, HandlerError> {
         let Incoming { method, body, headers, caller, .. } = call;
-        let own = &self.bridge.cluster;
+        let local_cluster = &self.bridge.cluster;
         let via = Via::read(headers.get(VIA_HEADER));
         let version = headers.get(VERSION_HEADER).map(str::parse::<VersionRequirement>).transpose();
         let version = version.map_err(|error| HandlerError::Malformed(error.to_string()))?;
         let mut usage = None;
         match self.direction {
             Direction::Import => {
-                if let Some(left) = self.clusters.first()
+                if let Some(visited) = self.clusters.first()
                     && self.clusters.iter().all(|cluster| via.contains(cluster))
                 {
-                    return Err(denied(routing_loop_message(left)));
+                    return Err(denied(routing_loop_message(visited)));
                 }
-                let via = via.leave(own).map_err(denied)?;
+                let via = via.leave(local_cluster).map_err(denied)?;
                 let inserted = headers.insert(VIA_HEADER, &via);
                 inserted.map_err(|full| HandlerError::Malformed(full.to_string()))?;
             }
             Direction::Export => {
                 let now = Instant::now();
                 // The record of a new bridge may not have arrived yet.
-                let used = self.bridge.with_cluster_of(caller.node, |from| {
+                let cluster_usage = self.bridge.with_cluster_of(caller.node, |from| {
                     if !self.audience.includes(from) {
                         return Err(audience::denial(from));
                     }
-                    via.enter(from, own).map(|()| self.bridge.usages.for_cluster(from, now))
+                    via.enter(from, local_cluster)
+                        .map(|()| self.bridge.usages.for_cluster(from, now))
                 });
-                let used = used.ok_or(HandlerError::Draining)?.map_err(denied)?;
+                let cluster_usage = cluster_usage.ok_or(HandlerError::Draining)?.map_err(denied)?;
                 let id = self.ids(*method).next().map_or(0, |(_, id)| id);
-                let permit = used.admit(Flow::Calls(id), body.len(), now);
+                let permit = cluster_usage.admit(Flow::Calls(id), body.len(), now);
                 let permit =
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
                 usage = Some((permit, id));
@@ -99,7 +100,7 @@ impl Route {
         }
         let via = Via::read(headers.get(VIA_HEADER));
         let targets = self.targets(*method, key, via, version.as_ref());
-        Ok(Crossing { route: Arc::clone(self), method: *method, targets, usage })
+        Ok(BridgedCall { route: Arc::clone(self), method: *method, targets, usage })
     }
 }
 
@@ -108,7 +109,7 @@ fn denied(reason: String) -> HandlerError {
 }
 
 /// A call that is crossing the bridge.
-struct Crossing {
+struct BridgedCall {
     route: Arc<Route>,
     /// Index of the method in the offer.
     method: usize,
@@ -117,7 +118,7 @@ struct Crossing {
     usage: Option<(Permit, u64)>,
 }
 
-impl Hop for Crossing {
+impl Hop for BridgedCall {
     fn targets(&self) -> &[Target] {
         &self.targets
     }
@@ -134,13 +135,13 @@ impl Hop for Crossing {
 
     fn charge(&self, bytes: usize) {
         if let Some((permit, id)) = &self.usage {
-            permit.usage.count(Flow::Calls(*id), bytes);
+            permit.usage.charge(Flow::Calls(*id), bytes);
         }
     }
 
     fn pace(&self, bytes: usize) -> Duration {
         let Some((permit, id)) = &self.usage else { return Duration::ZERO };
-        permit.usage.count(Flow::Items(*id), bytes)
+        permit.usage.charge(Flow::Items(*id), bytes)
     }
 
     fn stopping(&self) -> &CancellationToken {
@@ -154,7 +155,7 @@ impl Handler for RouteHandler {
     fn handle(&self, call: Incoming) -> HandlerFuture {
         // The mesh calls `start` instead, which receives the type key.
         match self.start(call, [0; 8]) {
-            Handled::Done(ended) => Box::pin(std::future::ready(ended)),
+            Handled::Done(result) => Box::pin(std::future::ready(result)),
             Handled::Running(running) => running,
         }
     }
@@ -162,11 +163,11 @@ impl Handler for RouteHandler {
     fn start(&self, mut call: Incoming, key: [u8; 8]) -> Handled {
         let mut running: HandlerFuture = match self.0.admit(&mut call, key) {
             Ok(hop) => Box::pin(async move { hop.route.forwarder.forward(call, key, &hop).await }),
-            Err(refusal) => return Handled::Done(Err(refusal)),
+            Err(rejection) => return Handled::Done(Err(rejection)),
         };
         // Poll once, to send the request before a task is spawned for the call.
         match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(ended) => Handled::Done(ended),
+            Poll::Ready(result) => Handled::Done(result),
             Poll::Pending => Handled::Running(running),
         }
     }

@@ -90,11 +90,10 @@
 //! in flight. Draining the outer node withdraws nothing, because any cluster could request that.
 
 // Control flow: `directory.rs` watches the directories of both realms, and serves the proxy
-// services that `offers.rs` derives from them. `forward.rs` and `streams.rs` forward calls as
-// opaque bytes, to the node that `route.rs` chooses. In `events/`, `export.rs` fills a log, and
-// `reader.rs` republishes from it and resumes from a `checkpoint.rs`. `diagnosis.rs` explains what
-// is missing. A caller finds bridges in `client/candidates/far.rs`, and fails over to them in
-// `client/driver/far.rs`.
+// services that `offers.rs` derives from them. `forward.rs` forwards calls as opaque bytes, to the
+// nodes that `route.rs` lists. In `events/`, `export.rs` fills a log, and `reader.rs` republishes
+// from it and resumes from a `checkpoint.rs`. `diagnosis.rs` explains what is missing. A caller
+// finds bridges in nebula's `client/candidates/`, and fails over to them in `client/driver/`.
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

@@ -20,11 +20,11 @@ const MAX_NAME_BYTES: usize = 80;
 /// Hop limit: the maximum number of cluster boundaries that a call may cross.
 const MAX_HOPS: usize = 4;
 /// Wildcard for any cluster in an import.
-const ANY: &str = "*";
+const ANY_CLUSTER: &str = "*";
 
 pub(crate) fn is_cluster_name(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    (1..=MAX_CLUSTER_BYTES).contains(&name.len()) && name.bytes().all(is_plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..=MAX_CLUSTER_BYTES).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 /// The cluster that a node claims to bridge.
@@ -46,9 +46,9 @@ pub(crate) fn outer_cluster_of(record: &NodeRecord, needs_proof: bool) -> Option
 /// Whether a service or event may cross a bridge. Imported names contain an `@` or are internal, so
 /// they are never re-exported.
 fn may_cross(name: &str) -> bool {
-    let is_odd = |c: char| c.is_whitespace() || is_hidden(c) || "@/*".contains(c);
+    let is_forbidden = |c: char| c.is_whitespace() || is_hidden(c) || "@/*".contains(c);
     (1..=MAX_NAME_BYTES).contains(&name.len())
-        && !name.contains(is_odd)
+        && !name.contains(is_forbidden)
         && !is_internal_service(name)
 }
 
@@ -68,7 +68,7 @@ impl AllowList {
         }
     }
 
-    pub(crate) fn check(&self, own_cluster: &str) -> Result<(), BridgeError> {
+    pub(crate) fn check(&self, local_cluster: &str) -> Result<(), BridgeError> {
         if let Some(name) = self.exports.keys().find(|name| !may_cross(name)) {
             return Err(BridgeError::Export(name.clone()));
         }
@@ -77,8 +77,8 @@ impl AllowList {
         }
         let is_valid = |(name, cluster): (&str, &str)| {
             may_cross(name)
-                && (cluster == ANY || is_cluster_name(cluster))
-                && cluster != own_cluster
+                && (cluster == ANY_CLUSTER || is_cluster_name(cluster))
+                && cluster != local_cluster
         };
         match self.imports.iter().find(|import| !import.split_once('@').is_some_and(is_valid)) {
             Some(import) => Err(BridgeError::Import(import.clone())),
@@ -101,15 +101,15 @@ impl AllowList {
     }
 
     /// The allowlist entry that permits this import.
-    pub(crate) fn import_of(&self, name: &str, cluster: &str) -> Option<&str> {
+    pub(crate) fn matching_import(&self, name: &str, cluster: &str) -> Option<&str> {
         let entry = |cluster| self.imports.get(&in_cluster(name, cluster));
-        entry(ANY).or_else(|| entry(cluster)).map(String::as_str)
+        entry(ANY_CLUSTER).or_else(|| entry(cluster)).map(String::as_str)
     }
 
     /// The import entries, excluding those that a wildcard entry makes redundant.
     pub(crate) fn distinct_imports(&self) -> impl Iterator<Item = &str> {
         self.imports.iter().map(String::as_str).filter(|import| {
-            import.split_once('@').and_then(|(name, from)| self.import_of(name, from))
+            import.split_once('@').and_then(|(name, from)| self.matching_import(name, from))
                 == Some(import)
         })
     }
@@ -129,7 +129,7 @@ impl<'h> Via<'h> {
     }
 
     pub(crate) fn contains(self, cluster: &str) -> bool {
-        self.clusters().any(|left| left == cluster)
+        self.clusters().any(|visited| visited == cluster)
     }
 
     /// Returns the header value for a call that leaves `cluster`. Fails if the hop limit is
@@ -172,7 +172,7 @@ mod tests {
     fn list(exports: &[&str], imports: &[&str]) -> AllowList {
         let imports = imports.iter().map(|name| (*name).to_owned()).collect();
         let mut list = AllowList { imports, ..AllowList::default() };
-        list.export(ANY, exports.iter().copied());
+        list.export(ANY_CLUSTER, exports.iter().copied());
         list
     }
 
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn wildcard_import_covers_specific_import() {
         let list = list(&[], &["Stock@hq", "Till@*", "Till@hq"]);
-        assert_eq!(list.import_of("Stock", "us"), None);
-        assert_eq!(list.import_of("Till", "hq"), Some("Till@*"));
+        assert_eq!(list.matching_import("Stock", "us"), None);
+        assert_eq!(list.matching_import("Till", "hq"), Some("Till@*"));
         assert_eq!(Vec::from_iter(list.distinct_imports()), ["Stock@hq", "Till@*"]);
     }
 

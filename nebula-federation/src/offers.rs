@@ -16,7 +16,7 @@ use crate::audience::{Audience, is_offered_to};
 use crate::names::{AllowList, is_cluster_name, outer_cluster_of};
 
 /// Maximum number of signatures offered per method.
-const MAX_KEYS: usize = 16;
+const MAX_SIGNATURES: usize = 16;
 
 /// An instance of a service whose calls may cross the bridge.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +37,12 @@ pub(crate) fn serving(view: &View) -> impl Iterator<Item = &NodeRecord> {
 /// The exported instances on the other nodes of the bridge's cluster.
 pub(crate) fn exported<'v>(
     inner: &'v View,
-    own_node: NodeId,
+    local_node: NodeId,
     cluster: &'v str,
     list: &AllowList,
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
-    for record in serving(inner).filter(|record| record.node != own_node) {
+    for record in serving(inner).filter(|record| record.node != local_node) {
         for service in record.services.iter().filter(|it| list.exports.contains_key(&it.name)) {
             sources.push(Source { node: record.node, cluster, name: &service.name, service });
         }
@@ -50,21 +50,21 @@ pub(crate) fn exported<'v>(
     sources
 }
 
-/// The imported instances on the bridges of other clusters. `name_of` maps a remote service name
+/// The imported instances on the bridges of other clusters. `map_name` maps a remote service name
 /// and its cluster to the name in the allowlist.
 pub(crate) fn imported<'v>(
     (outer, needs_proof): (&'v View, bool),
-    own_cluster: &str,
+    local_cluster: &str,
     list: &AllowList,
-    name_of: impl Fn(&'v str, &str) -> Option<&'v str>,
+    map_name: impl Fn(&'v str, &str) -> Option<&'v str>,
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
     for record in serving(outer) {
         let cluster = outer_cluster_of(record, needs_proof);
-        let Some(cluster) = cluster.filter(|it| *it != own_cluster) else { continue };
-        for service in record.services.iter().filter(|it| is_offered_to(it, own_cluster)) {
-            let name = name_of(&service.name, cluster);
-            if let Some(name) = name.filter(|name| list.import_of(name, cluster).is_some()) {
+        let Some(cluster) = cluster.filter(|it| *it != local_cluster) else { continue };
+        for service in record.services.iter().filter(|it| is_offered_to(it, local_cluster)) {
+            let name = map_name(&service.name, cluster);
+            if let Some(name) = name.filter(|name| list.matching_import(name, cluster).is_some()) {
                 sources.push(Source { node: record.node, cluster, name, service });
             }
         }
@@ -98,7 +98,7 @@ impl Offer {
         self.targets.insert((*cluster).to_owned(), service.name.clone());
         for method in &service.methods {
             let keys = self.methods.entry(method.name.clone()).or_default();
-            if !keys.contains(&method.key) && keys.len() < MAX_KEYS {
+            if !keys.contains(&method.key) && keys.len() < MAX_SIGNATURES {
                 keys.push(method.key);
             }
         }
@@ -126,11 +126,11 @@ impl Offer {
 
 /// Joins names with commas, truncated to fit into service metadata.
 fn metadata_list<'n>(names: impl Iterator<Item = &'n String>) -> String {
-    const MORE: &str = ",…";
+    const ELLIPSIS: &str = ",…";
     let mut text = String::new();
     for name in names {
-        if text.len() + 1 + name.len() + MORE.len() > MAX_METADATA_VALUE_BYTES {
-            return text + MORE;
+        if text.len() + 1 + name.len() + ELLIPSIS.len() > MAX_METADATA_VALUE_BYTES {
+            return text + ELLIPSIS;
         }
         text.extend((!text.is_empty()).then_some(','));
         text.push_str(name);
@@ -169,7 +169,7 @@ impl KnownClusters {
     }
 
     /// Sets [`Offer::known_clusters`].
-    pub(crate) fn count(&self, offers: &mut BTreeMap<String, Offer>) {
+    pub(crate) fn set_counts(&self, offers: &mut BTreeMap<String, Offer>) {
         for (name, offer) in offers {
             offer.known_clusters = self.0.get(name).map(BTreeSet::len);
         }
@@ -219,17 +219,18 @@ pub(crate) fn remove_colliding_ids(offers: &mut BTreeMap<String, Offer>, view: &
 /// ones.
 pub(crate) fn to_ping(
     sources: &[Source<'_>],
-    is_silent: impl Fn(&NodeId) -> bool,
+    is_unresponsive: impl Fn(&NodeId) -> bool,
 ) -> BTreeSet<NodeId> {
     const MAX_PINGED: usize = 4;
     let mut counts = BTreeMap::<_, usize>::new();
-    let is_among_few = |source: &&Source<'_>| {
-        let kind = (source.cluster.to_owned(), source.name.to_owned(), is_silent(&source.node));
-        let count = counts.entry(kind).or_default();
+    let is_within_limit = |source: &&Source<'_>| {
+        let group =
+            (source.cluster.to_owned(), source.name.to_owned(), is_unresponsive(&source.node));
+        let count = counts.entry(group).or_default();
         *count += 1;
         *count <= MAX_PINGED
     };
-    sources.iter().filter(is_among_few).map(|source| source.node).collect()
+    sources.iter().filter(is_within_limit).map(|source| source.node).collect()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl Exports {
         Self { cluster: cluster.to_owned(), names }
     }
 
-    fn are_among(&self, imports: &str) -> bool {
+    fn matches_imports(&self, imports: &str) -> bool {
         imports.split(',').filter_map(|it| it.split_once('@')).any(|(name, cluster)| {
             (cluster == "*" || cluster == self.cluster)
                 && (name == "*" || self.names.contains(name))
@@ -65,7 +65,7 @@ impl Exports {
             let mut unknown = Vec::new();
             for record in bridges {
                 match imports_of(record) {
-                    Some(imports) if self.are_among(imports) => importers.push(record.node),
+                    Some(imports) if self.matches_imports(imports) => importers.push(record.node),
                     Some(_) => {}
                     None => unknown.push(record.node),
                 }
@@ -106,10 +106,10 @@ mod tests {
     fn importer_must_name_both_the_cluster_and_an_export() {
         let exports = Exports { cluster: "hq".into(), names: ["Stock".to_owned()].into() };
         for imports in ["Stock@hq", "Till@us,Stock@*", "*@hq", "*@*"] {
-            assert!(exports.are_among(imports), "{imports}");
+            assert!(exports.matches_imports(imports), "{imports}");
         }
         for imports in ["", "Stock", "Stock@us,Till@hq", "Till@*", "*@us"] {
-            assert!(!exports.are_among(imports), "{imports}");
+            assert!(!exports.matches_imports(imports), "{imports}");
         }
     }
 }

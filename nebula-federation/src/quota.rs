@@ -116,13 +116,13 @@ impl Usage {
         if !wait.is_zero() {
             return Err(wait);
         }
-        let permit = self.begin(flow).ok_or(RETRY_AFTER)?;
+        let permit = self.try_acquire(flow).ok_or(RETRY_AFTER)?;
         bandwidth.charge(flow, bytes, now);
         Ok(permit)
     }
 
     /// Admits a call that [paces](Self::pace) itself, if the concurrency limit allows it.
-    pub(crate) fn begin(self: &Arc<Self>, flow: Flow) -> Option<Permit> {
+    pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow) -> Option<Permit> {
         let Slots { free, used } = &mut *self.slots.lock();
         let used = used.entry(flow).or_default();
         if *free == 0 || (self.is_fair && *used >= free.saturating_mul(SLOTS_PER_FREE_SLOT)) {
@@ -139,13 +139,13 @@ impl Usage {
     }
 
     /// Charges `bytes` to the quota, and returns the delay before the flow may send more.
-    pub(crate) fn count(&self, flow: Flow, bytes: usize) -> Duration {
+    pub(crate) fn charge(&self, flow: Flow, bytes: usize) -> Duration {
         self.bandwidth.lock().charge(flow, bytes, Instant::now())
     }
 
     /// Charges `bytes` to the quota, and waits until the flow may send more.
     pub(crate) async fn pace(&self, flow: Flow, bytes: usize) {
-        let wait = self.count(flow, bytes);
+        let wait = self.charge(flow, bytes);
         if !wait.is_zero() {
             sleep(wait).await;
         }

@@ -37,7 +37,7 @@ impl Route {
             direction,
             clusters: offer.targets.keys().cloned().collect(),
             audience: offer.audience.clone(),
-            forwarder: forwarder(bridge.source_of(direction), service, &methods, is_last_hop),
+            forwarder: forwarder(bridge.provider_side(direction), service, &methods, is_last_hop),
             ids: methods.iter().map(ids).collect(),
             _drain: DrainGuard::new(&bridge.inner),
         }
@@ -45,7 +45,7 @@ impl Route {
 
     /// The mesh of the realm that calls are forwarded to.
     fn mesh(&self) -> &Mesh {
-        self.bridge.source_of(self.direction).mesh()
+        self.bridge.provider_side(self.direction).mesh()
     }
 
     /// The clusters, each with the wire id that the method with this index has there.
@@ -88,12 +88,15 @@ impl Route {
             let nodes = (self.providers(view, cluster, method))
                 .filter(|it| it.node != mesh.id() && (!is_signature || it.key == key))
                 .map(|it| it.node)
-                .filter(|it| version.is_none_or(|wanted| has_version(view, it, method, wanted)));
+                .filter(|it| {
+                    version.is_none_or(|requirement| has_version(view, it, method, requirement))
+                });
             let start = targets.len();
             targets.extend(nodes.map(|node| Target { node, method, preference: 0, is_signature }));
             if self.clusters.len() > 1 {
-                let trips = targets[start..].iter().filter_map(|it| mesh.peer(&it.node).round_trip);
-                distances.push((trips.min().unwrap_or(Duration::MAX), start..targets.len()));
+                let round_trips =
+                    targets[start..].iter().filter_map(|it| mesh.peer(&it.node).round_trip);
+                distances.push((round_trips.min().unwrap_or(Duration::MAX), start..targets.len()));
             }
         }
         distances.sort_by_key(|(distance, _)| *distance);
@@ -109,9 +112,9 @@ impl Route {
 }
 
 /// Whether the node, or one behind it, serves the method in an accepted version.
-fn has_version(view: &View, node: &NodeId, method: u64, wanted: &VersionRequirement) -> bool {
+fn has_version(view: &View, node: &NodeId, method: u64, requirement: &VersionRequirement) -> bool {
     let record = view.node(node).and_then(|node| node.record.as_deref());
     let mut services = record.into_iter().flat_map(|record| &record.services);
     let service = services.find(|service| service.methods.iter().any(|it| it.id == method));
-    service.is_some_and(|service| versions_of(service).any(|version| wanted.takes(version)))
+    service.is_some_and(|service| versions_of(service).any(|version| requirement.takes(version)))
 }

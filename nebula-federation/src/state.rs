@@ -37,7 +37,7 @@ pub(crate) struct BridgeState {
 
 impl BridgeState {
     /// The bridge's node in the provider-side realm.
-    pub(crate) fn source_of(&self, direction: Direction) -> &Node {
+    pub(crate) fn provider_side(&self, direction: Direction) -> &Node {
         match direction {
             Direction::Export => &self.inner,
             Direction::Import => &self.outer,
@@ -45,21 +45,21 @@ impl BridgeState {
     }
 
     /// The bridge's node in the caller-side realm.
-    pub(crate) fn callers_of(&self, direction: Direction) -> &Node {
+    pub(crate) fn caller_side(&self, direction: Direction) -> &Node {
         match direction {
             Direction::Export => &self.outer,
             Direction::Import => &self.inner,
         }
     }
 
-    /// Calls `look` with the cluster of an outer-realm node, if that node is a known bridge.
+    /// Calls `read` with the cluster of an outer-realm node, if that node is a known bridge.
     pub(crate) fn with_cluster_of<T>(
         &self,
         node: NodeId,
-        look: impl FnOnce(&str) -> T,
+        read: impl FnOnce(&str) -> T,
     ) -> Option<T> {
         let mesh = self.outer.mesh();
-        mesh.with_view(|view| self.cluster_of(view.node(&node)?.record.as_ref()?).map(look))
+        mesh.with_view(|view| self.cluster_of(view.node(&node)?.record.as_ref()?).map(read))
     }
 
     /// The cluster of a bridge in the outer realm, which must be proved if that is possible.
@@ -68,12 +68,17 @@ impl BridgeState {
     }
 
     /// Records an incident in this cluster that explains why an import or export is missing.
-    pub(crate) fn note_missing(&self, name: &str, why: &str) {
-        self.note_missing_with_cause(name, IncidentCause::Other, why);
+    pub(crate) fn report_missing(&self, name: &str, reason: &str) {
+        self.report_missing_with_cause(name, IncidentCause::Other, reason);
     }
 
-    pub(crate) fn note_missing_with_cause(&self, name: &str, cause: IncidentCause, why: &str) {
-        self.inner.mesh().note_incident_with_cause(IncidentKind::MissingImport, cause, name, why);
+    pub(crate) fn report_missing_with_cause(&self, name: &str, cause: IncidentCause, reason: &str) {
+        self.inner.mesh().note_incident_with_cause(
+            IncidentKind::MissingImport,
+            cause,
+            name,
+            reason,
+        );
     }
 }
 

@@ -28,11 +28,11 @@ use crate::{gzip, response};
 const TIMEOUT_HEADER: &str = "nebula-timeout";
 /// Cap on the client's timeout while the method has no description.
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for receiving the next [`MIN_PROGRESS`] bytes of a body, or the rest of the body if that
-/// is shorter.
+/// Timeout for receiving the next [`MIN_PROGRESS_BYTES`] bytes of a body, or the rest of the body
+/// if that is shorter.
 const BODY_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of bytes that count as progress.
-const MIN_PROGRESS: usize = 16 << 10;
+const MIN_PROGRESS_BYTES: usize = 16 << 10;
 /// The trace context header, which is propagated into the cluster.
 pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";
 /// The header for vendor-specific trace data.
@@ -55,7 +55,7 @@ pub(crate) struct ExposedMethod {
 }
 
 /// The return value of a method.
-pub(crate) enum Returned {
+pub(crate) enum MethodOutput {
     Value(Box<RawValue>),
     /// A stream, and the timeout of its call.
     Items(Streaming<Box<RawValue>, Box<RawValue>>, Duration),
@@ -68,8 +68,8 @@ pub(crate) async fn handle(
     let (reader, method) = &*route;
     let (request, body) = reader.read(request).await?;
     match method.call(arguments(body)?, &request).await? {
-        Returned::Value(value) => Ok(json_response(200, Box::<str>::from(value).into())),
-        Returned::Items(items, _) => response::respond(items, &request.parts).await,
+        MethodOutput::Value(value) => Ok(json_response(200, Box::<str>::from(value).into())),
+        MethodOutput::Items(items, _) => response::respond(items, &request.parts).await,
     }
 }
 
@@ -78,14 +78,14 @@ impl ExposedMethod {
         &self,
         arguments: Box<RawValue>,
         request: &AdmittedRequest,
-    ) -> Result<Returned, CallFailure> {
+    ) -> Result<MethodOutput, CallFailure> {
         let service = self.descriptions.get(&self.service).await;
         if let Some(method) = self.find(service.as_deref()) {
             return self.send(arguments, service.as_deref(), Some(method), request).await;
         }
-        let refused = match self.send(arguments.clone(), None, None, request).await {
+        let rejection = match self.send(arguments.clone(), None, None, request).await {
             Err(CallFailure::Failed(status, Executed::No)) if status.http() == 400 => status,
-            answered => return answered,
+            result => return result,
         };
         // The method is missing from the cached description. The call may have been rejected
         // because the method returns a stream, so refresh the description and check.
@@ -94,7 +94,7 @@ impl ExposedMethod {
             Some(method) if method.returns_stream => {
                 self.send(arguments, service.as_deref(), Some(method), request).await
             }
-            _ => Err(refused.into()),
+            _ => Err(rejection.into()),
         }
     }
 
@@ -111,7 +111,7 @@ impl ExposedMethod {
         service: Option<&ServiceDescription>,
         method: Option<&MethodDescription>,
         request: &AdmittedRequest,
-    ) -> Result<Returned, CallFailure> {
+    ) -> Result<MethodOutput, CallFailure> {
         let call = self.node.call_json(&*self.service, &*self.method, arguments);
         let mut call = call.public_errors().continue_trace();
         let timeout = effective_timeout(request.timeout, method);
@@ -131,9 +131,9 @@ impl ExposedMethod {
         }
         match method.zip(timeout) {
             Some((method, timeout)) if method.returns_stream => {
-                Ok(Returned::Items(call.stream().await?, timeout))
+                Ok(MethodOutput::Items(call.stream().await?, timeout))
             }
-            _ => Ok(Returned::Value(call.await?)),
+            _ => Ok(MethodOutput::Value(call.await?)),
         }
     }
 }
@@ -209,15 +209,15 @@ impl RequestReader {
         let length =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let too_large = || {
-            let text = format!("the request body must be at most {} bytes", self.max_body);
-            Status::too_large(text).with("limit", self.max_body)
+            let message = format!("the request body must be at most {} bytes", self.max_body);
+            Status::too_large(message).with("limit", self.max_body)
         };
         if length.is_some_and(|length: usize| length > self.max_body) {
             return Err(too_large());
         }
         let mut body = read_body(body, self.max_body).await?.ok_or_else(too_large)?;
         if is_gzip_encoded && !body.is_empty() {
-            body = gzip::unpack(body, self.max_body).await?.ok_or_else(too_large)?;
+            body = gzip::decompress(body, self.max_body).await?.ok_or_else(too_large)?;
         }
         if body.starts_with(BYTE_ORDER_MARK) {
             body.drain(..BYTE_ORDER_MARK.len());
@@ -248,15 +248,15 @@ fn invalid_json(reason: impl Display) -> Status {
 /// Whether the arrays and objects in `json` nest too deeply. Does not otherwise validate the JSON.
 fn is_too_deep(json: &[u8]) -> bool {
     let mut depth = 0_usize;
-    let mut is_text = false;
+    let mut in_string = false;
     let mut is_escaped = false;
     json.iter().any(|byte| {
         match byte {
             _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_text,
-            b'"' => is_text = !is_text,
-            b'[' | b'{' if !is_text => depth += 1,
-            b']' | b'}' if !is_text => depth = depth.saturating_sub(1),
+            b'\\' => is_escaped = in_string,
+            b'"' => in_string = !in_string,
+            b'[' | b'{' if !in_string => depth += 1,
+            b']' | b'}' if !in_string => depth = depth.saturating_sub(1),
             _ => {}
         }
         depth > MAX_DEPTH
@@ -267,8 +267,8 @@ fn is_too_deep(json: &[u8]) -> bool {
 /// cross-origin JSON requests.
 fn check_content_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
     let is_json = |value: &HeaderValue| {
-        let kind = value.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();
-        Some(kind == "application/json")
+        let media_type = value.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();
+        Some(media_type == "application/json")
     };
     // A request without a body needs no content type, unless an `Origin` header shows that it comes
     // from a browser.
@@ -285,51 +285,54 @@ fn check_content_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status>
 
 fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(TIMEOUT_HEADER) else { return Ok(None) };
-    let seconds = value.to_str().ok().and_then(|text| text.trim().parse().ok());
+    let seconds = value.to_str().ok().and_then(|message| message.trim().parse().ok());
     match seconds.and_then(|seconds: f64| Duration::try_from_secs_f64(seconds).ok()) {
         Some(timeout) if !timeout.is_zero() => Ok(Some(timeout)),
         _ => {
-            let text =
+            let message =
                 format!("the header `{TIMEOUT_HEADER}` must be a number of seconds, such as `2.5`");
-            Err(Status::parameter_invalid(TIMEOUT_HEADER).with("reason", text))
+            Err(Status::parameter_invalid(TIMEOUT_HEADER).with("reason", message))
         }
     }
 }
 
 /// The smaller of the client's and the method's timeout.
 fn effective_timeout(
-    wanted: Option<Duration>,
+    requested: Option<Duration>,
     method: Option<&MethodDescription>,
 ) -> Option<Duration> {
     match method {
-        Some(method) => Some(wanted.map_or(method.timeout, |wanted| wanted.min(method.timeout))),
-        None => wanted.map(|wanted| wanted.min(MAX_UNDESCRIBED_TIMEOUT)),
+        Some(method) => {
+            Some(requested.map_or(method.timeout, |requested| requested.min(method.timeout)))
+        }
+        None => requested.map(|requested| requested.min(MAX_UNDESCRIBED_TIMEOUT)),
     }
 }
 
 /// Reads a body, or returns `None` if it exceeds `limit`. Times out if the client sends too slowly.
 async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> {
-    let mut parts = body.into_data_stream();
-    let mut read = Vec::new();
+    let mut chunks = body.into_data_stream();
+    let mut buffer = Vec::new();
     let mut expected = 0;
     loop {
-        expected += MIN_PROGRESS;
+        expected += MIN_PROGRESS_BYTES;
         let progress = async {
-            while read.len() < expected {
-                let Some(part) = parts.next().await else { return Ok::<_, Status>(true) };
-                let part =
-                    part.map_err(|_| Status::bad_request("the request body is truncated"))?;
-                read.extend_from_slice(&part);
-                if read.len() > limit {
+            while buffer.len() < expected {
+                let Some(chunk) = chunks.next().await else { return Ok::<_, Status>(true) };
+                let chunk =
+                    chunk.map_err(|_| Status::bad_request("the request body is truncated"))?;
+                buffer.extend_from_slice(&chunk);
+                if buffer.len() > limit {
                     return Ok(true);
                 }
             }
             Ok(false)
         };
-        let late = |_| Status::new("request_timeout", 408, "timed out reading the request body");
-        let has_ended = timeout(BODY_PROGRESS_TIMEOUT, progress).await.map_err(late)??;
-        if has_ended {
-            return Ok((read.len() <= limit).then_some(read));
+        let timed_out =
+            |_| Status::new("request_timeout", 408, "timed out reading the request body");
+        let is_finished = timeout(BODY_PROGRESS_TIMEOUT, progress).await.map_err(timed_out)??;
+        if is_finished {
+            return Ok((buffer.len() <= limit).then_some(buffer));
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const SCHEMAS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The last known descriptions.
 pub(crate) struct DescriptionCache {
     node: Node,
-    known: Mutex<BTreeMap<String, CachedDescription>>,
+    cached: Mutex<BTreeMap<String, CachedDescription>>,
 }
 
 #[derive(Clone)]
@@ -30,21 +30,21 @@ struct CachedDescription {
     /// `None` if no node has described the service yet.
     description: Option<Arc<ServiceDescription>>,
     /// When the entry is due for a refresh.
-    stale: Instant,
+    refresh_at: Instant,
 }
 
 impl DescriptionCache {
     pub(crate) fn new(node: Node) -> Self {
-        Self { node, known: Mutex::default() }
+        Self { node, cached: Mutex::default() }
     }
 
     /// Returns the description of a service. A stale entry is returned immediately and refreshed in
     /// the background.
     pub(crate) async fn get(self: &Arc<Self>, service: &str) -> Option<Arc<ServiceDescription>> {
         let now = Instant::now();
-        let known = self.known.lock().get(service).cloned();
-        match known {
-            Some(known) if now < known.stale => known.description,
+        let cached = self.cached.lock().get(service).cloned();
+        match cached {
+            Some(cached) if now < cached.refresh_at => cached.description,
             Some(CachedDescription { description: Some(old), .. }) => {
                 // Keep concurrent requests from starting another refresh.
                 self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
@@ -66,7 +66,7 @@ impl DescriptionCache {
             None if !self.node.cluster().instances(service).is_empty() => {
                 self.update(service, SCHEMAS_TIMEOUT).await
             }
-            known => known,
+            cached => cached,
         }
     }
 
@@ -74,19 +74,26 @@ impl DescriptionCache {
     pub(crate) async fn update(
         &self,
         service: &str,
-        limit: Duration,
+        max_wait: Duration,
     ) -> Option<Arc<ServiceDescription>> {
-        let described = timeout(limit, self.node.cluster().describe(service)).await;
+        let described = timeout(max_wait, self.node.cluster().describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
-        let age = if new.is_some() { MAX_AGE } else { RETRY_DELAY };
+        let ttl = if new.is_some() { MAX_AGE } else { RETRY_DELAY };
         // On failure, keep the old description: the service may just be restarting.
-        let old = || self.known.lock().get(service).and_then(|known| known.description.clone());
+        let old = || self.cached.lock().get(service).and_then(|cached| cached.description.clone());
         let description = new.or_else(old);
-        self.store(service, description.clone(), Instant::now() + age);
+        self.store(service, description.clone(), Instant::now() + ttl);
         description
     }
 
-    fn store(&self, service: &str, description: Option<Arc<ServiceDescription>>, stale: Instant) {
-        self.known.lock().insert(service.to_owned(), CachedDescription { description, stale });
+    fn store(
+        &self,
+        service: &str,
+        description: Option<Arc<ServiceDescription>>,
+        refresh_at: Instant,
+    ) {
+        self.cached
+            .lock()
+            .insert(service.to_owned(), CachedDescription { description, refresh_at });
     }
 }

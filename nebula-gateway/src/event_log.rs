@@ -25,8 +25,8 @@ pub(crate) struct EventLog<T> {
     next: u64,
     /// The last event of each key.
     last: BTreeMap<u64, LoggedEvent<T>>,
-    last_bytes: usize,
-    numbers: BTreeMap<String, u64>,
+    retained_bytes: usize,
+    sequence_by_key: BTreeMap<String, u64>,
 }
 
 #[derive(Debug)]
@@ -52,8 +52,8 @@ impl<T> EventLog<T> {
             recent_bytes: 0,
             next: 0,
             last: BTreeMap::new(),
-            last_bytes: 0,
-            numbers: BTreeMap::new(),
+            retained_bytes: 0,
+            sequence_by_key: BTreeMap::new(),
         }
     }
 
@@ -73,21 +73,22 @@ impl<T> EventLog<T> {
     ) {
         let entry = LoggedEvent { key: key.into(), published, bytes, event: Arc::new(event) };
         if published.is_some() {
-            if let Some(&number) = self.numbers.get(key) {
-                let known = self.last.get(&number).and_then(|known| known.published);
-                if known >= published {
+            if let Some(&sequence) = self.sequence_by_key.get(key) {
+                let previous = self.last.get(&sequence).and_then(|previous| previous.published);
+                if previous >= published {
                     return;
                 }
-                self.forget(number);
+                self.remove_retained(sequence);
             }
-            self.numbers.insert(key.to_owned(), self.next);
-            self.last_bytes += bytes;
+            self.sequence_by_key.insert(key.to_owned(), self.next);
+            self.retained_bytes += bytes;
             self.last.insert(self.next, entry.clone());
-            while self.last.len() > 1 && (self.last.len() > MAX_KEYS || self.last_bytes > MAX_BYTES)
+            while self.last.len() > 1
+                && (self.last.len() > MAX_KEYS || self.retained_bytes > MAX_BYTES)
             {
                 let Some((&oldest, entry)) = self.last.first_key_value() else { break };
-                self.numbers.remove(&*entry.key);
-                self.forget(oldest);
+                self.sequence_by_key.remove(&*entry.key);
+                self.remove_retained(oldest);
             }
         }
         self.recent_bytes += bytes;
@@ -101,9 +102,9 @@ impl<T> EventLog<T> {
         }
     }
 
-    fn forget(&mut self, number: u64) {
-        let entry = self.last.remove(&number);
-        self.last_bytes -= entry.map_or(0, |entry| entry.bytes);
+    fn remove_retained(&mut self, sequence: u64) {
+        let entry = self.last.remove(&sequence);
+        self.retained_bytes -= entry.map_or(0, |entry| entry.bytes);
     }
 
     /// The retained last event of each key, in log order.
@@ -113,11 +114,11 @@ impl<T> EventLog<T> {
 
     /// Returns the event with this sequence number, or `None` if there is none yet. If the event
     /// was evicted, returns the oldest later event and the number of missed events.
-    pub(crate) fn get(&self, number: u64) -> Option<(Arc<T>, u64)> {
+    pub(crate) fn get(&self, sequence: u64) -> Option<(Arc<T>, u64)> {
         let oldest = self.next - self.recent.len() as u64;
-        let missed = oldest.saturating_sub(number);
-        let at = usize::try_from((number + missed).checked_sub(oldest)?).ok()?;
-        self.recent.get(at).map(|entry| (Arc::clone(&entry.event), missed))
+        let missed = oldest.saturating_sub(sequence);
+        let index = usize::try_from((sequence + missed).checked_sub(oldest)?).ok()?;
+        self.recent.get(index).map(|entry| (Arc::clone(&entry.event), missed))
     }
 }
 
@@ -143,7 +144,7 @@ mod tests {
             log.push("", None, 1, event);
         }
         let end = log.next();
-        for (number, found) in [
+        for (sequence, found) in [
             (0, Some((10, 10))),
             (9, Some((10, 1))),
             (10, Some((10, 0))),
@@ -152,8 +153,8 @@ mod tests {
             (end, None),
             (u64::MAX, None),
         ] {
-            let got = log.get(number).map(|(event, missed)| (*event, missed));
-            assert_eq!(got, found, "{number}");
+            let got = log.get(sequence).map(|(event, missed)| (*event, missed));
+            assert_eq!(got, found, "{sequence}");
         }
         assert!(last(&log).is_empty());
         log.push("", None, MAX_BYTES, 7);
@@ -176,12 +177,15 @@ mod tests {
             log.push(key, time(published), 1, event);
         }
         assert_eq!((last(&log), log.next()), (vec![4, 6, 7], 5));
-        for number in 0..2 * MAX_KEYS as u64 {
-            log.push(&number.to_string(), time(9), 1, number);
+        for sequence in 0..2 * MAX_KEYS as u64 {
+            log.push(&sequence.to_string(), time(9), 1, sequence);
         }
         assert_eq!((last(&log).len(), last(&log)[0]), (MAX_KEYS, MAX_KEYS as u64));
-        assert_eq!((log.numbers.len(), log.last_bytes), (MAX_KEYS, MAX_KEYS));
+        assert_eq!((log.sequence_by_key.len(), log.retained_bytes), (MAX_KEYS, MAX_KEYS));
         log.push("large", time(9), MAX_BYTES, 7);
-        assert_eq!((last(&log), log.numbers.len(), log.last_bytes), (vec![7], 1, MAX_BYTES));
+        assert_eq!(
+            (last(&log), log.sequence_by_key.len(), log.retained_bytes),
+            (vec![7], 1, MAX_BYTES)
+        );
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct EventFeed {
 struct RunningFeed {
     /// A random id that distinguishes this feed's events from those of another gateway or an
     /// earlier run.
-    run: u64,
+    run_id: u64,
     log: Mutex<EventLog<WatchedEvent>>,
     changes: watch::Receiver<()>,
 }
@@ -60,21 +60,22 @@ impl EventFeed {
     /// Returns the running feed, starting it if necessary.
     fn running(self: &Arc<Self>) -> Arc<RunningFeed> {
         let mut running = self.running.lock();
-        let known = running.get_or_insert_with(|| {
+        let current = running.get_or_insert_with(|| {
             let (changed, changes) = watch::channel(());
-            let run = RandomState::new().build_hasher().finish();
-            let running = Arc::new(RunningFeed { run, log: Mutex::new(EventLog::new()), changes });
+            let run_id = RandomState::new().build_hasher().finish();
+            let running =
+                Arc::new(RunningFeed { run_id, log: Mutex::new(EventLog::new()), changes });
             tokio::spawn(Arc::clone(self).collect(Arc::clone(&running), changed));
             running
         });
-        Arc::clone(known)
+        Arc::clone(current)
     }
 
     /// Buffers events until the node stops or the feed has had no client for `FEED_IDLE_TIMEOUT`.
     async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, changed: watch::Sender<()>) {
         let mut events = self.node.cluster().watch_last_events(&*self.name);
         let mut ticks = interval(FEED_IDLE_TIMEOUT / 4);
-        let mut wanted = Instant::now();
+        let mut last_used = Instant::now();
         loop {
             tokio::select! {
                 event = events.next() => {
@@ -89,12 +90,12 @@ impl EventFeed {
                     changed.send_replace(());
                 }
                 _ = ticks.tick() => {
-                    let mut known = self.running.lock();
+                    let mut current = self.running.lock();
                     // This task and the feed hold one reference each.
                     if Arc::strong_count(&running) > 2 {
-                        wanted = Instant::now();
-                    } else if wanted.elapsed() >= FEED_IDLE_TIMEOUT {
-                        *known = None;
+                        last_used = Instant::now();
+                    } else if last_used.elapsed() >= FEED_IDLE_TIMEOUT {
+                        *current = None;
                         return;
                     }
                 }
@@ -107,14 +108,14 @@ impl EventFeed {
 impl RunningFeed {
     /// The SSE id for a client that has received all events before `next`.
     fn id(&self, next: u64) -> String {
-        format!("{:016x}-{next}", self.run)
+        format!("{:016x}-{next}", self.run_id)
     }
 
     /// The sequence number at which a client with this SSE id resumes, if the id belongs to this
     /// feed.
     fn position(&self, id: &str) -> Option<u64> {
-        let (run, next) = id.split_once('-')?;
-        (u64::from_str_radix(run, 16) == Ok(self.run)).then(|| next.parse().ok()).flatten()
+        let (run_id, next) = id.split_once('-')?;
+        (u64::from_str_radix(run_id, 16) == Ok(self.run_id)).then(|| next.parse().ok()).flatten()
     }
 }
 
@@ -126,7 +127,7 @@ struct FeedCursor {
     /// The sequence number of the next event.
     next: u64,
     /// The last position sent to the client.
-    told: u64,
+    sent_position: u64,
     ready: VecDeque<Event>,
 }
 
@@ -136,32 +137,33 @@ impl FeedCursor {
     fn new(feed: Arc<RunningFeed>, key: Option<String>, last_id: Option<&str>) -> Self {
         let changes = feed.changes.clone();
         let log = feed.log.lock();
-        let known = last_id.and_then(|id| feed.position(id)).filter(|next| *next <= log.next());
-        let (next, last) = match known {
+        let resume_at = last_id.and_then(|id| feed.position(id)).filter(|next| *next <= log.next());
+        let (next, retained) = match resume_at {
             Some(next) => (next, Vec::new()),
             None => (log.next(), log.last_events()),
         };
         drop(log);
-        let mut progress = Self { feed, changes, key, next, told: next, ready: VecDeque::new() };
-        if last_id.is_some() && known.is_none() {
-            progress.ready.push_back(missed("unknown"));
+        let mut cursor =
+            Self { feed, changes, key, next, sent_position: next, ready: VecDeque::new() };
+        if last_id.is_some() && resume_at.is_none() {
+            cursor.ready.push_back(missed("unknown"));
         }
-        for event in last {
-            if progress.wants(&event) {
-                progress.ready.push_back(Event::default().data(&event.json));
+        for event in retained {
+            if cursor.matches_key(&event) {
+                cursor.ready.push_back(Event::default().data(&event.json));
             }
         }
-        progress.send_position();
-        progress
+        cursor.send_position();
+        cursor
     }
 
-    fn wants(&self, event: &WatchedEvent) -> bool {
+    fn matches_key(&self, event: &WatchedEvent) -> bool {
         self.key.as_ref().is_none_or(|key| event.has_key(key))
     }
 
     /// Sends an id without data, which a browser remembers without dispatching an event.
     fn send_position(&mut self) {
-        self.told = self.next;
+        self.sent_position = self.next;
         self.ready.push_back(Event::default().id(self.feed.id(self.next)));
     }
 
@@ -173,19 +175,19 @@ impl FeedCursor {
             }
             self.changes.mark_unchanged();
             let found = self.feed.log.lock().get(self.next);
-            let Some((event, gone)) = found else {
+            let Some((event, evicted)) = found else {
                 self.changes.changed().await.ok()?;
                 continue;
             };
-            self.next += gone + 1;
-            if gone + event.missed > 0 {
-                self.ready.push_back(missed(&(gone + event.missed).to_string()));
+            self.next += evicted + 1;
+            if evicted + event.missed > 0 {
+                self.ready.push_back(missed(&(evicted + event.missed).to_string()));
             }
-            if self.wants(&event) {
-                self.told = self.next;
+            if self.matches_key(&event) {
+                self.sent_position = self.next;
                 let id = self.feed.id(self.next);
                 self.ready.push_back(Event::default().id(id).data(&event.json));
-            } else if self.next - self.told > MAX_SKIPPED_EVENTS {
+            } else if self.next - self.sent_position > MAX_SKIPPED_EVENTS {
                 self.send_position();
             }
         }
@@ -208,18 +210,18 @@ pub(crate) async fn handle(
         .and_then(|id| id.to_str().ok())
         .map(str::to_owned);
     if let Some(identify) = &feed.caller
-        && let Err(refused) = identify(request).await
+        && let Err(rejection) = identify(request).await
     {
-        return CallFailure::from(refused).into_response();
+        return CallFailure::from(rejection).into_response();
     }
     if let Some(Err(error)) = key.as_ref().map(|key| key.parse::<Pattern>()) {
-        let refused = Status::parameter_invalid("key").with("reason", error);
-        return CallFailure::from(refused).into_response();
+        let rejection = Status::parameter_invalid("key").with("reason", error);
+        return CallFailure::from(rejection).into_response();
     }
-    let progress = FeedCursor::new(feed.running(), key, last_id.as_deref());
-    let events = stream::unfold(progress, |mut progress| async move {
-        let event = progress.next().await?;
-        Some((Ok::<_, Infallible>(event), progress))
+    let cursor = FeedCursor::new(feed.running(), key, last_id.as_deref());
+    let events = stream::unfold(cursor, |mut cursor| async move {
+        let event = cursor.next().await?;
+        Some((Ok::<_, Infallible>(event), cursor))
     });
     unbuffered(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
 }

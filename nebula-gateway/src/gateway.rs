@@ -28,7 +28,7 @@ use crate::mcp::{self, McpServer, Tool};
 use crate::openapi::{self, OpenApiDocument, path};
 
 /// Default limit for a request body: 1 MiB.
-const MAX_BODY: usize = 1 << 20;
+const DEFAULT_MAX_BODY: usize = 1 << 20;
 
 /// The settings that the OpenAPI document and the MCP server share.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ impl Gateway {
             tools: BTreeMap::new(),
             login: None,
             caller: None,
-            max_body: MAX_BODY,
+            max_body: DEFAULT_MAX_BODY,
             origins: BTreeSet::new(),
             compression: true,
         }
@@ -97,8 +97,8 @@ impl Gateway {
         service: impl Into<String>,
         methods: impl IntoIterator<Item = impl Into<String>>,
     ) -> Self {
-        let known = self.methods.entry(service.into()).or_default();
-        known.extend(methods.into_iter().map(Into::into));
+        let exposed = self.methods.entry(service.into()).or_default();
+        exposed.extend(methods.into_iter().map(Into::into));
         self
     }
 
@@ -288,7 +288,7 @@ impl Gateway {
     /// Their pages may send requests, including with cookies, and read the responses. By default,
     /// browsers allow this only for same-origin pages.
     pub fn origins(mut self, origins: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        self.origins.extend(origins.into_iter().map(|origin| normalized(origin.as_ref())));
+        self.origins.extend(origins.into_iter().map(|origin| normalize_origin(origin.as_ref())));
         self
     }
 
@@ -371,14 +371,14 @@ impl Gateway {
         if origins.is_empty() {
             router
         } else {
-            router.layer(from_fn_with_state(Arc::new(origins), handle))
+            router.layer(from_fn_with_state(Arc::new(origins), cors))
         }
     }
 }
 
 async fn method_not_allowed() -> Status {
-    let text = "method not allowed; use POST to call a method, and GET to subscribe to events";
-    Status::new("method_not_allowed", 405, text)
+    let message = "method not allowed; use POST to call a method, and GET to subscribe to events";
+    Status::new("method_not_allowed", 405, message)
 }
 
 impl fmt::Debug for Gateway {
@@ -392,11 +392,12 @@ impl fmt::Debug for Gateway {
 }
 
 /// Normalizes an origin to the form that browsers send: lowercase, and without a path.
-pub(crate) fn normalized(origin: &str) -> String {
+fn normalize_origin(origin: &str) -> String {
     origin.trim_end_matches('/').to_ascii_lowercase()
 }
 
-pub(crate) async fn handle(
+/// CORS middleware for the allowed origins.
+async fn cors(
     State(allowed): State<Arc<BTreeSet<String>>>,
     request: Request,
     next: Next,
@@ -406,25 +407,26 @@ pub(crate) async fn handle(
     let is_allowed = |origin: &HeaderValue| origin.to_str().is_ok_and(|it| allowed.contains(it));
     let origin = origin.filter(is_allowed);
     // CORS preflight, which a browser sends before a JSON request.
-    let is_question =
+    let is_preflight =
         request.method() == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-    let wanted = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+    let requested_headers = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     let mut response =
-        if is_question { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
+        if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("origin"));
     let Some(origin) = origin else { return response };
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
-    if is_question {
+    if is_preflight {
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
         headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
-        if let Some(wanted) = wanted {
-            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted);
+        if let Some(requested_headers) = requested_headers {
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, requested_headers);
         }
     } else {
-        let shown = HeaderValue::from_static("nebula-executed, retry-after, www-authenticate");
-        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, shown);
+        let exposed_headers =
+            HeaderValue::from_static("nebula-executed, retry-after, www-authenticate");
+        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed_headers);
     }
     response
 }

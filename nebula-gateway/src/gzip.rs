@@ -18,13 +18,13 @@ use nebula::Status;
 use tokio::task::spawn_blocking;
 
 /// Minimum size to compress, in bytes. A shorter response already fits into one packet.
-const MIN_COMPRESSED: u64 = 1 << 10;
+const MIN_COMPRESS_BYTES: u64 = 1 << 10;
 
 /// Compresses the response if it is fully buffered and large enough, and the client accepts gzip.
 pub(crate) async fn compress(request: Request, next: Next) -> Response {
     let is_accepted = is_accepted(request.headers());
     let mut response = next.run(request).await;
-    if response.body().size_hint().exact().is_none_or(|length| length < MIN_COMPRESSED) {
+    if response.body().size_hint().exact().is_none_or(|length| length < MIN_COMPRESS_BYTES) {
         return response;
     }
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
@@ -33,32 +33,32 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     }
     let (mut parts, body) = response.into_parts();
     // The body is in memory, so this fails only when the runtime shuts down.
-    let Ok(packed) = compress_body(body).await else {
+    let Ok(compressed) = compress_body(body).await else {
         return Status::internal_error("cannot compress the response").into_response();
     };
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    parts.headers.insert(CONTENT_LENGTH, packed.len().into());
-    Response::from_parts(parts, packed.into())
+    parts.headers.insert(CONTENT_LENGTH, compressed.len().into());
+    Response::from_parts(parts, compressed.into())
 }
 
 async fn compress_body(body: Body) -> io::Result<Vec<u8>> {
-    let plain = to_bytes(body, usize::MAX).await.map_err(io::Error::other)?;
-    let packed = spawn_blocking(move || {
+    let uncompressed = to_bytes(body, usize::MAX).await.map_err(io::Error::other)?;
+    let compressed = spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(&plain)?;
+        encoder.write_all(&uncompressed)?;
         encoder.finish()
     });
-    packed.await?
+    compressed.await?
 }
 
 /// Whether `accept-encoding` allows gzip, either by name or, failing that, by `*`.
 fn is_accepted(headers: &HeaderMap) -> bool {
-    let allows = |is_meant: fn(&str) -> bool| {
+    let allows = |matches_coding: fn(&str) -> bool| {
         let lists = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
         lists.flat_map(|list| list.split(',')).find_map(|coding| {
             let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
             let weight = weight.split_once('=').and_then(|(_, q)| q.trim().parse::<f32>().ok());
-            is_meant(name.trim()).then_some(weight.is_some_and(|weight| weight > 0.0))
+            matches_coding(name.trim()).then_some(weight.is_some_and(|weight| weight > 0.0))
         })
     };
     allows(is_gzip).or_else(|| allows(|name| name == "*")).unwrap_or(false)
@@ -77,19 +77,25 @@ pub(crate) fn is_gzip_encoded(headers: &HeaderMap) -> Result<bool, Status> {
         (None, _) => Ok(false),
         (Some(name), None) if is_gzip(name) => Ok(true),
         _ => {
-            let text = "unsupported content encoding; use `content-encoding: gzip` or no encoding";
-            Err(Status::new("unsupported_media_type", 415, text))
+            let message =
+                "unsupported content encoding; use `content-encoding: gzip` or no encoding";
+            Err(Status::new("unsupported_media_type", 415, message))
         }
     }
 }
 
 /// Decompresses a body, or returns `None` as soon as the output exceeds `limit` bytes.
-pub(crate) async fn unpack(packed: Vec<u8>, limit: usize) -> Result<Option<Vec<u8>>, Status> {
-    let plain = spawn_blocking(move || {
-        let mut plain = Vec::new();
-        let mut decoder = MultiGzDecoder::new(&*packed).take((limit as u64).saturating_add(1));
-        decoder.read_to_end(&mut plain).map(|length| (length <= limit).then_some(plain))
+pub(crate) async fn decompress(
+    compressed: Vec<u8>,
+    limit: usize,
+) -> Result<Option<Vec<u8>>, Status> {
+    let uncompressed = spawn_blocking(move || {
+        let mut uncompressed = Vec::new();
+        let mut decoder = MultiGzDecoder::new(&*compressed).take((limit as u64).saturating_add(1));
+        decoder
+            .read_to_end(&mut uncompressed)
+            .map(|length| (length <= limit).then_some(uncompressed))
     });
-    let plain = plain.await.unwrap_or_else(|error| Err(error.into()));
-    plain.map_err(|error| Status::bad_request(format!("invalid gzip body: {error}")))
+    let uncompressed = uncompressed.await.unwrap_or_else(|error| Err(error.into()));
+    uncompressed.map_err(|error| Status::bad_request(format!("invalid gzip body: {error}")))
 }

@@ -32,8 +32,8 @@ pub(crate) fn copy_key(request: &HeaderMap, headers: &mut Headers) -> Result<(),
     let key = match (request.get(KEY_HEADER), request.get(ENCODED_KEY_HEADER)) {
         (None, None) => return Ok(()),
         (Some(_), Some(_)) => {
-            let text = "send either `nebula-key` or `nebula-key-encoded`, not both";
-            return Err(Status::new("invalid_key", 400, text));
+            let message = "send either `nebula-key` or `nebula-key-encoded`, not both";
+            return Err(Status::new("invalid_key", 400, message));
         }
         (None, Some(encoded)) => percent_decode(encoded.as_bytes()),
         // Browsers send header values as Latin-1.
@@ -108,8 +108,8 @@ pub(crate) fn take_key_argument(
         serde_json::from_str(arguments.get()).unwrap_or_default();
     let Some(key) = fields.remove(KEY_HEADER) else {
         if service.is_some() && headers.get(KEY_HEADER).is_none() {
-            let text = "this tool calls one of many actors; pass the actor key in the argument `nebula-key`";
-            return Err(Status::new("key_required", 400, text));
+            let message = "this tool calls one of many actors; pass the actor key in the argument `nebula-key`";
+            return Err(Status::new("key_required", 400, message));
         }
         return Ok(arguments);
     };

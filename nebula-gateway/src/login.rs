@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::response::json_response;
 
 /// The path of the protected resource metadata (RFC 9728).
-const METADATA: &str = "/.well-known/oauth-protected-resource";
+const METADATA_PATH: &str = "/.well-known/oauth-protected-resource";
 
 /// The kind of credentials that a gateway expects, for [`Gateway::login`](crate::Gateway::login).
 ///
@@ -37,7 +37,7 @@ enum Scheme {
     Basic,
     /// A secret in the header or cookie with this name.
     ApiKey {
-        place: &'static str,
+        location: &'static str,
         name: String,
     },
     OAuth {
@@ -60,12 +60,12 @@ impl Login {
 
     /// An API key in this header, such as `x-api-key`.
     pub fn header(name: impl Into<String>) -> Self {
-        Self(Scheme::ApiKey { place: "header", name: name.into() })
+        Self(Scheme::ApiKey { location: "header", name: name.into() })
     }
 
     /// A session in the cookie with this name.
     pub fn cookie(name: impl Into<String>) -> Self {
-        Self(Scheme::ApiKey { place: "cookie", name: name.into() })
+        Self(Scheme::ApiKey { location: "cookie", name: name.into() })
     }
 
     /// A bearer token from the OAuth authorization server `issuer`, with these scopes.
@@ -107,8 +107,8 @@ impl Login {
         match &self.0 {
             Scheme::Bearer => ("bearer", json!({ "type": "http", "scheme": "bearer" })),
             Scheme::Basic => ("basic", json!({ "type": "http", "scheme": "basic" })),
-            Scheme::ApiKey { place, name } => {
-                ("apiKey", json!({ "type": "apiKey", "in": place, "name": name }))
+            Scheme::ApiKey { location, name } => {
+                ("apiKey", json!({ "type": "apiKey", "in": location, "name": name }))
             }
             // The type `oauth2` would need the issuer's endpoints, which only the issuer knows.
             Scheme::OAuth { issuer, .. } => {
@@ -133,7 +133,7 @@ impl Login {
             }
             let metadata = metadata.to_string();
             router.route(
-                &format!("{METADATA}{path}"),
+                &format!("{METADATA_PATH}{path}"),
                 get(async move || json_response(200, metadata)),
             )
         })
@@ -149,7 +149,7 @@ impl Login {
             Scheme::OAuth { public_url, scopes, .. } => {
                 let path = if is_mcp { "/mcp" } else { "" };
                 let mut text =
-                    format!(r#"Bearer resource_metadata="{public_url}{METADATA}{path}""#);
+                    format!(r#"Bearer resource_metadata="{public_url}{METADATA_PATH}{path}""#);
                 if !scopes.is_empty() {
                     text += &format!(r#", scope="{}""#, scopes.join(" "));
                 }
@@ -167,7 +167,7 @@ fn is_quotable(word: &str) -> bool {
     !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte))
 }
 
-fn check_url(what: &str, url: &str) -> nebula::Result<()> {
+fn check_url(label: &str, url: &str) -> nebula::Result<()> {
     let is_absolute = |uri: Uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.host().is_some_and(|it| !it.is_empty())
@@ -176,7 +176,7 @@ fn check_url(what: &str, url: &str) -> nebula::Result<()> {
         return Ok(());
     }
     Err(Error::msg(format!(
-        "invalid OAuth {what} {url:?}: use an absolute URL without a query, such as `https://example.com`"
+        "invalid OAuth {label} {url:?}: use an absolute URL without a query, such as `https://example.com`"
     )))
 }
 

@@ -64,8 +64,8 @@ async fn ready(
         reasons.push("the node has not joined its cluster yet".to_owned());
     }
     let services = node.local_services();
-    let waits = |service: &&ServiceHandle| !service.accepts_calls() && !service.stands_by();
-    reasons.extend(services.iter().filter(waits).map(describe));
+    let is_unready = |service: &&ServiceHandle| !service.accepts_calls() && !service.stands_by();
+    reasons.extend(services.iter().filter(is_unready).map(describe));
     probe_response(reasons)
 }
 

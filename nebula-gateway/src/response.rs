@@ -23,7 +23,7 @@ const EXECUTED_HEADER: &str = "nebula-executed";
 
 /// Prefix of the rejection message from a node without the `json` feature. The same in all
 /// releases.
-const WITHOUT_JSON: &str = "they are JSON, and the program of this node is built without";
+const NO_JSON_FEATURE_PREFIX: &str = "they are JSON, and the program of this node is built without";
 
 /// The error message from a node that cannot serialize a number in a result. The same in all
 /// releases.
@@ -43,13 +43,13 @@ pub(crate) fn json_response(status: u16, json: String) -> Response {
     let mut response = Response::new(Body::from(json));
     *response.status_mut() =
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let kind = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
 }
 
 #[derive(Serialize)]
-struct OwnError<'e> {
+struct ApplicationErrorBody<'e> {
     code: &'static str,
     http: u16,
     message: String,
@@ -64,7 +64,12 @@ impl CallFailure {
             Self::Application(error) => {
                 let message = serde_json::from_str(error.get());
                 let message = message.unwrap_or_else(|_| "the method returned an error".to_owned());
-                serde_json::to_string(&OwnError { code: "error", http: 422, message, error })
+                serde_json::to_string(&ApplicationErrorBody {
+                    code: "error",
+                    http: 422,
+                    message,
+                    error,
+                })
             }
             Self::Failed(status, _) => serde_json::to_string(&status.public()),
         }
@@ -101,11 +106,13 @@ impl From<Status> for CallFailure {
 impl From<CallError<Box<RawValue>>> for CallFailure {
     fn from(error: CallError<Box<RawValue>>) -> Self {
         let error = match error.split() {
-            Ok(own) => {
-                match serde_json::from_str(own.get()).ok().and_then(|own| RawCall::status_of(&own))
+            Ok(app_error) => {
+                match serde_json::from_str(app_error.get())
+                    .ok()
+                    .and_then(|app_error| RawCall::status_of(&app_error))
                 {
                     Some(status) => return Self::Failed(status, Executed::Yes),
-                    None => return Self::Application(own),
+                    None => return Self::Application(app_error),
                 }
             }
             Err(error) => error,
@@ -121,9 +128,9 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                     Status::bad_request(reason.to_string())
                 }
                 Some(Outcome::ReplyUnwritable(reason)) if reason.contains(NOT_A_NUMBER) => {
-                    let text =
+                    let message =
                         "cannot serialize the result as JSON: it contains a NaN or infinite number";
-                    Status::new("result_not_json", 500, text)
+                    Status::new("result_not_json", 500, message)
                 }
                 _ => bad_gateway(&error.status()),
             },
@@ -138,14 +145,14 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
 
 /// Whether a node rejected a call because its build lacks a capability, which no client can fix.
 fn is_missing_capability(reason: &str) -> bool {
-    reason.starts_with(WITHOUT_JSON) || reason == HeaderError::OldRelease.to_string()
+    reason.starts_with(NO_JSON_FEATURE_PREFIX) || reason == HeaderError::OldRelease.to_string()
 }
 
 /// The status for a failure between the gateway and a service. The details name nodes, so they are
 /// only logged, under a reference id.
 fn bad_gateway(internal: &Status) -> Status {
-    let text = "the gateway and the service are incompatible";
-    let status = Status::new("bad_gateway", 502, text);
+    let message = "the gateway and the service are incompatible";
+    let status = Status::new("bad_gateway", 502, message);
     match internal.public().reference() {
         Some(reference) => status.with("reference", reference),
         None => status,
@@ -206,8 +213,8 @@ pub(crate) async fn respond(
         Ok(Some(Err(error))) => return Err(error.into()),
         first => first.ok(),
     };
-    let tells_end = request.headers.contains_key(END_HEADER);
-    let before_cut = match (request.version, request.extensions.get::<ServerState>()) {
+    let sends_end_line = request.headers.contains_key(END_HEADER);
+    let abort_delay = match (request.version, request.extensions.get::<ServerState>()) {
         (Version::HTTP_10, Some(_)) => RESET_DELAY,
         // Closing the connection would look like a normal end, so stall until the client or its
         // proxy times out.
@@ -228,7 +235,7 @@ pub(crate) async fn respond(
         let failure = match next {
             Some(Ok(item)) => return Some((Ok(line(item.get())), Some((items, None)))),
             Some(Err(error)) => CallFailure::from(error),
-            None if tells_end => return Some((Ok(line(r#"{"complete":true}"#)), None)),
+            None if sends_end_line => return Some((Ok(line(r#"{"complete":true}"#)), None)),
             None => return None,
         };
         tracing::warn!(
@@ -236,7 +243,7 @@ pub(crate) async fn respond(
             error = %failure,
             "stream to an HTTP client failed"
         );
-        if tells_end {
+        if sends_end_line {
             let executed = failure.executed();
             let error = failure.to_json();
             let end = format!(r#"{{"complete":false,"executed":"{executed}","error":{error}}}"#);
@@ -244,12 +251,12 @@ pub(crate) async fn respond(
         }
         // Let the preceding items be flushed first.
         yield_now().await;
-        sleep(before_cut).await;
+        sleep(abort_delay).await;
         Some((Err(io::Error::other(failure.to_string())), None))
     });
     let mut response = Response::new(Body::from_stream(lines.boxed()));
-    let kind = HeaderValue::from_static("application/x-ndjson");
-    response.headers_mut().insert(CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static("application/x-ndjson");
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
     Ok(unbuffered(response))
 }
 

@@ -16,7 +16,7 @@ use crate::host_check::is_local_host;
 
 /// Name prefix of the HTTP cookie that holds the token. The port is appended, because browsers send
 /// a host's cookies to all of its ports.
-const COOKIE_NAME: &str = "nebula_token_";
+const COOKIE_PREFIX: &str = "nebula_token_";
 
 /// The access rules of one dashboard.
 pub(super) struct AccessRules {
@@ -47,13 +47,13 @@ impl AccessRules {
     }
 
     fn cookie_name(&self) -> String {
-        format!("{COOKIE_NAME}{}", self.address.port())
+        format!("{COOKIE_PREFIX}{}", self.address.port())
     }
 
-    fn is_token(&self, given: &str) -> bool {
+    fn is_valid_token(&self, given: &str) -> bool {
         // Constant-time comparison.
         let token = self.token.as_deref().unwrap_or_default();
-        let differences = token.bytes().zip(given.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
+        let differences = token.bytes().zip(given.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b));
         token.len() == given.len() && differences == 0
     }
 }
@@ -77,7 +77,7 @@ pub(super) async fn check(
         };
     }
     if let Some(token) = request.uri().query().and_then(|query| parameter(query, "token")) {
-        if !access.is_token(token) {
+        if !access.is_valid_token(token) {
             return (StatusCode::FORBIDDEN, "invalid access token").into_response();
         }
         // Redirect, to remove the token from the address bar and the browser history.
@@ -92,7 +92,7 @@ pub(super) async fn check(
     let mut values = cookies
         .flat_map(|cookies| cookies.split(';'))
         .filter_map(|cookie| cookie.trim().strip_prefix(&*name)?.strip_prefix('='));
-    if values.any(|token| access.is_token(token)) {
+    if values.any(|token| access.is_valid_token(token)) {
         next.run(request).await
     } else {
         let text = "missing access token; open the URL that `nebula dashboard` printed";
@@ -117,10 +117,10 @@ mod tests {
         assert!(open.url().starts_with("http://localhost:7070/?token="), "{}", open.url());
         let given = access("127.0.0.1:7070", Some("abc"));
         assert!(
-            given.is_token("abc")
-                && !given.is_token("abd")
-                && !given.is_token("ab")
-                && !given.is_token("")
+            given.is_valid_token("abc")
+                && !given.is_valid_token("abd")
+                && !given.is_valid_token("ab")
+                && !given.is_valid_token("")
         );
     }
 }

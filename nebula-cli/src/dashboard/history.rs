@@ -15,7 +15,7 @@ use crate::survey::MAX_CONCURRENT_QUERIES;
 
 /// The number of time steps that a node retains.
 const MAX_STEPS: usize = 960;
-const SPAN: Duration = PastFigures::STEP.saturating_mul(MAX_STEPS as u32);
+const RETENTION: Duration = PastFigures::STEP.saturating_mul(MAX_STEPS as u32);
 /// Time to live of the cached response, which all browsers share.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
@@ -27,36 +27,38 @@ pub(super) struct ClusterMetrics(Mutex<Option<CachedMetrics>>);
 struct CachedMetrics {
     steps: VecDeque<PastFigures>,
     /// When the last step began, and when the nodes were queried.
-    last_began: Instant,
-    queried: Instant,
+    last_step_start: Instant,
+    queried_at: Instant,
 }
 
 impl ClusterMetrics {
     pub(super) async fn get(&self, node: &Node) -> Value {
-        let mut known = self.0.lock().await;
+        let mut cached = self.0.lock().await;
         let now = Instant::now();
-        let is_due = known.as_ref().is_none_or(|known| now - known.queried >= MAX_AGE);
-        let known = known.get_or_insert_with(|| CachedMetrics {
+        let is_due = cached.as_ref().is_none_or(|cached| now - cached.queried_at >= MAX_AGE);
+        let cached = cached.get_or_insert_with(|| CachedMetrics {
             steps: VecDeque::new(),
-            last_began: now,
-            queried: now,
+            last_step_start: now,
+            queried_at: now,
         });
         if is_due {
-            let begun = (now - known.last_began).div_duration_f64(PastFigures::STEP) as u32;
-            let span = if known.steps.is_empty() { SPAN } else { PastFigures::STEP * begun };
+            let elapsed_steps =
+                (now - cached.last_step_start).div_duration_f64(PastFigures::STEP) as u32;
+            let span =
+                if cached.steps.is_empty() { RETENTION } else { PastFigures::STEP * elapsed_steps };
             let new = query_all(node, span).await;
-            known.last_began += PastFigures::STEP * begun;
-            known.queried = now;
-            known.update(begun as usize, new);
+            cached.last_step_start += PastFigures::STEP * elapsed_steps;
+            cached.queried_at = now;
+            cached.update(elapsed_steps as usize, new);
         }
-        to_json(known.steps.make_contiguous())
+        to_json(cached.steps.make_contiguous())
     }
 }
 
 impl CachedMetrics {
-    /// Advances by `begun` steps. `new` holds the latest steps, newest first.
-    fn update(&mut self, begun: usize, new: Vec<PastFigures>) {
-        let count = new.len().max(self.steps.len() + begun.min(MAX_STEPS));
+    /// Advances by `elapsed_steps` steps. `new` holds the latest steps, newest first.
+    fn update(&mut self, elapsed_steps: usize, new: Vec<PastFigures>) {
+        let count = new.len().max(self.steps.len() + elapsed_steps.min(MAX_STEPS));
         self.steps.resize(count, PastFigures::default());
         self.steps.iter_mut().rev().zip(new).for_each(|(step, new)| *step = new);
         self.steps.drain(..count.saturating_sub(MAX_STEPS));
@@ -87,7 +89,7 @@ fn add(mut sums: Vec<PastFigures>, steps: &[PastFigures]) -> Vec<PastFigures> {
 }
 
 pub(super) async fn node_json(node: &Node, id: NodeId) -> Result<Value, String> {
-    let steps = node.cluster().figures(id, SPAN).await.map_err(|error| error.to_string())?;
+    let steps = node.cluster().figures(id, RETENTION).await.map_err(|error| error.to_string())?;
     Ok(to_json(&steps[steps.len().saturating_sub(MAX_STEPS)..]))
 }
 
@@ -124,12 +126,13 @@ mod tests {
     #[test]
     fn totals_retain_the_calls_of_a_lost_node() {
         let now = Instant::now();
-        let mut known = CachedMetrics { steps: VecDeque::new(), last_began: now, queried: now };
-        known.update(0, add(add(Vec::new(), &steps(&[1, 1, 1])), &steps(&[10, 10])));
-        assert_eq!(known.steps, steps(&[1, 11, 11]));
-        known.update(2, add(Vec::new(), &steps(&[1, 2, 3])));
-        assert_eq!(known.steps, steps(&[1, 11, 1, 2, 3]));
-        known.update(usize::MAX, add(Vec::new(), &steps(&[4; 2 * MAX_STEPS])));
-        assert_eq!(known.steps, steps(&[4; MAX_STEPS]));
+        let mut cached =
+            CachedMetrics { steps: VecDeque::new(), last_step_start: now, queried_at: now };
+        cached.update(0, add(add(Vec::new(), &steps(&[1, 1, 1])), &steps(&[10, 10])));
+        assert_eq!(cached.steps, steps(&[1, 11, 11]));
+        cached.update(2, add(Vec::new(), &steps(&[1, 2, 3])));
+        assert_eq!(cached.steps, steps(&[1, 11, 1, 2, 3]));
+        cached.update(usize::MAX, add(Vec::new(), &steps(&[4; 2 * MAX_STEPS])));
+        assert_eq!(cached.steps, steps(&[4; MAX_STEPS]));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::jobs::counts_of;
+use crate::jobs::fetch_counts;
 
 /// How long a response is cached for all browsers, since counting scans the whole table.
 const MAX_AGE: Duration = Duration::from_secs(4);
@@ -22,18 +22,20 @@ pub(super) struct JobsCache(Mutex<Option<(Instant, Value)>>);
 
 impl JobsCache {
     pub(super) async fn get(&self, node: &Node) -> Value {
-        let mut last = self.0.lock().await;
-        if let Some((_, queues)) = last.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
+        let mut cached = self.0.lock().await;
+        if let Some((_, queues)) =
+            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < MAX_AGE)
+        {
             return queues.clone();
         }
         let queues = join_all(admin::queues(node).into_iter().map(|it| queue_json(node, it))).await;
-        last.insert((Instant::now(), queues.into())).1.clone()
+        cached.insert((Instant::now(), queues.into())).1.clone()
     }
 }
 
 async fn queue_json(node: &Node, queue: KnownQueue) -> Value {
     let query = async {
-        let counts = counts_of(node, &queue).await?;
+        let counts = fetch_counts(node, &queue).await?;
         if counts.iter().all(|count| count.state != JobState::Failed) {
             return Ok((counts, Vec::new()));
         }

@@ -104,9 +104,9 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         .layer(axum::middleware::from_fn_with_state(Arc::new(access), access::check))
 }
 
-async fn file(kind: &'static str, content: &'static str) -> Response {
+async fn file(content_type: &'static str, content: &'static str) -> Response {
     let headers = [
-        (CONTENT_TYPE, HeaderValue::from_static(kind)),
+        (CONTENT_TYPE, HeaderValue::from_static(content_type)),
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
         // A different release may serve the same address later.
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
@@ -161,13 +161,13 @@ async fn nodes(
     let mut ticks = interval(LIVE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let first = (dashboard, ticks, Value::Null);
-    let messages = stream::unfold(first, |(dashboard, mut ticks, known)| async move {
+    let messages = stream::unfold(first, |(dashboard, mut ticks, sent_services)| async move {
         ticks.tick().await;
         let services = json!(served_rows(&dashboard.node));
         let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
         let mut message = json!({ "nodes": nodes });
         // Send services only when they change, which is rare: they double the message size.
-        if services != known {
+        if services != sent_services {
             message["services"] = services.clone();
         }
         Some((Ok(Event::default().data(message.to_string())), (dashboard, ticks, services)))

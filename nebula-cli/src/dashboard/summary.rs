@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::doctor::examine;
+use crate::doctor::diagnose;
 use crate::events::event_rows;
 use crate::rows::{
     actor_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows,
@@ -29,19 +29,21 @@ pub(super) struct SurveyCache(Mutex<Option<(Instant, Arc<Survey>)>>);
 impl SurveyCache {
     pub(super) async fn get(&self, node: &Node) -> Arc<Survey> {
         // Concurrent requests wait for the same survey.
-        let mut last = self.0.lock().await;
-        if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
+        let mut cached = self.0.lock().await;
+        if let Some((_, survey)) =
+            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < MAX_AGE)
+        {
             return Arc::clone(survey);
         }
         let survey = Arc::new(Survey::take(node, Attempts::One).await);
-        *last = Some((Instant::now(), Arc::clone(&survey)));
+        *cached = Some((Instant::now(), Arc::clone(&survey)));
         survey
     }
 }
 
 pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
     let reports = reports(&survey.responses);
-    let mut findings = examine(survey);
+    let mut findings = diagnose(survey);
     findings.retain(|finding| finding.remedy.is_some());
     findings.sort_by_key(|finding| !finding.is_problem);
     let locks = match &survey.locks {
@@ -55,7 +57,7 @@ pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
         json!({ "name": name, "version": version, "published": row.published,
                 "publishers": row.publishers.len(), "subscribers": row.subscribers.len() })
     });
-    let silent = survey.responses.iter().filter(|response| response.report.is_err());
+    let unresponsive = survey.responses.iter().filter(|response| response.report.is_err());
     json!({
         "realm": realm,
         "findings": findings,
@@ -68,7 +70,7 @@ pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
         "events": Vec::from_iter(events),
         "locks": locks,
         "has_jobs": !nebula_jobs::admin::queues(node).is_empty(),
-        "silent": Vec::from_iter(silent.map(|response| &response.name)),
+        "silent": Vec::from_iter(unresponsive.map(|response| &response.name)),
     })
 }
 

@@ -24,9 +24,9 @@ pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
     let findings = clusters.into_iter().map(|(cluster, (services, bridges))| {
         let mut names = Vec::from_iter(bridges.into_values());
         names.sort();
-        let through = join_limited(&names, 4);
+        let bridge_names = join_limited(&names, 4);
         let services = join_limited(&Vec::from_iter(services), 8);
-        let text = format!("cluster `{cluster}` is reachable through {through}: {services}");
+        let text = format!("cluster `{cluster}` is reachable through {bridge_names}: {services}");
         match names.len() {
             1 => notice(FindingId::SingleBridge, text, "start a second bridge for redundancy"),
             _ => passed("bridges", text),

@@ -29,8 +29,8 @@ struct FailingMethod<'r> {
 }
 
 pub(super) fn check_calls(survey: &Survey) -> Vec<Finding> {
-    let all = live_edges(survey);
-    let failing = failing_methods(&all);
+    let all_edges = live_edges(survey);
+    let failing = failing_methods(&all_edges);
     let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, survey));
     // Only the deepest failure of a chain is a finding, unless the chain is a cycle.
     let is_root = |method: &&FailingMethod<'_>| {
@@ -39,9 +39,9 @@ pub(super) fn check_calls(survey: &Survey) -> Vec<Finding> {
         is_cycle || !failing.iter().any(causes)
     };
     let mut findings: Vec<_> =
-        reported.filter(is_root).map(|method| describe(method, &failing, &all)).collect();
-    findings.extend(error_prone_nodes(survey, &all));
-    findings.extend(failing_for_unknown_callers(survey, &all));
+        reported.filter(is_root).map(|method| describe(method, &failing, &all_edges)).collect();
+    findings.extend(error_outliers(survey, &all_edges));
+    findings.extend(failing_for_unknown_callers(survey, &all_edges));
     if findings.is_empty() {
         let text = "no method keeps failing, and no node returns more errors than its peers";
         findings.push(passed("calls", text));
@@ -52,9 +52,9 @@ pub(super) fn check_calls(survey: &Survey) -> Vec<Finding> {
 /// The edges, without those to nodes that are gone, which other checks report.
 pub(super) fn live_edges(survey: &Survey) -> Vec<Edge<'_>> {
     let live: BTreeSet<_> = survey.responses.iter().map(|response| response.id).collect();
-    let mut all = edges(&reports(&survey.responses));
-    all.retain(|edge| edge.calls.node_id.is_none_or(|id| live.contains(&id)));
-    all
+    let mut all_edges = edges(&reports(&survey.responses));
+    all_edges.retain(|edge| edge.calls.node_id.is_none_or(|id| live.contains(&id)));
+    all_edges
 }
 
 fn failing_methods<'r>(edges: &[Edge<'r>]) -> Vec<FailingMethod<'r>> {
@@ -88,16 +88,18 @@ fn is_reported_elsewhere(method: &FailingMethod<'_>, survey: &Survey) -> bool {
 }
 
 /// The methods that time out because they wait for `method`, directly or through others.
-fn callers_of(method: &FailingMethod<'_>, all: &[FailingMethod<'_>]) -> BTreeSet<String> {
+fn callers_of(method: &FailingMethod<'_>, failing: &[FailingMethod<'_>]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    let mut next = vec![method];
-    while let Some(callee) = next.pop() {
+    let mut pending = vec![method];
+    while let Some(callee) = pending.pop() {
         let is_slow = matches!(callee.cause, FailureCause::Timeout | FailureCause::Unreachable);
-        let calls_it = |caller: &&FailingMethod<'_>| {
+        let waits_for_callee = |caller: &&FailingMethod<'_>| {
             let is_caller = |edge: &Edge<'_>| edge.calls.caller.as_deref() == Some(caller.service);
             is_slow && caller.cause == FailureCause::Timeout && callee.edges.iter().any(is_caller)
         };
-        next.extend(all.iter().filter(calls_it).filter(|it| found.insert(it.name.clone())));
+        pending.extend(
+            failing.iter().filter(waits_for_callee).filter(|it| found.insert(it.name.clone())),
+        );
     }
     found
 }
@@ -105,7 +107,7 @@ fn callers_of(method: &FailingMethod<'_>, all: &[FailingMethod<'_>]) -> BTreeSet
 fn describe(
     method: &FailingMethod<'_>,
     failing: &[FailingMethod<'_>],
-    all: &[Edge<'_>],
+    all_edges: &[Edge<'_>],
 ) -> Finding {
     let FailingMethod { name, cause, edges, last, .. } = method;
     let nodes = names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
@@ -114,7 +116,8 @@ fn describe(
         let is_other_node = edges.iter().all(|it| it.calls.node_id != edge.calls.node_id);
         edge.method() == *name && is_other_node && edge.calls.calls > edge.calls.failed
     };
-    let healthy = names(all.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
+    let healthy =
+        names(all_edges.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
     let total = |count: fn(&Edge<'_>) -> u64| edges.iter().map(count).fold(0, u64::saturating_add);
     let failed = total(|edge| edge.calls.failed);
     let calls = total(|edge| edge.calls.calls);
@@ -139,8 +142,9 @@ fn describe(
         text += &format!(", which makes {} time out", join_limited(&upstream, 4));
     }
     text += &last_error(name, last);
-    let only = nodes.first().filter(|_| !healthy.is_empty());
-    let finding = notice(FindingId::CallsFailing, text, remedy(method, callers[0], only.copied()));
+    let drain_candidate = nodes.first().filter(|_| !healthy.is_empty());
+    let finding =
+        notice(FindingId::CallsFailing, text, remedy(method, callers[0], drain_candidate.copied()));
     // A denied call is the fault of its client, such as a user without permission.
     Finding { is_problem: failed > 0 && *cause != FailureCause::Denied, ..finding }
 }
@@ -176,8 +180,8 @@ fn verb(cause: FailureCause) -> &'static str {
     }
 }
 
-/// `only` is a failing node, if the method works on other nodes.
-fn remedy(method: &FailingMethod<'_>, caller: &str, only: Option<&str>) -> String {
+/// `drain_candidate` is a failing node, if the method works on other nodes.
+fn remedy(method: &FailingMethod<'_>, caller: &str, drain_candidate: Option<&str>) -> String {
     let FailingMethod { name, service, .. } = method;
     let advice = match method.cause {
         FailureCause::NoProvider => {
@@ -207,7 +211,7 @@ fn remedy(method: &FailingMethod<'_>, caller: &str, only: Option<&str>) -> Strin
         FailureCause::Denied => "check the callers' credentials and arguments",
         _ => "see the logs of the caller and of the node",
     };
-    match only {
+    match drain_candidate {
         Some(node) => format!("{advice}. Meanwhile, run `nebula drain {node}`"),
         None => advice.to_owned(),
     }
@@ -226,10 +230,10 @@ pub(super) fn served_methods(survey: &Survey) -> BTreeMap<String, Vec<(&str, &Me
 }
 
 /// Reports the nodes on which a method returns `Err` far more often than on other nodes.
-fn error_prone_nodes(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
+fn error_outliers(survey: &Survey, all_edges: &[Edge<'_>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut by_target = BTreeMap::<_, Vec<&Edge<'_>>>::new();
-    for edge in all {
+    for edge in all_edges {
         by_target.entry((edge.method(), edge.calls.node.as_deref())).or_default().push(edge);
     }
     for (name, nodes) in served_methods(survey) {
@@ -240,24 +244,24 @@ fn error_prone_nodes(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
         for (node, MethodReport { calls, errors, .. }) in &nodes {
             let percent = |errors: u64, calls: u64| errors.saturating_mul(100) / calls.max(1);
             let peer_calls = all_calls - calls;
-            let own = percent(*errors, *calls);
-            let peers = percent(all_errors - errors, peer_calls);
+            let node_percent = percent(*errors, *calls);
+            let peer_percent = percent(all_errors - errors, peer_calls);
             let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
             // Callers send few calls to an ejected node, so its earlier successes hide its errors.
             let ejecting = edges.iter().filter_map(|edge| edge.ejecting_error());
             let is_ejected = ejecting.count() > 0;
             let last = edges.iter().filter_map(|edge| edge.calls.last_error.as_ref());
             let last = last.min_by_key(|error| error.age);
-            let stands_out = *errors >= MIN_SERVED_CALLS
+            let is_outlier = *errors >= MIN_SERVED_CALLS
                 && peer_calls >= MIN_SERVED_CALLS
-                && own >= MIN_ERROR_PERCENT.max(ERROR_RATIO * peers)
+                && node_percent >= MIN_ERROR_PERCENT.max(ERROR_RATIO * peer_percent)
                 && last.is_none_or(|last| last.consecutive > 0 || last.age.as_secs() <= 10);
-            if !is_ejected && !stands_out {
+            if !is_ejected && !is_outlier {
                 continue;
             }
             let mut text = format!(
                 "`{name}` returns far more errors on {node} than on other nodes: {errors} of \
-                 {calls} recent calls, against {peers} %"
+                 {calls} recent calls, against {peer_percent} %"
             );
             text += if is_ejected { "; callers have ejected it" } else { "" };
             text += &last.map(|last| last_error(&name, last)).unwrap_or_default();
@@ -276,8 +280,8 @@ fn error_prone_nodes(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
 }
 
 /// Reports failing methods whose callers have no statistics: hidden nodes and older releases.
-fn failing_for_unknown_callers(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
-    let failing = all.iter().filter(|edge| edge.calls.last_failure.is_some());
+fn failing_for_unknown_callers(survey: &Survey, all_edges: &[Edge<'_>]) -> Vec<Finding> {
+    let failing = all_edges.iter().filter(|edge| edge.calls.last_failure.is_some());
     let known: BTreeSet<_> = failing.map(Edge::method).collect();
     let is_failing_now = |name: &str| {
         let mut nodes = survey.nodes.iter().filter(|node| node.name == name);

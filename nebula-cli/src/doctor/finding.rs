@@ -20,7 +20,7 @@ pub(crate) struct Finding {
 
 impl Finding {
     /// Marks the finding as ignored if its id, or the id of its check, is among `ids`.
-    pub(super) fn ignore_if_among(&mut self, ids: &[String]) {
+    pub(super) fn apply_ignore_list(&mut self, ids: &[String]) {
         let is_listed = ids.iter().any(|id| id == self.id || id == check_id(self.check));
         if is_listed && self.remedy.is_some() {
             self.is_ignored = true;

@@ -11,11 +11,11 @@ use nebula_jobs::tables::{self, JobTablesClient, TableReport};
 
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
-use crate::jobs::{counts_of, paused_methods};
-use crate::output::{age, count_of, join_limited};
+use crate::jobs::{fetch_counts, paused_methods};
+use crate::output::{age, join_limited, pluralize};
 
 /// A job that has been due for this many seconds is a problem.
-const MAX_WAIT: u64 = 300;
+const OVERDUE_SECONDS: u64 = 300;
 /// Other checks report the nodes that do not respond.
 const RUNNER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -45,21 +45,21 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
         return Vec::new();
     };
     let mut by_table = BTreeMap::<_, Vec<_>>::new();
-    let mut used = BTreeMap::<_, Vec<_>>::new();
+    let mut tables_by_runner = BTreeMap::<_, Vec<_>>::new();
     for entry in replies.iter() {
         for report in entry.result.iter().flatten() {
             let table = (&report.location, &report.identity);
             by_table.entry(table).or_default().push((&*entry.node.name, report));
-            used.entry((entry.node.id, report.queue.as_ref())).or_default().push(table);
+            tables_by_runner.entry((entry.node.id, report.queue.as_ref())).or_default().push(table);
         }
     }
     let mut findings = Vec::new();
     for (table @ (location, identity), reports) in by_table {
         // A copy of a table has the same identity, so the location counts if the runner reports it.
         let has_runner = queues.iter().any(|queue| {
-            tables::runners(node, &queue.name).iter().any(|(runner, its_identity)| {
-                let reported = used.get(&(*runner, Some(&queue.name)));
-                its_identity == identity && reported.is_none_or(|all| all.contains(&table))
+            tables::runners(node, &queue.name).iter().any(|(runner, runner_identity)| {
+                let reported = tables_by_runner.get(&(*runner, Some(&queue.name)));
+                runner_identity == identity && reported.is_none_or(|listed| listed.contains(&table))
             })
         });
         if !has_runner {
@@ -99,10 +99,10 @@ fn check_table_without_runner(
         ));
     }
     let text = format!("the jobs table in `{location}` has jobs, but no runner in this cluster");
-    let namesake = reports.iter().find_map(|(node, report)| {
+    let same_name_queue = reports.iter().find_map(|(node, report)| {
         Some((node, queues.iter().find(|queue| Some(&queue.name) == report.queue.as_ref())?))
     });
-    Some(match namesake {
+    Some(match same_name_queue {
         Some((node, queue)) => problem(
             FindingId::JobsWithoutRunner,
             format!(
@@ -133,7 +133,7 @@ async fn check_runners(node: &Node, queue: &KnownQueue) -> Option<Finding> {
 }
 
 async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, String> {
-    let (counts, paused) = tokio::join!(counts_of(node, queue), paused_methods(node, queue));
+    let (counts, paused) = tokio::join!(fetch_counts(node, queue), paused_methods(node, queue));
     let name = &queue.name;
     let counts = counts?;
     let mut findings = Vec::from_iter(check_failed(node, queue, &counts).await?);
@@ -143,7 +143,7 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
     let wait = oldest
         .map(|it| format!("a job of `{}` has been due for {}", it.method, age(it.late_ms / 1000)));
     if let Some((oldest, wait)) =
-        oldest.filter(|it| it.late_ms / 1000 >= MAX_WAIT).zip(wait.as_ref())
+        oldest.filter(|it| it.late_ms / 1000 >= OVERDUE_SECONDS).zip(wait.as_ref())
     {
         let remedy = format!(
             "check with `nebula why {}` that a node serves the method; if one does, add runners or \
@@ -184,14 +184,14 @@ async fn check_failed(
     let name = &queue.name;
     let jobs_in = |state| {
         let counts = counts.iter().filter(|count| count.state == state);
-        let jobs = counts.fold(0, |all: u64, count| all.saturating_add(count.jobs));
+        let jobs = counts.fold(0, |sum: u64, count| sum.saturating_add(count.jobs));
         usize::try_from(jobs).unwrap_or(usize::MAX)
     };
     let failed = jobs_in(JobState::Failed);
     if failed == 0 {
         return Ok(None);
     }
-    let text = format!("{} in queue `{name}` failed permanently", count_of(failed, "job"));
+    let text = format!("{} in queue `{name}` failed permanently", pluralize(failed, "job"));
     let remedy = format!(
         "see the errors with `nebula jobs list --state failed --queue {name}`, fix the \
          cause, then `retry` or `delete` the jobs"

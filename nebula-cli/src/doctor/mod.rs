@@ -26,7 +26,7 @@ use crate::cli::ClusterOptions;
 use crate::connect::connect;
 use crate::error::{CommandError, CommandResult};
 use crate::locate::TargetCluster;
-use crate::output::{self, Output, count_of, join_limited, truncate};
+use crate::output::{self, Output, join_limited, pluralize, truncate};
 use crate::rows::{NodeRow, wait_for_metrics};
 use crate::survey::{Attempts, Survey};
 
@@ -46,7 +46,7 @@ pub(crate) async fn doctor(
             let (survey, jobs) =
                 tokio::join!(Survey::take(&node, Attempts::Two), jobs::check_jobs(&node));
             findings.push(passed("cluster", describe_cluster(&target, &survey)));
-            findings.extend(check_own_seeds(&node));
+            findings.extend(check_cli_seeds(&node));
             findings.extend(bridges::check_bridges(&node));
             findings.extend(run_checks(&survey));
             findings.extend(jobs);
@@ -76,7 +76,7 @@ pub(crate) async fn doctor(
 }
 
 /// Runs all cluster checks, and truncates their findings.
-pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
+pub(crate) fn diagnose(survey: &Survey) -> Vec<Finding> {
     summarize(run_checks(survey), &[])
 }
 
@@ -109,25 +109,25 @@ fn run_checks(survey: &Survey) -> Vec<Finding> {
 /// Applies `--ignore`, and truncates each check. Ignored findings are truncated separately, so that
 /// they neither displace the others nor are displaced.
 fn summarize(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
-    findings.iter_mut().for_each(|finding| finding.ignore_if_among(ignored));
+    findings.iter_mut().for_each(|finding| finding.apply_ignore_list(ignored));
     findings.sort_by_key(|finding| finding.is_ignored);
     let groups = findings.chunk_by(|a, b| (a.check, a.is_ignored) == (b.check, b.is_ignored));
-    groups.flat_map(|group| shorten(group.to_vec())).collect()
+    groups.flat_map(|group| truncate_findings(group.to_vec())).collect()
 }
 
 /// Truncates the findings of one check, and counts the rest per id. Problems take priority.
-fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
+fn truncate_findings(mut findings: Vec<Finding>) -> Vec<Finding> {
     const REMEDY: &str = "see `nebula history`, `nodes`, `services` and `calls` for the full list";
     if findings.len() > MAX_LINES {
         findings.sort_by_key(|finding| !finding.is_problem);
         let mut rest = findings.split_off(MAX_LINES - 1);
         rest.sort_by_key(|finding| finding.id);
-        findings.extend(rest.chunk_by(|a, b| a.id == b.id).map(|more| match more {
+        findings.extend(rest.chunk_by(|a, b| a.id == b.id).map(|group| match group {
             [only] => only.clone(),
             _ => Finding {
-                text: format!("{} more findings of this kind", more.len()),
-                remedy: more[0].remedy.is_some().then(|| REMEDY.to_owned()),
-                ..more[0]
+                text: format!("{} more findings of this kind", group.len()),
+                remedy: group[0].remedy.is_some().then(|| REMEDY.to_owned()),
+                ..group[0]
             },
         }));
     }
@@ -136,7 +136,7 @@ fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
 
 /// Prints each finding, followed by its remedy unless the next finding has the same remedy.
 pub(crate) fn print(findings: &[Finding]) -> CommandResult {
-    for (at, finding) in findings.iter().enumerate() {
+    for (index, finding) in findings.iter().enumerate() {
         let Finding { check, id, .. } = finding;
         let text = truncate(&finding.text, 1000);
         output::line(&match finding.remedy {
@@ -145,7 +145,7 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
             Some(_) if finding.is_problem => format!("✗ {check}: {text} [{id}]"),
             Some(_) => format!("! {check}: {text} [{id}]"),
         })?;
-        let is_repeated = findings.get(at + 1).is_some_and(|next| next.remedy == finding.remedy);
+        let is_repeated = findings.get(index + 1).is_some_and(|next| next.remedy == finding.remedy);
         if let Some(remedy) =
             finding.remedy.as_ref().filter(|_| !is_repeated && !finding.is_ignored)
         {
@@ -158,8 +158,8 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
 fn describe_cluster(target: &TargetCluster, survey: &Survey) -> String {
     let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
-    let nodes = count_of(live_nodes.count(), "node");
-    let hosts = count_of(hosts.len(), "machine");
+    let nodes = pluralize(live_nodes.count(), "node");
+    let hosts = pluralize(hosts.len(), "machine");
     let context = target.context.as_ref().map(|name| format!(" (context `{name}`)"));
     format!("realm `{}`{} has {nodes} on {hosts}", target.realm, context.unwrap_or_default())
 }
@@ -210,18 +210,18 @@ fn check_udp() -> Finding {
 }
 
 /// Reports the CLI's own seeds that did not work, although the cluster was found without them.
-fn check_own_seeds(node: &Node) -> Option<Finding> {
+fn check_cli_seeds(node: &Node) -> Option<Finding> {
     let joining = node.mesh().joining();
     let joining = joining.borrow();
     // Unresponsive local nodes are reported by the node checks.
-    let seeds = joining.tried.iter().filter(|tried| !tried.target.ends_with(" this machine"));
-    let silent: Vec<_> =
-        seeds.map(|tried| format!("{}: {}", tried.target, tried.outcome)).collect();
+    let seeds = joining.tried.iter().filter(|attempt| !attempt.target.ends_with(" this machine"));
+    let unresponsive: Vec<_> =
+        seeds.map(|attempt| format!("{}: {}", attempt.target, attempt.outcome)).collect();
     let remedy = "open its UDP port in the firewall, correct the address, or remove the seed";
-    (!silent.is_empty()).then(|| {
+    (!unresponsive.is_empty()).then(|| {
         notice(
             FindingId::CliSeedUnresponsive,
-            format!("the CLI cannot join via {}", join_limited(&silent, 3)),
+            format!("the CLI cannot join via {}", join_limited(&unresponsive, 3)),
             remedy,
         )
     })

@@ -84,13 +84,13 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
 
 /// Reports lost nodes, grouped by machine, and drained nodes.
 pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
-    let mut missed = BTreeMap::<String, Vec<&Departure>>::new();
-    for gone in survey
+    let mut lost_by_host = BTreeMap::<String, Vec<&Departure>>::new();
+    for departure in survey
         .departures
         .iter()
         .filter(|it| it.is_missed() && !is_displaced(&survey.incidents, &it.name))
     {
-        missed.entry(NodeRow::gone(gone).host()).or_default().push(gone);
+        lost_by_host.entry(NodeRow::departed(departure).host()).or_default().push(departure);
     }
     let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
@@ -98,17 +98,23 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     let direct = live_nodes.clone().filter(|node| !node.is_relayed());
     let ips = BTreeSet::from_iter(direct.filter_map(|node| Some(node.address?.ip().to_string())));
     let has_live_nodes = |host: &String| hosts.contains(host) || ips.contains(host);
-    let lost = missed.iter().map(|(host, lost)| lost_on(host, lost, has_live_nodes(host)));
+    let lost = lost_by_host
+        .iter()
+        .map(|(host, lost)| lost_nodes_finding(host, lost, has_live_nodes(host)));
     let mut findings: Vec<_> = lost.collect();
 
-    let is_mentioned = |gone: &&Departure| {
-        !gone.is_missed() && !gone.has_left && !gone.is_forgotten && gone.ago < NOTICE_RETENTION
+    let is_recent_exit = |departure: &&Departure| {
+        !departure.is_missed()
+            && !departure.has_left
+            && !departure.is_forgotten
+            && departure.ago < NOTICE_RETENTION
     };
-    let exited =
-        survey.departures.iter().filter(is_mentioned).map(|gone| match &gone.replaced_by {
-            Some(new) => format!("{} (replaced by {new})", gone.name),
-            None => gone.name.clone(),
-        });
+    let exited = survey.departures.iter().filter(is_recent_exit).map(|departure| match &departure
+        .replaced_by
+    {
+        Some(new) => format!("{} (replaced by {new})", departure.name),
+        None => departure.name.clone(),
+    });
     let exited: Vec<_> = exited.collect();
     if !exited.is_empty() {
         let text = format!("{} exited without a graceful shutdown", join_limited(&exited, 4));
@@ -138,17 +144,20 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-fn lost_on(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {
-    let names: Vec<_> = lost.iter().map(|gone| &gone.name).collect();
-    let ago = lost.iter().map(|gone| gone.ago).min().unwrap_or_default();
-    let mut jobs = BTreeSet::from_iter(lost.iter().flat_map(|gone| &gone.services).cloned());
-    jobs.extend(lost.iter().any(|gone| gone.was_relay).then(|| "a relay".to_owned()));
-    jobs.extend(lost.iter().any(|gone| gone.was_voter).then(|| "a voter".to_owned()));
+fn lost_nodes_finding(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {
+    let names: Vec<_> = lost.iter().map(|departure| &departure.name).collect();
+    let ago = lost.iter().map(|departure| departure.ago).min().unwrap_or_default();
+    let mut workloads =
+        BTreeSet::from_iter(lost.iter().flat_map(|departure| &departure.services).cloned());
+    workloads
+        .extend(lost.iter().any(|departure| departure.was_relay).then(|| "a relay".to_owned()));
+    workloads
+        .extend(lost.iter().any(|departure| departure.was_voter).then(|| "a voter".to_owned()));
     let verb = if lost.len() == 1 { "was" } else { "were" };
     let mut text =
         format!("{} on {host} {verb} lost {} ago", join_limited(&names, 8), age(ago.as_secs()));
-    if !jobs.is_empty() {
-        text += &format!(", with {}", join_limited(&Vec::from_iter(jobs), 8));
+    if !workloads.is_empty() {
+        text += &format!(", with {}", join_limited(&Vec::from_iter(workloads), 8));
     }
     let advice = if has_live_nodes {
         "check the process: restart it if it has exited, and resume or kill it if it is \
@@ -205,10 +214,10 @@ pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
         cpu.extend((u32::from(metrics.cpu_permille) >= SATURATION_PERMILLE).then(|| node.host()));
         memory.extend((metrics.memory_permille >= SATURATION_PERMILLE).then(|| node.host()));
     }
-    let find_work = "find the busy process on that machine or the busy methods with `nebula top`, or \
+    let cpu_remedy = "find the busy process on that machine or the busy methods with `nebula top`, or \
         add machines";
     let kinds = [
-        (cpu, FindingId::CpuSaturated, "CPU", find_work),
+        (cpu, FindingId::CpuSaturated, "CPU", cpu_remedy),
         (
             memory,
             FindingId::MemorySaturated,
@@ -216,10 +225,10 @@ pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
             "add memory, or move work to other machines",
         ),
     ];
-    let full = kinds.into_iter().filter(|(hosts, ..)| !hosts.is_empty());
-    let findings = full.map(|(hosts, id, what, remedy)| {
+    let saturated = kinds.into_iter().filter(|(hosts, ..)| !hosts.is_empty());
+    let findings = saturated.map(|(hosts, id, resource, remedy)| {
         let hosts = join_limited(&Vec::from_iter(hosts), 4);
-        notice(id, format!("{what} utilization is at least 95 % on {hosts}"), remedy)
+        notice(id, format!("{resource} utilization is at least 95 % on {hosts}"), remedy)
     });
     findings.collect()
 }

@@ -16,10 +16,12 @@ use crate::survey::{ReportResponse, Survey, reports};
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 
 pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
-    let same_names = survey.nodes.chunk_by(|a, b| a.name == b.name).filter(|same| same.len() > 1);
-    let findings = same_names.map(|same| {
-        let places = join_limited(&Vec::from_iter(same.iter().map(NodeRow::place)), 4);
-        let text = format!("{} nodes are named {}: {places}", same.len(), same[0].name);
+    let same_names =
+        survey.nodes.chunk_by(|a, b| a.name == b.name).filter(|duplicates| duplicates.len() > 1);
+    let findings = same_names.map(|duplicates| {
+        let locations = join_limited(&Vec::from_iter(duplicates.iter().map(NodeRow::location)), 4);
+        let text =
+            format!("{} nodes are named {}: {locations}", duplicates.len(), duplicates[0].name);
         problem(
             FindingId::DuplicateName,
             text,
@@ -65,10 +67,10 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
         [] => "no node has reported its version".to_owned(),
         [(version, _)] => format!("all nodes run nebula {version}"),
         several => {
-            let on = several
+            let groups = several
                 .iter()
                 .map(|(version, nodes)| format!("{version} on {}", join_limited(nodes, 4)));
-            format!("the nodes run several versions: {}", Vec::from_iter(on.take(8)).join("; "))
+            format!("the nodes run several versions: {}", Vec::from_iter(groups.take(8)).join("; "))
         }
     };
     vec![passed("versions", text)]
@@ -76,35 +78,39 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
 
 pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
     /// The node's clock skew relative to the local clock, as `(ahead, behind)`.
-    fn difference(response: &ReportResponse) -> Option<(Duration, Duration)> {
-        let theirs = response.report.as_ref().ok()?.time;
+    fn clock_skew(response: &ReportResponse) -> Option<(Duration, Duration)> {
+        let remote_time = response.report.as_ref().ok()?.time;
         // The node read its clock at some point during the call.
         let queried = response.received_at.checked_sub(response.elapsed)?;
         let distance = |a: SystemTime, b: SystemTime| a.duration_since(b).unwrap_or_default();
-        Some((distance(theirs, response.received_at), distance(queried, theirs)))
+        Some((distance(remote_time, response.received_at), distance(queried, remote_time)))
     }
-    let wrong = survey.responses.iter().filter_map(|response| {
-        let (ahead, behind) = difference(response)?;
-        let (max, side) = if ahead > behind { (ahead, "ahead") } else { (behind, "behind") };
+    let skewed = survey.responses.iter().filter_map(|response| {
+        let (ahead, behind) = clock_skew(response)?;
+        let (skew, direction) = if ahead > behind { (ahead, "ahead") } else { (behind, "behind") };
         let id = response.id.to_string();
-        let place = || survey.nodes.iter().find(|node| node.id == id).map(NodeRow::host);
-        let rounded = max.saturating_add(Duration::from_secs(1));
-        (max > MAX_CLOCK_SKEW).then(|| {
-            let place = place().map(|host| format!(" on {host}")).unwrap_or_default();
-            format!("{}{place} is {} {side}", response.name, age(rounded.as_secs()))
+        let location = || survey.nodes.iter().find(|node| node.id == id).map(NodeRow::host);
+        let rounded = skew.saturating_add(Duration::from_secs(1));
+        (skew > MAX_CLOCK_SKEW).then(|| {
+            let location = location().map(|host| format!(" on {host}")).unwrap_or_default();
+            format!("{}{location} is {} {direction}", response.name, age(rounded.as_secs()))
         })
     });
-    let wrong: Vec<_> = wrong.collect();
-    if wrong.is_empty() {
+    let skewed: Vec<_> = skewed.collect();
+    if skewed.is_empty() {
         return vec![passed("clocks", "the clocks of all nodes agree with the local clock")];
     }
     let mut remedy =
         "synchronize the clocks with NTP: log timestamps and node restarts depend on them"
             .to_owned();
-    if wrong.len() > 1 && wrong.len() == reports(&survey.responses).len() {
+    if skewed.len() > 1 && skewed.len() == reports(&survey.responses).len() {
         remedy += ". Every node differs, so check the local clock first";
     }
-    vec![problem(FindingId::ClockSkew, format!("the clock of {}", join_limited(&wrong, 4)), remedy)]
+    vec![problem(
+        FindingId::ClockSkew,
+        format!("the clock of {}", join_limited(&skewed, 4)),
+        remedy,
+    )]
 }
 
 /// Reports different traits with the same name. Many nodes may report the same pair.

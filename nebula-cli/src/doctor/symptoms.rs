@@ -21,10 +21,10 @@ const STUCK_LATENCY_FACTOR: u32 = 20;
 
 /// A handler seems to time out by itself if at least this many calls run, each for this long.
 const MIN_WAITING_CALLS: u32 = 10;
-const MIN_OWN_TIMEOUT: Duration = Duration::from_millis(100);
+const MIN_HANDLER_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
-    let all = edges(&reports(&survey.responses));
+    let all_edges = edges(&reports(&survey.responses));
     let findings = survey.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
         let name = &incident.subject;
         let served = survey.nodes.iter().filter(|node| node.name == *name);
@@ -37,7 +37,7 @@ pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
             let last = edge.calls.last_failure.as_ref();
             edge.calls.failed > 0 && last.is_some_and(|last| last.age.as_secs() <= 15)
         };
-        let failing = all.iter().filter(is_affected).filter(has_failed);
+        let failing = all_edges.iter().filter(is_affected).filter(has_failed);
         let failing = BTreeSet::from_iter(failing.map(|edge| format!("`{}`", edge.method())));
         let mut text = format!(
             "{name} keeps restarting or losing contact: it was lost {} times in {}, last {} ago",
@@ -60,24 +60,25 @@ pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
 /// Reports live nodes that some nodes cannot reach.
 pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
     let reports = reports(&survey.responses);
-    let all = live_edges(survey);
+    let all_edges = live_edges(survey);
     let mut findings = Vec::new();
     for target in survey.responses.iter().filter(|response| response.report.is_ok()) {
-        let (cut_off, others): (Vec<_>, Vec<_>) = reports
+        let (partitioned, others): (Vec<_>, Vec<_>) = reports
             .iter()
             .filter(|(name, _)| *name != target.name)
             .partition(|(_, report)| report.unreachable.contains(&target.id));
-        let cut_off = Vec::from_iter(cut_off.into_iter().map(|&(name, _)| name));
-        if cut_off.is_empty() {
+        let partitioned = Vec::from_iter(partitioned.into_iter().map(|&(name, _)| name));
+        if partitioned.is_empty() {
             continue;
         }
-        let mut text = format!("{} cannot reach {}", join_limited(&cut_off, 4), target.name);
+        let mut text = format!("{} cannot reach {}", join_limited(&partitioned, 4), target.name);
         if !others.is_empty() {
             let others = Vec::from_iter(others.into_iter().map(|&(name, _)| name));
             text += &format!(", but {} can", join_limited(&others, 4));
         }
         let is_lost_call = |edge: &Edge<'_>| {
-            let is_on_link = cut_off.contains(&edge.from) && edge.calls.node_id == Some(target.id);
+            let is_on_link =
+                partitioned.contains(&edge.from) && edge.calls.node_id == Some(target.id);
             let is_network =
                 |cause| matches!(cause, FailureCause::Unreachable | FailureCause::Timeout);
             is_on_link
@@ -87,7 +88,7 @@ pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
         let remedy = "check the firewalls and routes between these machines: UDP must pass in both \
             directions. A node that has just started or stalled can also cause this briefly";
         findings.push(Finding {
-            is_problem: all.iter().any(is_lost_call),
+            is_problem: all_edges.iter().any(is_lost_call),
             ..notice(FindingId::PartialPartition, text, remedy)
         });
     }
@@ -123,7 +124,7 @@ pub(super) fn check_slow_errors(survey: &Survey) -> Vec<Finding> {
     let times_out = |(_, method): &(&str, &MethodReport)| {
         method.errors > method.calls / 2
             && method.running >= MIN_WAITING_CALLS
-            && method.p50 >= MIN_OWN_TIMEOUT.max(method.p99 / 2)
+            && method.p50 >= MIN_HANDLER_TIMEOUT.max(method.p99 / 2)
     };
     let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
         nodes.retain(times_out);
@@ -144,8 +145,9 @@ pub(super) fn check_slow_errors(survey: &Survey) -> Vec<Finding> {
 /// Reports methods whose calls run far longer than those that finish.
 pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
     let is_stuck = |(_, method): &(&str, &MethodReport)| {
-        let usual = method.p99.saturating_mul(STUCK_LATENCY_FACTOR);
-        method.long_running >= MIN_STUCK_CALLS && method.oldest >= MIN_STUCK_AGE.max(usual)
+        let latency_threshold = method.p99.saturating_mul(STUCK_LATENCY_FACTOR);
+        method.long_running >= MIN_STUCK_CALLS
+            && method.oldest >= MIN_STUCK_AGE.max(latency_threshold)
     };
     let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
         nodes.retain(is_stuck);

@@ -16,7 +16,7 @@ fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
     (history.departures, history.witnesses) = (departures, 1);
     let mut nodes = vec![NodeRow::sample("a", 1), NodeRow::sample("b", 2)];
     nodes[0].id = response("a", json!({})).id.to_string();
-    nodes.extend(history.departures.iter().map(NodeRow::gone));
+    nodes.extend(history.departures.iter().map(NodeRow::departed));
     let served = vec![ServiceRow { service: "Users".into(), ..ServiceRow::default() }];
     Survey::new(nodes, served, vec![response("a", fields)], history, Vec::new())
 }
@@ -27,7 +27,7 @@ fn found(survey: &Survey) -> Vec<String> {
         let mark = if it.is_problem { '✗' } else { '!' };
         Some(format!("{mark} {}: {} → {}", it.check, it.text, it.remedy?))
     };
-    examine(survey).into_iter().filter_map(show).collect()
+    diagnose(survey).into_iter().filter_map(show).collect()
 }
 
 #[track_caller]
@@ -84,7 +84,7 @@ fn versions_are_named_with_their_nodes() {
         for (node, version) in survey.nodes.iter_mut().zip(reported) {
             node.metrics.get_or_insert_default().version = version.into();
         }
-        examine(&survey).into_iter().find(|it| it.check == "versions").unwrap().text
+        diagnose(&survey).into_iter().find(|it| it.check == "versions").unwrap().text
     };
     assert_eq!(versions(json!({}), ["0.1.1", "0.1.1"]), "all nodes run nebula 0.1.1");
     assert_eq!(

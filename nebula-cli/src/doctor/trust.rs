@@ -7,7 +7,7 @@ use nebula::trust::TrustStatus;
 
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
-use crate::output::{count_of, join_limited};
+use crate::output::{join_limited, pluralize};
 use crate::survey::Survey;
 
 /// The members by name. Older releases and unresponsive nodes have no status.
@@ -117,9 +117,10 @@ fn check_migration(members: &Members<'_>) -> Finding {
 
 fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
     const CHECK: &str = "CAs";
-    let all = BTreeSet::from_iter(members.statuses().flat_map(|status| &status.authorities));
+    let authorities =
+        BTreeSet::from_iter(members.statuses().flat_map(|status| &status.authorities));
     let check = |authority: &&String| {
-        let short: String = authority.chars().take(8).collect();
+        let short_id: String = authority.chars().take(8).collect();
         let holders = members
             .names(|it| it.certificate.as_ref().is_some_and(|it| it.authority == **authority));
         let lacking = members.names_or_unknown(|status| {
@@ -129,42 +130,44 @@ fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
             (Some(holders), Some(lacking)) => problem(
                 FindingId::CaUntrusted,
                 format!(
-                    "CA {short} has certified {holders}, but is not known to be trusted by {lacking}"
+                    "CA {short_id} has certified {holders}, but is not known to be trusted by {lacking}"
                 ),
                 "add the CA to `ca.crt` on these nodes",
             ),
             (None, Some(lacking)) => notice(
                 FindingId::CaUnused,
-                format!("CA {short} is not known to be trusted by {lacking}"),
+                format!("CA {short_id} is not known to be trusted by {lacking}"),
                 "issue nothing from it yet: add it there if it is new, or remove it on the others if it is old",
             ),
             (None, None) => notice(
                 FindingId::CaUnused,
-                format!("all nodes trust CA {short}, which has certified none of them"),
+                format!("all nodes trust CA {short_id}, which has certified none of them"),
                 "the next phase is safe: issue certificates from it if it is new, or remove it if it is old and no leaf or admin depends on it",
             ),
-            (Some(holders), None) => {
-                passed(CHECK, format!("all nodes trust CA {short}, which has certified {holders}"))
-            }
+            (Some(holders), None) => passed(
+                CHECK,
+                format!("all nodes trust CA {short_id}, which has certified {holders}"),
+            ),
         }
     };
-    if all.len() < 2 { Vec::new() } else { all.iter().map(check).collect() }
+    if authorities.len() < 2 { Vec::new() } else { authorities.iter().map(check).collect() }
 }
 
 fn check_revocations(members: &Members<'_>) -> Option<Finding> {
     const CHECK: &str = "revocations";
-    let most =
+    let most_complete =
         members.statuses().filter(|it| it.revocations > 0).max_by_key(|it| it.revocations)?;
-    let names = count_of(most.revocations, "revoked name");
-    let export = "give nodes a persistent `identity` file, or put the output of `nebula revoke --export` into `revoked.pem` next to their certificates";
-    let differs =
-        |it: &TrustStatus| it.certificate.is_some() && it.revocations_hash != most.revocations_hash;
+    let names = pluralize(most_complete.revocations, "revoked name");
+    let export_remedy = "give nodes a persistent `identity` file, or put the output of `nebula revoke --export` into `revoked.pem` next to their certificates";
+    let differs = |it: &TrustStatus| {
+        it.certificate.is_some() && it.revocations_hash != most_complete.revocations_hash
+    };
     let is_stored = |it: &TrustStatus| it.revocations > 0 && it.has_stored_revocations;
     Some(if members.names(is_stored).is_none() {
         problem(
             FindingId::RevocationsVolatile,
             format!("no node has stored the {names}, so a restart of all nodes readmits them"),
-            export,
+            export_remedy,
         )
     } else if let Some(nodes) = members.names(differs) {
         let text = format!("the set of {names} differs on {nodes}");
@@ -177,7 +180,7 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
         notice(
             FindingId::RevocationsNotStored,
             format!("the {names} cannot be stored by {nodes}"),
-            export,
+            export_remedy,
         )
     } else {
         passed(CHECK, format!("all nodes have stored {names}"))
@@ -263,13 +266,13 @@ mod tests {
 
     #[test]
     fn new_ca_can_be_used_only_when_all_nodes_trust_it() {
-        let [old, both, moved] =
+        let [old, both, move_cursor] =
             [certified("x", &["x"]), certified("x", &["x", "y"]), certified("y", &["x", "y"])];
         assert_found(&[both.clone(), old.clone()], &["! CA y…by b…issue nothing"]);
         assert_found(&[both.clone(), both.clone()], &["! all nodes trust CA y…is safe"]);
-        assert_found(&[moved.clone(), old], &["✗ CA y has certified a…by b"]);
-        assert_found(&[moved.clone(), both], &[]);
-        assert_found(&[moved.clone(), moved], &["! all nodes trust CA x…is safe"]);
+        assert_found(&[move_cursor.clone(), old], &["✗ CA y has certified a…by b"]);
+        assert_found(&[move_cursor.clone(), both], &[]);
+        assert_found(&[move_cursor.clone(), move_cursor], &["! all nodes trust CA x…is safe"]);
     }
 
     #[test]

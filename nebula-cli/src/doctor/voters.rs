@@ -22,23 +22,25 @@ pub(crate) fn check_voters<T>(
     if voters.is_empty() {
         return Vec::new();
     }
-    let none = "locks are unavailable, so singletons and periodic jobs do not run";
+    let unavailable = "locks are unavailable, so singletons and periodic jobs do not run";
     if !voters.iter().any(|voter| voter.state.has_vote()) {
         let reason = voters.iter().find_map(|voter| voter.problem.as_deref());
-        let text =
-            format!("{none}: {}", reason.unwrap_or("the Raft group has not been bootstrapped"));
+        let text = format!(
+            "{unavailable}: {}",
+            reason.unwrap_or("the Raft group has not been bootstrapped")
+        );
         let remedy = "to bootstrap the group, start all voters with the same list of voter names";
         return vec![problem(FindingId::LocksUnavailable, text, remedy)];
     }
     // Without a majority, no voter can be replaced or added, so the final finding covers all such
     // voters.
-    let lacking_majority = VoterRow::lacking_majority(voters);
-    let has_own_remedy = |voter: &&VoterRow| {
+    let no_majority_reason = VoterRow::no_majority_reason(voters);
+    let needs_separate_finding = |voter: &&VoterRow| {
         use VoterState::{LostDirectory, Missing, NoVote};
         let has_returned = || voters.iter().any(|it| it.name == voter.name && it.state == NoVote);
         match voter.state {
             Missing if has_returned() => false,
-            Missing | LostDirectory | NoVote => lacking_majority.is_none(),
+            Missing | LostDirectory | NoVote => no_majority_reason.is_none(),
             _ => true,
         }
     };
@@ -48,15 +50,15 @@ pub(crate) fn check_voters<T>(
         absent.map(|it| it.name.as_str()).filter(|name| is_displaced(incidents, name)).collect();
     let mut findings: Vec<_> = voters
         .iter()
-        .filter(has_own_remedy)
+        .filter(needs_separate_finding)
         .filter_map(|it| check_voter(it, voters, &displaced))
         .collect();
     let voting = voters.iter().filter(|voter| voter.state.votes()).count();
     let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
-    findings.push(match (lacking_majority, locks) {
+    findings.push(match (no_majority_reason, locks) {
         (Some(reason), _) if !displaced.is_empty() => problem(
             FindingId::LocksUnavailable,
-            format!("{none}: {reason}"),
+            format!("{unavailable}: {reason}"),
             format!(
                 "{}. Then check whether a voter is still missing",
                 displaced_remedy(&displaced)
@@ -64,28 +66,28 @@ pub(crate) fn check_voters<T>(
         ),
         (Some(reason), _) if voting == 0 => problem(
             FindingId::LocksUnavailable,
-            format!("{none}: {reason}"),
+            format!("{unavailable}: {reason}"),
             "restart the voters with their data directories. If all directories are lost, \
              bootstrap a new group",
         ),
         (Some(reason), _) => problem(
             FindingId::LocksUnavailable,
-            format!("{none}: {reason}"),
+            format!("{unavailable}: {reason}"),
             "restart the missing voters with their data directories. Only if they are \
              permanently lost, run `nebula voters recover`",
         ),
         (None, Err(reason)) => problem(
             FindingId::LocksUnavailable,
-            format!("{none}: {reason}"),
+            format!("{unavailable}: {reason}"),
             "check that the voters can reach each other, and that their disks and machines \
              are not overloaded",
         ),
         (None, Ok(_)) => {
-            let leads = leader
+            let leader_clause = leader
                 .map(|voter| format!(", and {} is the leader", voter.name))
                 .unwrap_or_default();
             let count = voters.iter().filter(|voter| voter.state.has_vote()).count();
-            passed("voters", format!("{voting} of {count} voters are available{leads}"))
+            passed("voters", format!("{voting} of {count} voters are available{leader_clause}"))
         }
     });
     findings
@@ -96,9 +98,9 @@ fn displaced_remedy(names: &[&str]) -> String {
     format!("stop each node that has a copy of the node key of {}", join_limited(names, 8))
 }
 
-fn check_voter(voter: &VoterRow, all: &[VoterRow], displaced: &[&str]) -> Option<Finding> {
+fn check_voter(voter: &VoterRow, voters: &[VoterRow], displaced: &[&str]) -> Option<Finding> {
     let name = &voter.name;
-    let text = voter.sentence();
+    let text = voter.message();
     let remedy = match voter.state {
         VoterState::Missing | VoterState::Silent if displaced.contains(&name.as_str()) => {
             displaced_remedy(&[name.as_str()])
@@ -110,7 +112,7 @@ fn check_voter(voter: &VoterRow, all: &[VoterRow], displaced: &[&str]) -> Option
         VoterState::Silent => "check its process and its machine".to_owned(),
         VoterState::Stopped => format!("free disk space or repair the disk, then restart {name}"),
         VoterState::LostDirectory => format!("run `nebula voters replace {name} {name}`"),
-        VoterState::NoVote if all.iter().any(|it| it.name == *name && it.state.has_vote()) => {
+        VoterState::NoVote if voters.iter().any(|it| it.name == *name && it.state.has_vote()) => {
             format!(
                 "its data directory is stale: stop the node, delete the directory, start \
                  the node, and run `nebula voters replace {name} {name}`"

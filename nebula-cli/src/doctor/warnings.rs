@@ -229,7 +229,7 @@ pub(super) fn warns_of_loopback(incidents: &[IncidentRow], name: &str) -> bool {
 
 /// Whether `seed` refers to the node at `address` on `machine`. A host name is compared with the
 /// machine name instead of being resolved, because DNS may differ between the CLI and the node.
-fn is_seed_of(seed: &str, address: Option<SocketAddr>, machine: &str) -> bool {
+fn seed_matches(seed: &str, address: Option<SocketAddr>, machine: &str) -> bool {
     let Some(address) = address else { return false };
     if seed == address.to_string() {
         return true;
@@ -261,7 +261,7 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
     let up_nodes = || survey.nodes.iter().filter(|node| node.state == MemberState::Up);
     let relays = || up_nodes().filter(|node| node.is_relay());
-    let is_excused = match incident.kind {
+    let is_expected = match incident.kind {
         IncidentKind::Overloaded => is_burst(incident, survey),
         IncidentKind::NoSeed => {
             let seed = &incident.subject;
@@ -269,14 +269,13 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
             // that does not resolve is a problem even while the seed's node is up.
             let is_up = !is_unresolved(incident)
                 && up_nodes().any(|node| {
-                    is_seed_of(seed, node.address, node.machine.as_deref().unwrap_or_default())
+                    seed_matches(seed, node.address, node.machine.as_deref().unwrap_or_default())
                 });
             // The seed's node is already listed as lost or left.
-            let is_gone = survey
-                .departures
-                .iter()
-                .any(|gone| !gone.is_forgotten && is_seed_of(seed, gone.addr, &gone.machine));
-            is_up || is_gone
+            let has_departed = survey.departures.iter().any(|departure| {
+                !departure.is_forgotten && seed_matches(seed, departure.addr, &departure.machine)
+            });
+            is_up || has_departed
         }
         IncidentKind::NoRelay => relays()
             .filter_map(|relay| relay.metrics.as_ref())
@@ -293,14 +292,14 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
         _ => rule.remedy,
     };
     let finding = notice(rule.id, format!("{} ({when})", incident.text), remedy);
-    let is_problem = !is_excused && rule.problem_for.is_some_and(|seconds| last <= seconds);
+    let is_problem = !is_expected && rule.problem_for.is_some_and(|seconds| last <= seconds);
     Some(Finding { is_problem, ..finding })
 }
 
 /// Whether the rejections belong to a burst, during which shedding load is expected.
 fn is_burst(overload: &IncidentRow, survey: &Survey) -> bool {
-    let lasted = overload.first_ms.saturating_sub(overload.last_ms) / 1000;
-    if lasted < 2 || overload.count < lasted / 4 {
+    let duration_seconds = overload.first_ms.saturating_sub(overload.last_ms) / 1000;
+    if duration_seconds < 2 || overload.count < duration_seconds / 4 {
         return true;
     }
     // A server rejects the queued and retried calls of one burst until their timeout, so only the
@@ -316,14 +315,14 @@ fn is_burst(overload: &IncidentRow, survey: &Survey) -> bool {
 fn undated_rejections(survey: &Survey) -> Option<Finding> {
     let reports = reports(&survey.responses);
     let old = reports.iter().filter(|(_, report)| report.incidents.is_none());
-    let refusals = old.flat_map(|(_, report)| &report.refused_peers).map(|refused| {
-        let host = refused.addr.rsplit_once(':').map_or(&*refused.addr, |(host, _)| host);
-        format!("{host} ({})", refused.reason)
+    let rejections = old.flat_map(|(_, report)| &report.refused_peers).map(|peer| {
+        let host = peer.addr.rsplit_once(':').map_or(&*peer.addr, |(host, _)| host);
+        format!("{host} ({})", peer.reason)
     });
-    let refusals = Vec::from_iter(BTreeSet::from_iter(refusals));
+    let rejections = Vec::from_iter(BTreeSet::from_iter(rejections));
     let text = format!(
         "nodes of an older release rejected these peers at an unknown time: {}",
-        join_limited(&refusals, 3)
+        join_limited(&rejections, 3)
     );
-    (!refusals.is_empty()).then(|| notice(FindingId::NodeRejected, text, SECRET_REMEDY))
+    (!rejections.is_empty()).then(|| notice(FindingId::NodeRejected, text, SECRET_REMEDY))
 }

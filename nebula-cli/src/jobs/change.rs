@@ -10,10 +10,10 @@ use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
 
-use super::{Filter, blocker_of, query_error};
+use super::{Filter, find_blocker, query_error};
 use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, count_of, join_limited};
+use crate::output::{self, Output, join_limited, pluralize};
 
 /// Maximum number of job keys for which `retry` looks up the blocking job.
 const MAX_BLOCKED_KEYS: usize = 10;
@@ -124,7 +124,7 @@ pub(super) async fn run(
         let ids = preview(runners, change, selection).await?;
         if !ids.is_empty() {
             confirm(
-                &format!("{verb} {} ({})?", count_of(ids.len(), "job"), listed(&ids)),
+                &format!("{verb} {} ({})?", pluralize(ids.len(), "job"), format_ids(&ids)),
                 "no jobs were changed",
             )
             .await?;
@@ -140,7 +140,9 @@ pub(super) async fn run(
     };
     match output {
         Output::Json => output::json(&json!({ json_key: changed }), output)?,
-        Output::Table => output::line(&format!("{} {participle}", count_of(changed.len(), "job")))?,
+        Output::Table => {
+            output::line(&format!("{} {participle}", pluralize(changed.len(), "job")))?
+        }
     }
     result?;
     changed.sort_unstable();
@@ -163,11 +165,11 @@ async fn dry_run(
     output: Output,
 ) -> CommandResult {
     let ids = preview(runners, change, selection).await?;
-    let summary = format!("{} would be {participle}", count_of(ids.len(), "job"));
+    let summary = format!("{} would be {participle}", pluralize(ids.len(), "job"));
     match output {
         Output::Json => output::json(&json!({ json_key: ids, "dry_run": true }), output)?,
         Output::Table if ids.is_empty() => output::line(&summary)?,
-        Output::Table => output::line(&format!("{summary}: {}", listed(&ids)))?,
+        Output::Table => output::line(&format!("{summary}: {}", format_ids(&ids)))?,
     }
     check_all_changed(operation, &selection.ids, &ids)
 }
@@ -251,11 +253,11 @@ fn check_all_changed(
     if skipped.is_empty() {
         return Ok(());
     }
-    let why = if change == Change::Cancel { "failed, between runs" } else { "running" };
+    let reason = if change == Change::Cancel { "failed, between runs" } else { "running" };
     Err(CommandError::Failed(format!(
-        "cannot {verb} {} ({why} or not found): {}",
-        count_of(skipped.len(), "job"),
-        listed(&skipped)
+        "cannot {verb} {} ({reason} or not found): {}",
+        pluralize(skipped.len(), "job"),
+        format_ids(&skipped)
     )))
 }
 
@@ -269,7 +271,7 @@ async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandRe
     let mut keys = BTreeSet::new();
     blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));
     for job in blocked.iter().take(MAX_BLOCKED_KEYS) {
-        let Some(Job { id, state, .. }) = blocker_of(runners, job).await else { continue };
+        let Some(Job { id, state, .. }) = find_blocker(runners, job).await else { continue };
         if !matches!(state, JobState::Due | JobState::Running) {
             return Err(CommandError::Failed(format!(
                 "job {} is still blocked by job {id} ({state}), which has the same ordering key; \
@@ -281,7 +283,7 @@ async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandRe
     Ok(())
 }
 
-fn listed(ids: &[JobId]) -> String {
+fn format_ids(ids: &[JobId]) -> String {
     join_limited(&Vec::from_iter(ids.iter().map(JobId::to_string)), MAX_LISTED_IDS)
 }
 

@@ -139,7 +139,7 @@ pub(crate) fn print_migration(command: &JobsCommand) -> CommandResult {
 }
 
 pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> CommandResult {
-    let queues = chosen_queues(node, command.queue.as_deref())?;
+    let queues = select_queues(node, command.queue.as_deref())?;
     let Some(action) = &command.action else { return counts(node, &queues, output).await };
     let runners = match &queues[..] {
         [queue] => queue.client(node).map_err(CommandError::NotRun)?,
@@ -157,7 +157,7 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         }
         Action::Show { id } => match runners.show(*id).await.map_err(query_error)? {
             Some(details) => {
-                let blocker = blocker_of(&runners, &details.job).await;
+                let blocker = find_blocker(&runners, &details.job).await;
                 show(&details, blocker.as_ref(), output)
             }
             None => {
@@ -177,7 +177,7 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
     }
 }
 
-fn chosen_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, CommandError> {
+fn select_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, CommandError> {
     let (chosen, others): (Vec<_>, Vec<_>) = admin::queues(node)
         .into_iter()
         .partition(|queue| name.is_none_or(|name| name == queue.name));
@@ -200,7 +200,7 @@ fn query_error(error: CallError<String>) -> CommandError {
     CommandError::NotRun(error.to_string())
 }
 
-pub(crate) async fn counts_of(node: &Node, queue: &KnownQueue) -> Result<Vec<JobCount>, String> {
+pub(crate) async fn fetch_counts(node: &Node, queue: &KnownQueue) -> Result<Vec<JobCount>, String> {
     queue.client(node)?.counts().await.map_err(|error| error.to_string())
 }
 
@@ -211,7 +211,7 @@ pub(crate) async fn paused_methods(node: &Node, queue: &KnownQueue) -> Vec<Strin
 }
 
 async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandResult {
-    let responses = join_all(queues.iter().map(|queue| counts_of(node, queue))).await;
+    let responses = join_all(queues.iter().map(|queue| fetch_counts(node, queue))).await;
     let paused = join_all(queues.iter().map(|queue| paused_methods(node, queue))).await;
     let all = || queues.iter().zip(&responses);
     if output == Output::Json {
@@ -239,14 +239,15 @@ fn print_counts(counts: &[JobCount]) -> CommandResult {
         return output::line("no jobs");
     }
     let rows = counts.iter().map(|JobCount { method, state, jobs, late_ms, .. }| {
-        let waits = if *state == JobState::Due { age(late_ms / 1000) } else { "-".to_owned() };
-        vec![method.clone(), state.to_string(), jobs.to_string(), waits]
+        let longest_wait =
+            if *state == JobState::Due { age(late_ms / 1000) } else { "-".to_owned() };
+        vec![method.clone(), state.to_string(), jobs.to_string(), longest_wait]
     });
     output::table(&["METHOD", "STATE", "JOBS", "LONGEST WAIT"], &[], rows)
 }
 
 /// Formats a relative time, such as `in 2 h` or `5 s ago`.
-fn relative(time_ms: i64) -> String {
+fn relative_time(time_ms: i64) -> String {
     let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(time_ms.unsigned_abs()));
     match time.map(|time| time.elapsed()) {
         Some(Ok(past)) => format!("{} ago", age(past.as_secs())),
@@ -257,7 +258,7 @@ fn relative(time_ms: i64) -> String {
 
 fn due(job: &Job) -> String {
     match job.state {
-        JobState::Due | JobState::Scheduled | JobState::Retrying => relative(job.due_ms),
+        JobState::Due | JobState::Scheduled | JobState::Retrying => relative_time(job.due_ms),
         _ => "-".to_owned(),
     }
 }
@@ -290,7 +291,7 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
 
 /// Returns the job that blocks `job`, which is the unblocked job with the same ordering key.
 /// Returns `None` if there is no such job or no runner responds.
-async fn blocker_of(runners: &JobAdminClient, job: &Job) -> Option<Job> {
+async fn find_blocker(runners: &JobAdminClient, job: &Job) -> Option<Job> {
     let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
     let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;
     jobs.into_iter().find(|other| other.state != JobState::Blocked && other.id != job.id)
@@ -304,14 +305,14 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
     }
     let JobDetails { job, arguments, headers, trace, log, .. } = details;
     let period = job.period_ms.map(|period| Duration::from_millis(period.unsigned_abs()));
-    let facts = [
+    let fields = [
         ("job", Some(job.id.to_string())),
         ("method", Some(job.method.clone())),
         ("arguments", Some(arguments.clone())),
         ("state", Some(job.state.to_string())),
         ("blocked by", blocker.map(|job| format!("job {} ({})", job.id, job.state))),
         ("attempts", Some(format!("{} of {}", job.attempts, job.max_attempts))),
-        ("added", Some(relative(job.added_ms))),
+        ("added", Some(relative_time(job.added_ms))),
         ("due", Some(due(job))),
         ("priority", Some(job.priority.clone())),
         ("key", job.key.clone()),
@@ -323,7 +324,7 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         ("headers", (!headers.is_empty()).then(|| headers.join(", "))),
         ("trace", trace.clone()),
     ];
-    for (name, value) in facts {
+    for (name, value) in fields {
         value.map_or(Ok(()), |value| output::text(&format!("{name:<10} {value}")))?;
     }
     if log.is_empty() {
@@ -333,7 +334,7 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         let runner = entry.runner.clone();
         let outcome = entry.outcome.clone();
         let error = entry.error.clone();
-        vec![entry.attempt.to_string(), relative(entry.at_ms), runner, outcome, error]
+        vec![entry.attempt.to_string(), relative_time(entry.at_ms), runner, outcome, error]
     });
     output::line("")?;
     output::table(&["ATTEMPT", "FINISHED", "RUNNER", "OUTCOME", "ERROR"], &["RUNNER"], rows)

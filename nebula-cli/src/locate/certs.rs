@@ -8,16 +8,16 @@ use nebula::trust::{Certificate, SpiffeId};
 use crate::cli::ClusterOptions;
 use crate::error::CommandError;
 
-pub(super) const CERTS: &str = "MACULA_CERTS";
+pub(super) const CERTS_VARIABLE: &str = "MACULA_CERTS";
 
 /// A verified certificate directory.
 #[derive(Clone)]
-pub(crate) struct OwnCertificate {
+pub(crate) struct CliCertificate {
     pub(crate) dir: PathBuf,
     pub(crate) id: SpiffeId,
 }
 
-impl OwnCertificate {
+impl CliCertificate {
     pub(crate) fn read(dir: &Path) -> Result<Self, CommandError> {
         let Certificate { id, .. } = Certificate::read(dir)?;
         Ok(Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()), id })
@@ -25,11 +25,11 @@ impl OwnCertificate {
 
     /// The certificate in `--certs`, or else the one in the environment unless `--realm` names
     /// another realm.
-    pub(super) fn given(options: &ClusterOptions) -> Result<Option<Self>, CommandError> {
+    pub(super) fn configured(options: &ClusterOptions) -> Result<Option<Self>, CommandError> {
         if let Some(dir) = &options.certs {
             return Self::read(dir).map(Some);
         }
-        let dir = std::env::var_os(CERTS).filter(|dir| !dir.is_empty());
+        let dir = std::env::var_os(CERTS_VARIABLE).filter(|dir| !dir.is_empty());
         let certs = dir.map(|dir| Self::read(dir.as_ref())).transpose()?;
         Ok(certs.filter(|it| options.realm.as_ref().is_none_or(|realm| *realm == it.id.realm)))
     }

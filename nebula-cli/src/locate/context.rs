@@ -10,13 +10,13 @@ use macula::identity::Cookie;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{COOKIE, DEFAULT_REALM, OwnCertificate, SEEDS};
+use super::{COOKIE_VARIABLE, CliCertificate, DEFAULT_REALM, SEEDS_VARIABLE};
 use crate::cli::{self, ClusterOptions, ContextCommand};
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited};
 use crate::private_file::{self, access_error};
 
-const IN_USE: &str = "current";
+const CURRENT_FILE: &str = "current";
 
 /// The realm, seeds and cluster secret of one cluster.
 #[derive(Deserialize, Serialize)]
@@ -36,22 +36,22 @@ pub(crate) struct ContextDir(PathBuf);
 impl ContextDir {
     pub(crate) fn open() -> Result<Self, CommandError> {
         let dir = macula::identity::config_dir(|name| std::env::var_os(name));
-        let nowhere = || {
+        let no_dir_error = || {
             CommandError::NotRun(
                 "cannot locate the context directory; set HOME or MACULA_CONFIG_DIR".to_owned(),
             )
         };
-        Ok(Self(dir.ok_or_else(nowhere)?.join("contexts")))
+        Ok(Self(dir.ok_or_else(no_dir_error)?.join("contexts")))
     }
 
     /// The context selected with `nebula context use`.
-    pub(super) fn in_use() -> Result<Option<(String, Context)>, CommandError> {
+    pub(super) fn current() -> Result<Option<(String, Context)>, CommandError> {
         let Ok(contexts) = Self::open() else { return Ok(None) };
-        contexts.name_in_use().map(|name| contexts.read(&name).map(|it| (name, it))).transpose()
+        contexts.current_name().map(|name| contexts.read(&name).map(|it| (name, it))).transpose()
     }
 
-    fn name_in_use(&self) -> Option<String> {
-        let text = read_text(&self.0.join(IN_USE)).ok()?;
+    fn current_name(&self) -> Option<String> {
+        let text = read_text(&self.0.join(CURRENT_FILE)).ok()?;
         Some(text.trim().to_owned()).filter(|name| !name.is_empty())
     }
 
@@ -82,12 +82,14 @@ impl ContextDir {
                     path.display()
                 ))
             }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(self.unknown(name)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(self.unknown_context_error(name))
+            }
             Err(error) => Err(access_error(&path, &error)),
         }
     }
 
-    fn unknown(&self, name: &str) -> CommandError {
+    fn unknown_context_error(&self, name: &str) -> CommandError {
         CommandError::Usage(match self.names() {
             names if names.is_empty() => {
                 format!("unknown context `{name}`; create it with `nebula context add`")
@@ -106,8 +108,8 @@ impl ContextDir {
 
 /// Reads a file, stripping the byte order mark that some editors add.
 fn read_text(path: &Path) -> io::Result<String> {
-    let not_text = |_| io::Error::other("the file must be encoded in UTF-8");
-    let text = String::from_utf8(fs::read(path)?).map_err(not_text)?;
+    let not_utf8 = |_| io::Error::other("the file must be encoded in UTF-8");
+    let text = String::from_utf8(fs::read(path)?).map_err(not_utf8)?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
@@ -118,32 +120,35 @@ pub(crate) fn run(
     output: Output,
 ) -> CommandResult {
     let contexts = ContextDir::open()?;
-    let in_use = contexts.0.join(IN_USE);
+    let current = contexts.0.join(CURRENT_FILE);
     match command {
         None | Some(ContextCommand::List) => list(&contexts, output),
         Some(ContextCommand::Add { name, cookie_file }) => {
             let context = new_context(options, cookie_file.as_deref())?;
             contexts.write(&contexts.path(name)?, &format!("{:#}", json!(context)))?;
-            let proof = match (&context.certs, &context.cookie) {
+            let credentials = match (&context.certs, &context.cookie) {
                 (Some(_), _) => "with a certificate",
                 (None, Some(_)) => "with a cluster secret",
                 (None, None) => "without a cluster secret",
             };
-            eprintln!("nebula: saved context `{name}` for realm `{}`, {proof}", context.realm);
+            eprintln!(
+                "nebula: saved context `{name}` for realm `{}`, {credentials}",
+                context.realm
+            );
             Ok(())
         }
         Some(ContextCommand::Use { name: Some(name) }) => {
             contexts.read(name)?;
-            contexts.write(&in_use, name)
+            contexts.write(&current, name)
         }
-        Some(ContextCommand::Use { name: None }) => contexts.write(&in_use, ""),
+        Some(ContextCommand::Use { name: None }) => contexts.write(&current, ""),
         Some(ContextCommand::Remove { name }) => {
-            if contexts.name_in_use().as_ref() == Some(name) {
-                contexts.write(&in_use, "")?;
+            if contexts.current_name().as_ref() == Some(name) {
+                contexts.write(&current, "")?;
             }
             let path = contexts.path(name)?;
             fs::remove_file(&path).map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => contexts.unknown(name),
+                io::ErrorKind::NotFound => contexts.unknown_context_error(name),
                 _ => access_error(&path, &error),
             })
         }
@@ -157,18 +162,19 @@ fn new_context(
     let cookie = match cookie_file {
         // A leading byte order mark is part of the cluster secret, as it is for nodes.
         Some(path) => Some(fs::read_to_string(path).map_err(|error| access_error(path, &error))?),
-        None => std::env::var(COOKIE).ok(),
+        None => std::env::var(COOKIE_VARIABLE).ok(),
     };
     if let Some(Err(error)) = cookie.clone().map(Cookie::new) {
         return Err(CommandError::Usage(error.to_string()));
     }
     let mut seeds = options.seeds.clone();
     if seeds.is_empty() {
-        let given = std::env::var(SEEDS).unwrap_or_default().replace(',', " ");
-        let given = given.split_whitespace().map(cli::seed).collect::<Result<_, _>>();
-        seeds = given.map_err(|error| CommandError::Usage(format!("invalid {SEEDS}: {error}")))?;
+        let configured = std::env::var(SEEDS_VARIABLE).unwrap_or_default().replace(',', " ");
+        let configured = configured.split_whitespace().map(cli::seed).collect::<Result<_, _>>();
+        seeds = configured
+            .map_err(|error| CommandError::Usage(format!("invalid {SEEDS_VARIABLE}: {error}")))?;
     }
-    let certs = OwnCertificate::given(options)?;
+    let certs = CliCertificate::configured(options)?;
     let realm = options.realm.clone().or_else(|| Some(certs.as_ref()?.id.realm.clone()));
     Ok(Context {
         realm: realm.unwrap_or_else(|| DEFAULT_REALM.to_owned()),
@@ -182,7 +188,7 @@ fn new_context(
 fn list(contexts: &ContextDir, output: Output) -> CommandResult {
     let mut values = Vec::new();
     let mut rows = Vec::new();
-    let in_use = contexts.name_in_use();
+    let current = contexts.current_name();
     for name in contexts.names() {
         let Context { realm, seeds, cookie, certs } = match contexts.read(&name) {
             Ok(context) => context,
@@ -191,19 +197,19 @@ fn list(contexts: &ContextDir, output: Output) -> CommandResult {
                 continue;
             }
         };
-        let is_in_use = in_use.as_ref() == Some(&name);
+        let is_current = current.as_ref() == Some(&name);
         let has_cookie = cookie.is_some();
-        let yes = |is: bool| if is { "yes" } else { "" }.to_owned();
+        let yes_or_blank = |flag: bool| if flag { "yes" } else { "" }.to_owned();
         let mut value = json!({
-            "name": name, "in_use": is_in_use, "realm": realm, "has_cookie": has_cookie, "seeds": seeds,
+            "name": name, "in_use": is_current, "realm": realm, "has_cookie": has_cookie, "seeds": seeds,
         });
-        let mut secret = yes(has_cookie);
+        let mut secret = yes_or_blank(has_cookie);
         if let Some(dir) = certs {
             value["certs"] = dir.to_string_lossy().into();
             secret = "certificate".to_owned();
         }
         values.push(value);
-        rows.push(vec![name, yes(is_in_use), realm, secret, join_limited(&seeds, 8)]);
+        rows.push(vec![name, yes_or_blank(is_current), realm, secret, join_limited(&seeds, 8)]);
     }
     match output {
         Output::Json => output::json(&values.into(), output),

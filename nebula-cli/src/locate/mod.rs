@@ -9,7 +9,7 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use self::certs::OwnCertificate;
+pub(crate) use self::certs::CliCertificate;
 use self::context::{Context, ContextDir};
 use self::processes::NodeProcess;
 use crate::cli::ClusterOptions;
@@ -17,8 +17,8 @@ use crate::error::CommandError;
 use crate::output::join_limited;
 
 /// The environment variables for the seeds and the cluster secret, which all nodes read.
-const SEEDS: &str = "MACULA_SEEDS";
-pub(crate) const COOKIE: &str = "MACULA_COOKIE";
+const SEEDS_VARIABLE: &str = "MACULA_SEEDS";
+pub(crate) const COOKIE_VARIABLE: &str = "MACULA_COOKIE";
 pub(crate) const DEFAULT_REALM: &str = "default";
 
 /// A cluster, and how to connect to it.
@@ -28,71 +28,75 @@ pub(crate) struct TargetCluster {
     pub(crate) seeds: Vec<String>,
     /// The cluster secret. `None` if it comes from the environment or from the realm's file.
     pub(crate) cookie: Option<String>,
-    pub(crate) certs: Option<OwnCertificate>,
+    pub(crate) certs: Option<CliCertificate>,
     /// Whether only `seeds` may be dialled, because another cluster may have the same realm.
     pub(crate) only_seeds: bool,
     /// Whether the realm is known rather than guessed.
-    pub(crate) is_named: bool,
+    pub(crate) is_realm_known: bool,
     /// The name of the context that supplied these settings.
     pub(crate) context: Option<String>,
     /// How long to look for nodes.
-    pub(crate) wait: Duration,
+    pub(crate) connect_timeout: Duration,
 }
 
 impl TargetCluster {
     /// Resolves the target, in order of precedence: the named context, seeds, the active context,
     /// this user's local nodes, and other local processes that run a node.
     pub(crate) fn find(options: &ClusterOptions) -> Result<Self, CommandError> {
-        let plain = Self {
+        let base = Self {
             realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
             seeds: options.seeds.clone(),
             cookie: None,
-            certs: OwnCertificate::given(options)?,
+            certs: CliCertificate::configured(options)?,
             only_seeds: false,
-            is_named: options.realm.is_some(),
-            wait: options.connect_timeout,
+            is_realm_known: options.realm.is_some(),
+            connect_timeout: options.connect_timeout,
             context: None,
         };
         if let Some(name) = &options.context {
-            return plain.in_context(name.clone(), ContextDir::open()?.read(name)?, options);
+            return base.with_context(name.clone(), ContextDir::open()?.read(name)?, options);
         }
-        let wanted = options.realm.clone().or_else(|| Some(plain.certs.as_ref()?.id.realm.clone()));
-        let is_wanted = |realm: &str| wanted.as_ref().is_none_or(|wanted| wanted == realm);
-        let plain = match wanted.clone() {
-            Some(realm) => Self { realm, is_named: true, ..plain },
-            None => plain,
+        let requested =
+            options.realm.clone().or_else(|| Some(base.certs.as_ref()?.id.realm.clone()));
+        let matches_realm =
+            |realm: &str| requested.as_ref().is_none_or(|requested| requested == realm);
+        let base = match requested.clone() {
+            Some(realm) => Self { realm, is_realm_known: true, ..base },
+            None => base,
         };
-        if plain.has_seeds() {
+        if base.has_seeds() {
             // In a container, the CLI shares the node's environment variables.
-            let own =
-                processes::own().filter(|own| is_wanted(&own.realm) && options.seeds.is_empty());
-            return plain.with_local_nodes(own.as_slice());
+            let env_node = processes::from_env()
+                .filter(|env_node| matches_realm(&env_node.realm) && options.seeds.is_empty());
+            return base.with_local_nodes(env_node.as_slice());
         }
         if let Some((name, context)) =
-            ContextDir::in_use()?.filter(|(_, context)| is_wanted(&context.realm))
+            ContextDir::current()?.filter(|(_, context)| matches_realm(&context.realm))
         {
-            return plain.in_context(name, context, options);
+            return base.with_context(name, context, options);
         }
         let mut local = macula::local_realms(None);
-        local.retain(|realm| is_wanted(realm));
-        let mut others = processes::find();
-        if let Some(realm) = one_realm(local)? {
+        local.retain(|realm| matches_realm(realm));
+        let mut node_processes = processes::find();
+        if let Some(realm) = single_realm(local)? {
             // A node may read its cluster secret from a variable that this shell lacks.
-            let node = others.into_iter().find(|node| node.realm == realm && node.is_of_this_user);
+            let node =
+                node_processes.into_iter().find(|node| node.realm == realm && node.is_same_user);
             let cookie = node.as_ref().and_then(|node| node.cookie.clone());
             // A secret that the CLI reads from its own file is reloaded during a rotation.
-            let cookie =
-                cookie.filter(|it| env::var_os(COOKIE).is_none() && !is_in_own_file(it, &realm));
-            let target = Self { realm, cookie, is_named: true, ..plain };
+            let cookie = cookie.filter(|it| {
+                env::var_os(COOKIE_VARIABLE).is_none() && !is_in_cookie_file(it, &realm)
+            });
+            let target = Self { realm, cookie, is_realm_known: true, ..base };
             return target.or_certs(node.and_then(|node| node.certs));
         }
-        others.retain(|node| is_wanted(&node.realm));
-        one_realm(others.iter().map(|node| node.realm.clone()))?;
-        plain.with_local_nodes(&others)
+        node_processes.retain(|node| matches_realm(&node.realm));
+        single_realm(node_processes.iter().map(|node| node.realm.clone()))?;
+        base.with_local_nodes(&node_processes)
     }
 
     /// Command-line options override the context.
-    fn in_context(
+    fn with_context(
         self,
         name: String,
         context: Context,
@@ -100,7 +104,7 @@ impl TargetCluster {
     ) -> Result<Self, CommandError> {
         let realm = options.realm.clone().unwrap_or(context.realm);
         let seeds = if self.seeds.is_empty() { context.seeds } else { self.seeds };
-        let is_used = |certs: &OwnCertificate| {
+        let is_used = |certs: &CliCertificate| {
             options.certs.is_some() || (context.certs.is_none() && certs.id.realm == realm)
         };
         let target = Self {
@@ -110,8 +114,8 @@ impl TargetCluster {
             seeds,
             cookie: context.cookie,
             context: Some(name),
-            is_named: true,
-            wait: self.wait,
+            is_realm_known: true,
+            connect_timeout: self.connect_timeout,
         };
         target.or_certs(context.certs)
     }
@@ -119,7 +123,7 @@ impl TargetCluster {
     /// Uses the certificate in `dir`, unless the user has given one.
     fn or_certs(mut self, dir: Option<PathBuf>) -> Result<Self, CommandError> {
         if let (None, Some(dir)) = (&self.certs, dir) {
-            self.certs = Some(OwnCertificate::read(&dir)?);
+            self.certs = Some(CliCertificate::read(&dir)?);
         }
         Ok(self)
     }
@@ -129,27 +133,28 @@ impl TargetCluster {
         let Some(first) = nodes.first() else { return Ok(self) };
         // Skip nodes with a different cluster secret, so that nothing about this secret leaks to
         // them.
-        let same = nodes.iter().filter(|node| node.cookie == first.cookie);
-        let seeds = BTreeSet::from_iter(same.map(|node| node.addr.to_string()));
+        let same_secret = nodes.iter().filter(|node| node.cookie == first.cookie);
+        let seeds = BTreeSet::from_iter(same_secret.map(|node| node.addr.to_string()));
         let realm = first.realm.clone();
         let cookie = first.cookie.clone();
-        Self { realm, seeds: seeds.into_iter().collect(), cookie, is_named: true, ..self }
+        Self { realm, seeds: seeds.into_iter().collect(), cookie, is_realm_known: true, ..self }
             .or_certs(first.certs.clone())
     }
 
     pub(crate) fn has_seeds(&self) -> bool {
-        !self.seeds.is_empty() || env::var_os(SEEDS).is_some_and(|seeds| !seeds.is_empty())
+        !self.seeds.is_empty() || env::var_os(SEEDS_VARIABLE).is_some_and(|seeds| !seeds.is_empty())
     }
 }
 
-fn is_in_own_file(cookie: &str, realm: &str) -> bool {
+fn is_in_cookie_file(cookie: &str, realm: &str) -> bool {
     let dir = macula::identity::config_dir(|name| env::var_os(name));
-    let own = dir.and_then(|dir| std::fs::read_to_string(dir.join(format!("{realm}.cookie"))).ok());
-    own.is_some_and(|own| own == cookie)
+    let stored =
+        dir.and_then(|dir| std::fs::read_to_string(dir.join(format!("{realm}.cookie"))).ok());
+    stored.is_some_and(|stored| stored == cookie)
 }
 
 /// Returns the realm, if all `realms` are equal.
-fn one_realm(realms: impl IntoIterator<Item = String>) -> Result<Option<String>, CommandError> {
+fn single_realm(realms: impl IntoIterator<Item = String>) -> Result<Option<String>, CommandError> {
     let mut realms = Vec::from_iter(BTreeSet::from_iter(realms));
     if realms.len() > 1 {
         return Err(CommandError::NotRun(format!(

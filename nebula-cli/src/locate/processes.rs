@@ -11,13 +11,13 @@ use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use super::certs::CERTS;
-use super::{COOKIE, DEFAULT_REALM};
+use super::certs::CERTS_VARIABLE;
+use super::{COOKIE_VARIABLE, DEFAULT_REALM};
 
 /// Maximum number of bytes read from the environment of a process, and from its files.
-const MAX_ENVIRONMENT: u64 = 1 << 20;
+const MAX_ENVIRONMENT_BYTES: u64 = 1 << 20;
 #[cfg(unix)]
-const MAX_FILE: u64 = 8 << 10;
+const MAX_FILE_BYTES: u64 = 8 << 10;
 
 type EnvVars = BTreeMap<String, String>;
 
@@ -30,26 +30,26 @@ pub(super) struct NodeProcess {
     pub(super) cookie: Option<String>,
     /// The certificate directory, if a variable names it.
     pub(super) certs: Option<PathBuf>,
-    pub(super) is_of_this_user: bool,
+    pub(super) is_same_user: bool,
 }
 
 /// The node configured by this process's environment variables.
-pub(super) fn own() -> Option<NodeProcess> {
+pub(super) fn from_env() -> Option<NodeProcess> {
     let text = |text: OsString| text.into_string().ok();
     let variables = std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value)));
     let variables = variables.collect();
     let (realm, addr) = configured_node(&variables)?;
     let certs = certs_dir(&variables).map(PathBuf::from);
-    Some(NodeProcess { realm, addr, cookie: None, certs, is_of_this_user: true })
+    Some(NodeProcess { realm, addr, cookie: None, certs, is_same_user: true })
 }
 
 /// The nodes in the network namespace of this process. If `MACULA_RUNTIME_DIR` is set, only nodes
 /// that use that directory.
 pub(super) fn find() -> Vec<NodeProcess> {
-    let only = std::env::var_os("MACULA_RUNTIME_DIR").filter(|dir| !dir.is_empty());
-    let only = only.map(|dir| fs::canonicalize(&dir).unwrap_or_else(|_| dir.into()));
-    let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
-    let own_network = network(Path::new("/proc/self"));
+    let runtime_dir = std::env::var_os("MACULA_RUNTIME_DIR").filter(|dir| !dir.is_empty());
+    let runtime_dir = runtime_dir.map(|dir| fs::canonicalize(&dir).unwrap_or_else(|_| dir.into()));
+    let net_namespace = |process: &Path| fs::read_link(process.join("ns/net")).ok();
+    let cli_namespace = net_namespace(Path::new("/proc/self"));
     let lock_holders = lock_holders();
     let mut published = Vec::new();
     let mut configured = Vec::new();
@@ -57,32 +57,33 @@ pub(super) fn find() -> Vec<NodeProcess> {
         let process = entry.path();
         let id = entry.file_name().into_string().unwrap_or_default();
         let is_other = id.parse().is_ok_and(|id: u32| id != std::process::id());
-        if !is_other || network(&process) != own_network {
+        if !is_other || net_namespace(&process) != cli_namespace {
             continue;
         }
         let Some(variables) = variables(&process) else { continue };
         let node = |(realm, addr): (String, SocketAddr)| {
-            let cookie = variables.get(COOKIE).cloned();
+            let cookie = variables.get(COOKIE_VARIABLE).cloned();
             let cookie = cookie.or_else(|| cookie_in_file(&process, &variables, &realm));
-            let certs = certs_dir(&variables).map(|dir| in_process(&process, dir.as_ref()));
-            let is_of_this_user = user(&process) == user(Path::new("/proc/self"));
+            let certs = certs_dir(&variables).map(|dir| resolve_in_process(&process, dir.as_ref()));
+            let is_same_user = user(&process) == user(Path::new("/proc/self"));
             (cookie.is_some() || certs.is_some()).then_some(NodeProcess {
                 realm,
                 addr,
                 cookie,
                 certs,
-                is_of_this_user,
+                is_same_user,
             })
         };
         if lock_holders.contains(&id) {
-            published.extend(address_files(&process, only.as_deref()).filter_map(node));
+            published.extend(address_files(&process, runtime_dir.as_deref()).filter_map(node));
         }
-        configured.extend(configured_node(&variables).filter(|_| only.is_none()).and_then(node));
+        configured
+            .extend(configured_node(&variables).filter(|_| runtime_dir.is_none()).and_then(node));
     }
     // Environment variables alone do not prove that a node is running.
-    match (published.is_empty(), own()) {
+    match (published.is_empty(), from_env()) {
         (false, _) => published,
-        (true, Some(own)) => vec![own],
+        (true, Some(from_env)) => vec![from_env],
         (true, None) => configured,
     }
 }
@@ -96,7 +97,11 @@ fn lock_holders() -> BTreeSet<String> {
 
 fn variables(process: &Path) -> Option<EnvVars> {
     let mut bytes = Vec::new();
-    File::open(process.join("environ")).ok()?.take(MAX_ENVIRONMENT).read_to_end(&mut bytes).ok()?;
+    File::open(process.join("environ"))
+        .ok()?
+        .take(MAX_ENVIRONMENT_BYTES)
+        .read_to_end(&mut bytes)
+        .ok()?;
     let pairs = bytes
         .split(|byte| *byte == 0)
         .filter_map(|pair| str::from_utf8(pair).ok()?.split_once('='));
@@ -115,7 +120,7 @@ fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
         // Other programs also use variables that end in `__LISTEN`.
         let is_node = prefix == "NODE"
             || realm.is_some()
-            || [COOKIE, CERTS].iter().any(|it| variables.contains_key(*it));
+            || [COOKIE_VARIABLE, CERTS_VARIABLE].iter().any(|it| variables.contains_key(*it));
         is_node.then(|| (realm.map_or(DEFAULT_REALM, String::as_str).to_owned(), addr))
     })
 }
@@ -123,30 +128,33 @@ fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
 /// The realms and addresses in the files `<realm>/<node id>.….addr` that a process has open.
 fn address_files(
     process: &Path,
-    only: Option<&Path>,
+    runtime_dir: Option<&Path>,
 ) -> impl Iterator<Item = (String, SocketAddr)> {
-    fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(move |open| {
-        let path = fs::read_link(open.path()).ok()?;
+    fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(move |descriptor| {
+        let path = fs::read_link(descriptor.path()).ok()?;
         let (id, _) = path.file_name()?.to_str()?.strip_suffix(".addr")?.split_once('.')?;
         id.parse::<nebula::NodeId>()
             .ok()
-            .filter(|_| only.is_none_or(|dir| path.starts_with(dir)))?;
+            .filter(|_| runtime_dir.is_none_or(|dir| path.starts_with(dir)))?;
         let realm = path.parent()?.file_name()?.to_str()?.to_owned();
-        Some((realm, read_own_file(process, &open.path())?.trim_end().parse().ok()?))
+        Some((realm, read_if_owned(process, &descriptor.path())?.trim_end().parse().ok()?))
     })
 }
 
 fn cookie_in_file(process: &Path, variables: &EnvVars, realm: &str) -> Option<String> {
     let dir = macula::identity::config_dir(|name| variables.get(name).map(OsString::from))?;
-    read_own_file(process, &in_process(process, &dir).join(format!("{realm}.cookie")))
+    read_if_owned(process, &resolve_in_process(process, &dir).join(format!("{realm}.cookie")))
 }
 
 fn certs_dir(variables: &EnvVars) -> Option<&String> {
-    variables.get("NODE__CERTS").or_else(|| variables.get(CERTS)).filter(|dir| !dir.is_empty())
+    variables
+        .get("NODE__CERTS")
+        .or_else(|| variables.get(CERTS_VARIABLE))
+        .filter(|dir| !dir.is_empty())
 }
 
 /// Resolves a path as the process does, which may run in a container.
-fn in_process(process: &Path, path: &Path) -> PathBuf {
+fn resolve_in_process(process: &Path, path: &Path) -> PathBuf {
     match path.strip_prefix("/") {
         Ok(from_root) => process.join("root").join(from_root),
         Err(_) => process.join("cwd").join(path),
@@ -164,7 +172,7 @@ fn user(process: &Path) -> Option<u32> {
 /// Reads a file only if it is owned by the user running `process`. This keeps a CLI run as root
 /// from being tricked into reading a file that is off limits to that user.
 #[cfg(unix)]
-fn read_own_file(process: &Path, path: &Path) -> Option<String> {
+fn read_if_owned(process: &Path, path: &Path) -> Option<String> {
     use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 
     // Opening a FIFO would block forever.
@@ -173,12 +181,12 @@ fn read_own_file(process: &Path, path: &Path) -> Option<String> {
     let user = user(process)?;
     file.metadata().ok().filter(|file| file.is_file() && file.uid() == user)?;
     let mut text = String::new();
-    file.take(MAX_FILE).read_to_string(&mut text).ok()?;
+    file.take(MAX_FILE_BYTES).read_to_string(&mut text).ok()?;
     Some(text)
 }
 
 #[cfg(not(unix))]
-fn read_own_file(_: &Path, _: &Path) -> Option<String> {
+fn read_if_owned(_: &Path, _: &Path) -> Option<String> {
     None
 }
 

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::Json;
 use crate::error::{CommandError, CommandResult, with_timeout_option};
-use crate::output::{self, Output, count_of, join_limited, natural_order};
+use crate::output::{self, Output, join_limited, natural_order, pluralize};
 
 /// The number of node names that are listed for a group of equal results.
 const MAX_NAMES: usize = 8;
@@ -81,9 +81,9 @@ impl Results {
         }
     }
 
-    /// The result of the command. `is_reached` is `None` if every node has to succeed.
-    pub(super) fn result(&self, is_reached: Option<bool>) -> CommandResult {
-        self.tally.result(is_reached)
+    /// The result of the command. `is_quorum_reached` is `None` if every node has to succeed.
+    pub(super) fn result(&self, is_quorum_reached: Option<bool>) -> CommandResult {
+        self.tally.result(is_quorum_reached)
     }
 
     pub(super) fn add_all(
@@ -107,7 +107,7 @@ impl Results {
             return Ok(());
         }
         let error = result.as_ref().err().and_then(|error| match error {
-            CallError::App(own) => Some(own.clone()),
+            CallError::App(app_error) => Some(app_error.clone()),
             other => serde_json::value::to_raw_value(&failure_text(&node, other)).ok(),
         });
         let executed = match result.as_ref().map_or_else(CallError::executed, |_| Executed::Yes) {
@@ -145,7 +145,7 @@ impl Results {
         groups.sort_by_key(|((is_failure, _), nodes)| (*is_failure, Reverse(nodes.len())));
         groups.into_iter().try_for_each(|((_, text), mut nodes)| {
             nodes.sort_by(|a, b| natural_order(a, b));
-            output::text(&format!("{}: {text}", count_of(nodes.len(), "node")))?;
+            output::text(&format!("{}: {text}", pluralize(nodes.len(), "node")))?;
             output::text(&format!("  {}", join_limited(&nodes, MAX_NAMES)))
         })
     }
@@ -154,7 +154,7 @@ impl Results {
 /// Describes a failure without the node's name, so that equal failures form a group.
 fn failure_text(node: &NodeRef, error: &CallError<Json>) -> String {
     match (error, error.attempts().last()) {
-        (CallError::App(own), _) => format!("error {own}"),
+        (CallError::App(app_error), _) => format!("error {app_error}"),
         (CallError::Cancelled(_), None) => "not called".to_owned(),
         (CallError::Cancelled(_), _) => "no reply yet; the method may have run".to_owned(),
         (_, Some(last)) => match error.executed() {
@@ -189,10 +189,10 @@ impl Tally {
         self.succeeded + self.application_errors + self.not_run + self.uncertain
     }
 
-    fn result(&self, is_reached: Option<bool>) -> CommandResult {
-        let text = format!("{} of {} succeeded", self.succeeded, count_of(self.total(), "node"));
+    fn result(&self, is_quorum_reached: Option<bool>) -> CommandResult {
+        let text = format!("{} of {} succeeded", self.succeeded, pluralize(self.total(), "node"));
         match self {
-            _ if is_reached.unwrap_or(self.succeeded == self.total()) => Ok(()),
+            _ if is_quorum_reached.unwrap_or(self.succeeded == self.total()) => Ok(()),
             Self { succeeded: 1.., .. } => Err(CommandError::Partial(text)),
             Self { uncertain: 1.., .. } => Err(CommandError::MayHaveRun(text)),
             Self { application_errors: 1.., .. } => Err(CommandError::Failed(text)),

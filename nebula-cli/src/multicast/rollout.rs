@@ -26,7 +26,7 @@ const NAMES_PER_ARGUMENT: usize = 500;
 pub(super) struct Rollout<'a> {
     node: &'a Node,
     command: &'a CallCommand,
-    /// The names of the nodes, in the order of their turns.
+    /// The names of the nodes, in call order.
     planned: &'a [String],
     done: Vec<NodeRef>,
     failed: Vec<NodeRef>,
@@ -86,7 +86,7 @@ impl<'a> Rollout<'a> {
         }
         followed.and(results.result(None))?;
         if !self.failed.is_empty() {
-            let nodes = output::count_of(self.failed.len(), "node");
+            let nodes = output::pluralize(self.failed.len(), "node");
             return Err(CommandError::Partial(format!("{nodes} failed the health check")));
         }
         printed
@@ -117,7 +117,7 @@ impl<'a> Rollout<'a> {
         let mut entries = entries.enumerate();
         let mut checked = 0;
         results.show_progress();
-        while let Some((at, entry)) = entries.next().await {
+        while let Some((index, entry)) = entries.next().await {
             let list = match &entry.result {
                 Ok(_) => &mut self.done,
                 Err(CallError::Cancelled(log)) if log.attempts().is_empty() => &mut self.skipped,
@@ -127,7 +127,7 @@ impl<'a> Rollout<'a> {
             results.add(entry)?;
             results.show_progress();
             self.stop_after_too_many_failures();
-            if (at + 1).is_multiple_of(batch) && at + 1 < self.planned.len() {
+            if (index + 1).is_multiple_of(batch) && index + 1 < self.planned.len() {
                 self.end_batch(checked).await;
                 checked = self.done.len();
             }
@@ -153,12 +153,12 @@ impl<'a> Rollout<'a> {
         }
         let Some(method) = &options.health_check else { return };
         let checks = self.done[first..].iter().map(|node| self.await_health(node, method));
-        let verdicts = join_all(checks).await;
-        for (node, verdict) in self.done.split_off(first).into_iter().zip(verdicts) {
-            match verdict {
+        let outcomes = join_all(checks).await;
+        for (node, outcome) in self.done.split_off(first).into_iter().zip(outcomes) {
+            match outcome {
                 Ok(()) => self.done.push(node),
-                Err(why) => {
-                    output::note(&format!("{node} failed the health check: {why}"));
+                Err(reason) => {
+                    output::note(&format!("{node} failed the health check: {reason}"));
                     self.failed.push(node);
                 }
             }
@@ -173,13 +173,13 @@ impl<'a> Rollout<'a> {
             // The rollout may have restarted the node with a new key.
             let is_live = self.node.nodes().get(target.id).is_some();
             let call = if is_live { call.to(target.id) } else { call.among([&target.name]) };
-            let why = match call.await {
+            let reason = match call.await {
                 Ok(value) if value == false => "it returned false".to_owned(),
                 Ok(_) => return Ok(()),
                 Err(error) => with_timeout_option(&error.to_string()),
             };
             if Instant::now() + HEALTH_CHECK_INTERVAL >= deadline {
-                return Err(why);
+                return Err(reason);
             }
             sleep(HEALTH_CHECK_INTERVAL).await;
         }
@@ -236,8 +236,8 @@ fn resume_command(args: impl Iterator<Item = String>, names: &[&str]) -> String 
 }
 
 fn quote(word: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
-    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
+    let is_shell_safe = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_shell_safe) {
         return word.into();
     }
     format!("'{}'", word.replace('\'', r"'\''")).into()

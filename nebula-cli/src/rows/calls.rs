@@ -58,11 +58,17 @@ pub(crate) struct FailureRow {
 }
 
 /// The busiest methods, aggregated over `reports`, optionally for one service only.
-pub(crate) fn method_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<MethodRow> {
+pub(crate) fn method_rows(
+    reports: &[NamedReport<'_>],
+    service_filter: Option<&str>,
+) -> Vec<MethodRow> {
     let mut rows = BTreeMap::<(&str, &str), MethodRow>::new();
     for (_, report) in reports {
         let seconds = report.window.as_secs_f64().max(1.0);
-        let is_shown = |service| only.map_or(!is_internal_service(service), |only| only == service);
+        let is_shown = |service| {
+            service_filter
+                .map_or(!is_internal_service(service), |service_filter| service_filter == service)
+        };
         for method in report.methods.iter().filter(|method| is_shown(&method.service)) {
             let row = rows.entry((&method.service, &method.method)).or_insert_with(|| MethodRow {
                 service: method.service.clone(),
@@ -86,10 +92,16 @@ pub(crate) fn method_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Ve
 }
 
 /// The methods with running calls, oldest first, optionally for one service only.
-pub(crate) fn running_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<RunningRow> {
+pub(crate) fn running_rows(
+    reports: &[NamedReport<'_>],
+    service_filter: Option<&str>,
+) -> Vec<RunningRow> {
     let mut rows = Vec::new();
     for (node, report) in reports {
-        let methods = report.methods.iter().filter(|it| only.is_none_or(|only| only == it.service));
+        let methods = report
+            .methods
+            .iter()
+            .filter(|it| service_filter.is_none_or(|service_filter| service_filter == it.service));
         rows.extend(methods.filter(|method| method.running > 0).map(|method| RunningRow {
             service: method.service.clone(),
             method: method.method.clone(),
@@ -104,10 +116,16 @@ pub(crate) fn running_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> V
 }
 
 /// The latest failed outgoing calls in `reports`, newest first, optionally for one service only.
-pub(crate) fn failure_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<FailureRow> {
+pub(crate) fn failure_rows(
+    reports: &[NamedReport<'_>],
+    service_filter: Option<&str>,
+) -> Vec<FailureRow> {
     let mut rows = BTreeMap::<_, FailureRow>::new();
     for (node, report) in reports {
-        let is_shown = |service| only.map_or(!is_internal_service(service), |only| only == service);
+        let is_shown = |service| {
+            service_filter
+                .map_or(!is_internal_service(service), |service_filter| service_filter == service)
+        };
         for failed in report.failed_calls.iter().filter(|failed| is_shown(&failed.service)) {
             let method = format!("{}.{}", failed.service, failed.method);
             // Strip the method name from the error, since it has its own column.

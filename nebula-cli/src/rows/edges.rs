@@ -13,11 +13,11 @@ const MIN_FAILURES: u64 = 3;
 /// The share of failures from which calls count as failing, unless all of the latest have failed.
 const MIN_FAILURE_PERCENT: u64 = 5;
 /// Failures of calls that all started within this time are a burst.
-const MIN_SPAN: Duration = Duration::from_secs(3);
+const BURST_WINDOW: Duration = Duration::from_secs(3);
 /// How long after the last failure calls still count as failing, and how long if none has
 /// succeeded since.
-const RECENT: Duration = Duration::from_secs(10);
-const UNRESOLVED: Duration = Duration::from_secs(30);
+const RECENT_WINDOW: Duration = Duration::from_secs(10);
+const UNRESOLVED_WINDOW: Duration = Duration::from_secs(30);
 /// Maximum number of edges in the graph.
 const MAX_GRAPH_EDGES: usize = 200;
 
@@ -31,15 +31,15 @@ pub(crate) struct Edge<'r> {
 }
 
 pub(crate) fn edges<'r>(reports: &[NamedReport<'r>]) -> Vec<Edge<'r>> {
-    let of_node = |&(from, report): &NamedReport<'r>| {
+    let node_edges = |&(from, report): &NamedReport<'r>| {
         let seconds = report.outgoing_window.as_secs_f64().max(1.0);
         report.outgoing.iter().map(move |calls| Edge { from, calls, seconds })
     };
-    reports.iter().flat_map(of_node).collect()
+    reports.iter().flat_map(node_edges).collect()
 }
 
 impl<'r> Edge<'r> {
-    /// `Users.find`
+    /// The qualified method name, such as `Users.find`.
     pub(crate) fn method(&self) -> String {
         format!("{}.{}", self.calls.service, self.calls.method)
     }
@@ -56,27 +56,27 @@ impl<'r> Edge<'r> {
         if last.cause == FailureCause::Cancelled && calls > failed {
             return None;
         }
-        let bad = failed.saturating_add(unanswered);
-        let all = calls.saturating_add(unanswered);
-        let is_frequent =
-            bad >= MIN_FAILURES && bad.saturating_mul(100 / MIN_FAILURE_PERCENT) >= all;
+        let failures = failed.saturating_add(unanswered);
+        let attempts = calls.saturating_add(unanswered);
+        let is_frequent = failures >= MIN_FAILURES
+            && failures.saturating_mul(100 / MIN_FAILURE_PERCENT) >= attempts;
         // Calls that find no node have no successes that would end their series.
         let is_unresolved = last.consecutive >= MIN_FAILURES && self.calls.node.is_some();
-        let is_ongoing = (is_frequent && last.age <= RECENT)
-            || (is_unresolved && (is_ejected || last.age <= UNRESOLVED));
-        (is_ongoing && last.span >= MIN_SPAN).then_some(last)
+        let is_ongoing = (is_frequent && last.age <= RECENT_WINDOW)
+            || (is_unresolved && (is_ejected || last.age <= UNRESOLVED_WINDOW));
+        (is_ongoing && last.span >= BURST_WINDOW).then_some(last)
     }
 
     /// Whether the calls of the latest series of failures all started at about the same time.
     pub(crate) fn has_failed_in_a_burst(&self) -> bool {
-        self.calls.last_failure.as_ref().is_some_and(|last| last.span < MIN_SPAN)
+        self.calls.last_failure.as_ref().is_some_and(|last| last.span < BURST_WINDOW)
     }
 
     /// The latest method error, if the caller has ejected the node for its rate of errors.
     pub(crate) fn ejecting_error(&self) -> Option<&'r Symptom> {
         let error = self.calls.last_error.as_ref().filter(|_| self.calls.is_ejected)?;
         let failure = self.calls.last_failure.as_ref();
-        (error.span >= MIN_SPAN && failure.is_none_or(|it| it.age > error.age)).then_some(error)
+        (error.span >= BURST_WINDOW && failure.is_none_or(|it| it.age > error.age)).then_some(error)
     }
 }
 

@@ -43,26 +43,26 @@ pub(crate) fn incident_rows(
     reports: &[NamedReport<'_>],
     history: &ClusterHistory,
 ) -> Vec<IncidentRow> {
-    let mut of_subjects = BTreeMap::<_, Vec<(&str, &Incident)>>::new();
+    let mut by_subject = BTreeMap::<_, Vec<(&str, &Incident)>>::new();
     for (node, report) in reports {
-        for incident in report.incidents.iter().flatten().filter(|it| !is_part_of_start(it)) {
-            let apart = match incident.kind {
+        for incident in report.incidents.iter().flatten().filter(|it| !is_startup_noise(it)) {
+            let discriminator = match incident.kind {
                 IncidentKind::Moved | IncidentKind::VoterStopped | IncidentKind::VoterWaits => {
                     *node
                 }
                 IncidentKind::Refused | IncidentKind::MissingImport => &incident.detail,
                 _ => "",
             };
-            let key = (incident.kind, &incident.subject, apart);
-            of_subjects.entry(key).or_default().push((node, incident));
+            let key = (incident.kind, &incident.subject, discriminator);
+            by_subject.entry(key).or_default().push((node, incident));
         }
     }
     let mut rows = member_rows(history);
-    for mut incidents in of_subjects.into_values() {
+    for mut incidents in by_subject.into_values() {
         incidents.sort_by_key(|(_, incident)| incident.last);
-        let known = rows.len();
+        let first_row = rows.len();
         for (node, incident) in incidents {
-            match rows[known..].last_mut() {
+            match rows[first_row..].last_mut() {
                 Some(row)
                     if millis(incident.last) <= row.first_ms.saturating_add(MERGE_WINDOW_MS) =>
                 {
@@ -78,7 +78,7 @@ pub(crate) fn incident_rows(
     for row in &mut rows {
         row.nodes.sort();
         row.nodes.dedup();
-        row.text = row.sentence();
+        row.text = row.message();
     }
     rows.sort_by_key(|row| row.last_ms);
     rows
@@ -88,26 +88,26 @@ pub(crate) fn incident_rows(
 /// started, but has recorded no incidents for them.
 fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
     let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::from_incident).collect();
-    for gone in &history.departures {
-        let ago = millis(gone.ago);
-        let kind = if gone.has_left { IncidentKind::Left } else { IncidentKind::Lost };
-        let is_it = |row: &&mut IncidentRow| {
+    for departure in &history.departures {
+        let ago = millis(departure.ago);
+        let kind = if departure.has_left { IncidentKind::Left } else { IncidentKind::Lost };
+        let matches_departure = |row: &&mut IncidentRow| {
             let is_same_time = row.last_ms.abs_diff(ago) <= MERGE_WINDOW_MS;
-            row.kind == kind && row.subject == gone.name && is_same_time
+            row.kind == kind && row.subject == departure.name && is_same_time
         };
-        let mut detail = gone.addr.map(|addr| addr.to_string()).unwrap_or_default();
-        if !gone.machine.is_empty() {
-            detail = format!("{detail} on {}", gone.machine).trim_start().to_owned();
+        let mut detail = departure.addr.map(|addr| addr.to_string()).unwrap_or_default();
+        if !departure.machine.is_empty() {
+            detail = format!("{detail} on {}", departure.machine).trim_start().to_owned();
         }
-        match rows.iter_mut().find(is_it) {
+        match rows.iter_mut().find(matches_departure) {
             Some(row) => row.detail = detail,
-            None => rows.push(IncidentRow::once(kind, &gone.name, detail, ago)),
+            None => rows.push(IncidentRow::single(kind, &departure.name, detail, ago)),
         }
     }
     rows
 }
 
-fn is_part_of_start(incident: &Incident) -> bool {
+fn is_startup_noise(incident: &Incident) -> bool {
     use IncidentKind::{NoRelay, NoSeed, SilentSeed};
     matches!(incident.kind, NoRelay | NoSeed | SilentSeed)
         && incident.first.saturating_sub(incident.last) < STARTUP_GRACE_PERIOD
@@ -140,7 +140,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
 }
 
 impl IncidentRow {
-    fn once(kind: IncidentKind, subject: &str, detail: String, ago: u64) -> Self {
+    fn single(kind: IncidentKind, subject: &str, detail: String, ago: u64) -> Self {
         Self {
             kind,
             cause: None,
@@ -158,22 +158,24 @@ impl IncidentRow {
 
     fn from_incident(incident: &Incident) -> Self {
         let Incident { kind, subject, detail, first, last, count, .. } = incident;
-        let once = Self::once(*kind, subject, detail.clone(), millis(*last));
+        let single = Self::single(*kind, subject, detail.clone(), millis(*last));
         let count = if is_ongoing(*kind) { 1 } else { *count };
         Self {
             cause: incident.cause,
             first_ms: millis(*first),
             count,
             is_crash_loop: incident.is_crash_loop(),
-            ..once
+            ..single
         }
     }
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.
     pub(crate) fn is_about(&self, name: &str) -> bool {
         use IncidentKind::{DroppedField, HeldThread, Overloaded, Stalled};
-        let is_of_method = matches!(self.kind, Overloaded | HeldThread | Stalled | DroppedField);
-        let service = self.subject.rsplit_once('.').filter(|_| is_of_method).map(|(name, _)| name);
+        let is_method_incident =
+            matches!(self.kind, Overloaded | HeldThread | Stalled | DroppedField);
+        let service =
+            self.subject.rsplit_once('.').filter(|_| is_method_incident).map(|(name, _)| name);
         self.subject == name || service == Some(name)
     }
 
@@ -186,15 +188,15 @@ impl IncidentRow {
         }
     }
 
-    fn sentence(&self) -> String {
+    fn message(&self) -> String {
         let Self { subject, detail, count, .. } = self;
         let nodes = join_limited(&self.nodes, 4);
         let times = if *count > 1 { format!(", {count} times") } else { String::new() };
-        let place = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
+        let location = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
         match self.kind {
-            IncidentKind::Came => format!("{subject}{place} joined{times}"),
-            IncidentKind::Left => format!("{subject}{place} left{times}"),
-            IncidentKind::Lost => format!("{subject}{place} was lost{times}"),
+            IncidentKind::Came => format!("{subject}{location} joined{times}"),
+            IncidentKind::Left => format!("{subject}{location} left{times}"),
+            IncidentKind::Lost => format!("{subject}{location} was lost{times}"),
             IncidentKind::Moved => format!("`{subject}` moved to {nodes}{times}"),
             IncidentKind::Drained => format!("{subject} was drained"),
             IncidentKind::Resumed => format!("{subject} was resumed"),
@@ -213,7 +215,7 @@ impl IncidentRow {
                 format!("proxy {subject} of {nodes} failed{times}: {detail}")
             }
             IncidentKind::SameKey => {
-                format!("the node at {subject}{place} has the same node key as {nodes}")
+                format!("the node at {subject}{location} has the same node key as {nodes}")
             }
             IncidentKind::LoopbackAddress => {
                 format!("{nodes} listens on all interfaces, but advertises {subject}")

@@ -1,24 +1,24 @@
 //! View models for the commands and the dashboard: one row per node, service, method, failure
 //! cause, incident and voter.
 
+mod actors;
 mod calls;
 mod edges;
 mod incidents;
 mod nodes;
-mod objects;
 mod services;
 
 use nebula::Node;
 use nebula_voter::{VoterState, Voters};
 use serde::{Serialize, Serializer};
 
+pub(crate) use self::actors::{ActorRow, actor_rows, sort_actors};
 pub(crate) use self::calls::{failure_rows, method_rows, running_rows};
 pub(crate) use self::edges::{Edge, edges, graph_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
 pub(crate) use self::nodes::{ClusterRole, NodeMetrics};
 pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_metrics};
-pub(crate) use self::objects::{ActorRow, actor_rows, sort_actors};
 pub(crate) use self::services::{
     ServiceCause, ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
@@ -47,8 +47,8 @@ pub(crate) struct VoterRow {
     pub(crate) problem: Option<String>,
 }
 
-fn as_text<S: Serializer>(state: &VoterState, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(state)
+fn serialize_display<S: Serializer>(state: &VoterState, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(state)
 }
 
 /// Queries the status of the voters. Empty if no voter is running.
@@ -73,12 +73,12 @@ impl VoterRow {
     }
 
     /// Explains why the voters have no majority, if too few are voting.
-    pub(crate) fn lacking_majority(voters: &[Self]) -> Option<String> {
+    pub(crate) fn no_majority_reason(voters: &[Self]) -> Option<String> {
         let members = voters.iter().filter(|voter| voter.state.has_vote());
         let count = members.clone().count();
         let voting = members.clone().filter(|it| it.state.votes()).count();
         let needed = count / 2 + 1;
-        let absent = members.filter(|voter| !voter.state.votes()).map(Self::sentence);
+        let absent = members.filter(|voter| !voter.state.votes()).map(Self::message);
         (count > 0 && voting < needed).then(|| {
             let absent = Vec::from_iter(absent).join("; ");
             format!("{needed} of {count} voters are needed, and {voting} can vote: {absent}")
@@ -86,7 +86,7 @@ impl VoterRow {
     }
 
     /// Describes the voter's state, or why it is not voting.
-    pub(crate) fn sentence(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         let name = &self.name;
         match (self.state, &self.problem) {
             (VoterState::Missing, _) => format!("{name} is missing"),

@@ -111,9 +111,9 @@ pub(crate) async fn wait_for_metrics(node: &Node) {
 /// Live and departed nodes, sorted by name.
 pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
     let live = node.nodes();
-    let gone = departures.iter().filter(|gone| live.by_name(&gone.name).is_none());
+    let departed = departures.iter().filter(|departed| live.by_name(&departed.name).is_none());
     let mut rows: Vec<_> =
-        others(node).iter().map(NodeRow::live).chain(gone.map(NodeRow::gone)).collect();
+        others(node).iter().map(NodeRow::live).chain(departed.map(NodeRow::departed)).collect();
     rows.sort_by(|a, b| natural_order(&a.name, &b.name));
     rows
 }
@@ -161,7 +161,7 @@ impl NodeRow {
         }
     }
 
-    pub(crate) fn gone(node: &Departure) -> Self {
+    pub(crate) fn departed(node: &Departure) -> Self {
         Self {
             name: node.name.clone(),
             id: node.id.to_string(),
@@ -268,7 +268,7 @@ impl NodeRow {
     }
 
     /// `10.0.0.7:9443 on h1`
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         match &self.machine {
             Some(machine) => format!("{} on {machine}", self.address_text()),
             None => self.address_text(),

@@ -85,8 +85,8 @@ impl ServiceCause {
         }
     }
 
-    fn from_departure(gone: &Departure) -> Self {
-        if gone.has_left { Self::NodeLeft } else { Self::NodeLost }
+    fn from_departure(departed: &Departure) -> Self {
+        if departed.has_left { Self::NodeLeft } else { Self::NodeLost }
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn instance_rows(reports: &[NamedReport<'_>]) -> Vec<InstanceRow> {
 fn instances<'r>(
     reports: &[NamedReport<'r>],
 ) -> impl Iterator<Item = (&'r str, &'r ServiceReport)> {
-    reports.iter().flat_map(|(node, report)| report.services.iter().map(|one| (*node, one)))
+    reports.iter().flat_map(|(node, report)| report.services.iter().map(|service| (*node, service)))
 }
 
 /// The services that currently have a provider, according to the directory.
@@ -163,7 +163,7 @@ struct ServiceFacts<'r> {
     /// The nodes whose calls found no provider.
     callers: Vec<String>,
     instances: Vec<(&'r str, &'r ServiceReport)>,
-    gone: Vec<&'r Departure>,
+    departed: Vec<&'r Departure>,
 }
 
 /// Adds health to `rows`, and appends services without a provider. Services with problems sort
@@ -173,36 +173,36 @@ pub(crate) fn service_rows(
     reports: &[NamedReport<'_>],
     departures: &[Departure],
 ) -> Vec<ServiceRow> {
-    let mut all = gather(reports, departures);
+    let mut by_service = collect_facts(reports, departures);
     for row in &mut rows {
-        let Some(known) = all.get(&*row.service) else { continue };
-        row.calls_per_second = known.calls;
-        row.failed_per_second = known.failed;
-        if !known.overloaded.is_empty() {
+        let Some(facts) = by_service.get(&*row.service) else { continue };
+        row.calls_per_second = facts.calls;
+        row.failed_per_second = facts.failed;
+        if !facts.overloaded.is_empty() {
             row.state = ServiceHealth::Overloaded;
             row.causes.insert(ServiceCause::Overloaded);
-            row.problem = Some(format!("overloaded on {}", join_limited(&known.overloaded, 4)));
-        } else if known.failed > known.calls * FAILING_ERROR_RATE {
-            let percent = 100.0 * known.failed / known.calls;
+            row.problem = Some(format!("overloaded on {}", join_limited(&facts.overloaded, 4)));
+        } else if facts.failed > facts.calls * FAILING_ERROR_RATE {
+            let percent = 100.0 * facts.failed / facts.calls;
             row.state = ServiceHealth::Failing;
             row.causes.insert(ServiceCause::CallsFail);
             row.problem = Some(format!("{percent:.0} % of recent calls failed"));
         }
     }
     for row in &rows {
-        all.remove(&*row.service);
+        by_service.remove(&*row.service);
     }
-    rows.extend(all.into_iter().filter_map(|(name, known)| without_node(name, &known)));
+    rows.extend(by_service.into_iter().filter_map(|(name, facts)| unserved_row(name, &facts)));
     let rank = |row: &ServiceRow| (row.is_retired, row.state);
     rows.sort_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| natural_order(&a.service, &b.service)));
     rows
 }
 
-fn gather<'r>(
+fn collect_facts<'r>(
     reports: &[NamedReport<'r>],
     departures: &'r [Departure],
 ) -> BTreeMap<&'r str, ServiceFacts<'r>> {
-    let mut all = BTreeMap::<_, ServiceFacts<'_>>::new();
+    let mut by_service = BTreeMap::<_, ServiceFacts<'_>>::new();
     let add_once = |nodes: &mut Vec<String>, node: &str| {
         if nodes.last().is_none_or(|last| last != node) {
             nodes.push(node.to_owned());
@@ -211,61 +211,65 @@ fn gather<'r>(
     for (node, report) in reports {
         let seconds = report.window.as_secs_f64().max(1.0);
         for method in &report.methods {
-            let known = all.entry(&*method.service).or_default();
-            known.calls += method.calls as f64 / seconds;
-            known.failed += method.failed as f64 / seconds;
+            let facts = by_service.entry(&*method.service).or_default();
+            facts.calls += method.calls as f64 / seconds;
+            facts.failed += method.failed as f64 / seconds;
         }
         for incident in report.incidents.iter().flatten() {
             if let Some((service, _)) = incident.subject.rsplit_once('.')
                 && incident.kind == IncidentKind::Overloaded
                 && incident.last <= OVERLOAD_WINDOW
             {
-                add_once(&mut all.entry(service).or_default().overloaded, node);
+                add_once(&mut by_service.entry(service).or_default().overloaded, node);
             }
         }
         for failed in &report.failed_calls {
             if failed.cause == "no_provider" && failed.age <= FAILURE_WINDOW {
-                add_once(&mut all.entry(&failed.service).or_default().callers, node);
+                add_once(&mut by_service.entry(&failed.service).or_default().callers, node);
             }
         }
     }
     for edge in edges(reports) {
-        let (calls, failed) = &mut all.entry(&edge.calls.service).or_default().outgoing;
+        let (calls, failed) = &mut by_service.entry(&edge.calls.service).or_default().outgoing;
         *calls += edge.rate(edge.calls.calls);
         *failed += edge.rate(edge.calls.failed);
     }
-    for known in all.values_mut().filter(|known| known.outgoing.1 > known.failed) {
+    for facts in by_service.values_mut().filter(|facts| facts.outgoing.1 > facts.failed) {
         // Some calls have failed without reaching a server.
-        known.calls = known.calls.max(known.outgoing.0);
-        known.failed = known.outgoing.1;
+        facts.calls = facts.calls.max(facts.outgoing.0);
+        facts.failed = facts.outgoing.1;
     }
     for (node, service) in instances(reports) {
-        all.entry(&service.name).or_default().instances.push((node, service));
+        by_service.entry(&service.name).or_default().instances.push((node, service));
     }
-    for gone in departures {
-        gone.services.iter().for_each(|name| all.entry(name).or_default().gone.push(gone));
+    for departed in departures {
+        departed
+            .services
+            .iter()
+            .for_each(|name| by_service.entry(name).or_default().departed.push(departed));
     }
-    all.retain(|name, _| !is_internal_service(name));
-    all
+    by_service.retain(|name, _| !is_internal_service(name));
+    by_service
 }
 
 /// The row of a service that is missing from the directory. `None` if the directory is merely
 /// stale, or if the service is unknown.
-fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
-    if known.instances.iter().any(|(_, instance)| instance.takes_calls) {
+fn unserved_row(name: &str, facts: &ServiceFacts<'_>) -> Option<ServiceRow> {
+    if facts.instances.iter().any(|(_, instance)| instance.takes_calls) {
         return None;
     }
     let mut reasons = Vec::new();
-    let mut gone: Vec<_> = known.gone.iter().filter(|gone| !gone.is_forgotten).collect();
-    gone.sort_by_key(|gone| gone.ago);
-    reasons.extend(gone.iter().take(3).map(|gone| {
-        let how = if gone.has_left { "left" } else { "was lost" };
-        format!("{} {how} {} ago", gone.name, age(gone.ago.as_secs()))
+    let mut departed: Vec<_> =
+        facts.departed.iter().filter(|departed| !departed.is_forgotten).collect();
+    departed.sort_by_key(|departed| departed.ago);
+    reasons.extend(departed.iter().take(3).map(|departed| {
+        let verb = if departed.has_left { "left" } else { "was lost" };
+        format!("{} {verb} {} ago", departed.name, age(departed.ago.as_secs()))
     }));
     let mut causes =
-        BTreeSet::from_iter(gone.iter().map(|gone| ServiceCause::from_departure(gone)));
+        BTreeSet::from_iter(departed.iter().map(|departed| ServiceCause::from_departure(departed)));
     let mut by_state = BTreeMap::<&str, Vec<String>>::new();
-    for (node, instance) in &known.instances {
+    for (node, instance) in &facts.instances {
         causes.insert(ServiceCause::from_instance(instance));
         by_state.entry(&instance.state).or_default().push((*node).to_owned());
     }
@@ -273,15 +277,15 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
         let state = if *state == "stands by" { "on standby" } else { state };
         format!("{state} on {}", join_limited(nodes, 4))
     }));
-    if !known.callers.is_empty() {
+    if !facts.callers.is_empty() {
         causes.insert(ServiceCause::CallsFail);
-        reasons.push(format!("calls from {} fail", join_limited(&known.callers, 4)));
+        reasons.push(format!("calls from {} fail", join_limited(&facts.callers, 4)));
     }
     let should_run = [ServiceCause::Standby, ServiceCause::Failed, ServiceCause::NotReady];
     let has_settled =
-        known.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
-    let is_missed = !known.callers.is_empty()
-        || gone.first().is_some_and(|last| !last.has_left)
+        facts.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
+    let is_missed = !facts.callers.is_empty()
+        || departed.first().is_some_and(|last| !last.has_left)
         || has_settled && should_run.iter().any(|cause| causes.contains(cause));
     (!reasons.is_empty()).then(|| ServiceRow {
         service: name.to_owned(),
@@ -289,7 +293,7 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
         problem: Some(format!("no node: {}", reasons.join("; "))),
         causes,
         is_missed,
-        is_retired: !is_missed && known.instances.is_empty(),
+        is_retired: !is_missed && facts.instances.is_empty(),
         ..ServiceRow::default()
     })
 }

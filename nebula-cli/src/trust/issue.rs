@@ -67,11 +67,11 @@ pub(crate) fn cert(
                     old.id.trust_domain, authority.settings.trust_domain
                 )));
             }
-            let as_before = match old.expires.duration_since(old.issued) {
+            let previous_validity = match old.expires.duration_since(old.issued) {
                 Ok(time) if !never_expires(old.expires) => Validity::For(time),
                 _ => Validity::Forever,
             };
-            authority.issue(&old.id, valid.unwrap_or(as_before), directory)?;
+            authority.issue(&old.id, valid.unwrap_or(previous_validity), directory)?;
             show(directory, output)
         }
         CertCommand::Show { directory } => show(directory, output),

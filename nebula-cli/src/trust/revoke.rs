@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::cli::RevokeCommand;
 use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, count_of, escaped, join_limited};
+use crate::output::{self, Output, escaped, join_limited, pluralize};
 use crate::rows::others;
 use crate::survey::{ReportResponse, query};
 
@@ -21,42 +21,42 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
-    let own = node.mesh().certificate(&node.id()).ok_or_else(|| {
+    let cli_certificate = node.mesh().certificate(&node.id()).ok_or_else(|| {
         CommandError::Usage("revocations need a certificate; set `--certs`".to_owned())
     })?;
     let Some(name) = &command.name else { return print_all(node, command, output).await };
-    if own.id.role != Role::Admin {
+    if cli_certificate.id.role != Role::Admin {
         return Err(CommandError::NotRun(format!(
             "the CLI's certificate `{}` has the role `{}`; set `--certs` to one with the role `admin`",
-            own.id.name, own.id.role
+            cli_certificate.id.name, cli_certificate.id.role
         )));
     }
     let mut holders = find_holders(node, name)?;
     // The clock of the CA may be ahead of this one.
     let issued = holders.iter().map(|(_, certificate)| certificate.issued);
-    let until = command.before.unwrap_or_else(|| issued.fold(SystemTime::now(), SystemTime::max));
-    holders.retain(|(_, certificate)| certificate.issued <= until);
-    if own.id.name == *name && own.issued <= until {
+    let cutoff = command.before.unwrap_or_else(|| issued.fold(SystemTime::now(), SystemTime::max));
+    holders.retain(|(_, certificate)| certificate.issued <= cutoff);
+    if cli_certificate.id.name == *name && cli_certificate.issued <= cutoff {
         let text = "this would revoke the CLI's own certificate; use another one, or `--before`";
         return Err(CommandError::NotRun(text.to_owned()));
     }
     let disconnected = Vec::from_iter(holders.iter().map(|(holder, _)| holder.name().to_owned()));
     if !command.yes {
-        ask(name, until, &disconnected).await?;
+        confirm_revocation(name, cutoff, &disconnected).await?;
     }
     let covering = covering_prefix(node, name).filter(|_| holders.is_empty());
     let mut members = others(node);
     members.retain(|member| holders.iter().all(|(holder, _)| holder.id() != member.id()));
-    node.mesh().revoke(name, until).map_err(|error| CommandError::NotRun(error.to_string()))?;
+    node.mesh().revoke(name, cutoff).map_err(|error| CommandError::NotRun(error.to_string()))?;
     let responses = wait_for_members(node, members).await;
     for name in &disconnected {
         // The node is not expected back, so `doctor` need not report it as lost.
         node.cluster().forget(name).await;
     }
     // A certificate that is issued in the same second would be revoked too.
-    let second_left = (until + Duration::from_secs(1)).duration_since(SystemTime::now());
-    sleep(second_left.unwrap_or_default().min(Duration::from_secs(1))).await;
-    print_outcome(node, (name, until), &disconnected, &responses, output)?;
+    let rest_of_second = (cutoff + Duration::from_secs(1)).duration_since(SystemTime::now());
+    sleep(rest_of_second.unwrap_or_default().min(Duration::from_secs(1))).await;
+    print_outcome(node, (name, cutoff), &disconnected, &responses, output)?;
     covering.map_or(Ok(()), |prefix| {
         Err(CommandError::Partial(format!(
             "the certificate `{prefix}` also covers the name `{name}`, and still works; if that \
@@ -97,13 +97,13 @@ fn find_holders(
     Ok(holders)
 }
 
-async fn ask(name: &str, until: SystemTime, holders: &[String]) -> CommandResult {
+async fn confirm_revocation(name: &str, cutoff: SystemTime, holders: &[String]) -> CommandResult {
     let members =
         if holders.is_empty() { "no member".to_owned() } else { join_limited(holders, 20) };
     let effect = format!(
         "this permanently revokes the certificates named `{name}` that were issued up to {}. It \
          disconnects {members}, and any leaf or CLI with such a certificate",
-        Utc(until)
+        Utc(cutoff)
     );
     if !io::stdin().is_terminal() {
         return Err(CommandError::Usage(format!("{effect}; add `--yes` to confirm")));
@@ -112,7 +112,7 @@ async fn ask(name: &str, until: SystemTime, holders: &[String]) -> CommandResult
 }
 
 /// The status of a member, if it has the same revocations as the CLI.
-fn synced<'r>(node: &Node, response: &'r ReportResponse) -> Option<&'r TrustStatus> {
+fn synced_status<'r>(node: &Node, response: &'r ReportResponse) -> Option<&'r TrustStatus> {
     let status = response.report.as_ref().ok()?.trust.as_ref()?;
     let is_synced = status.revocations_hash == node.mesh().trust_status().revocations_hash;
     (is_synced && status.certificate.is_some()).then_some(status)
@@ -125,7 +125,7 @@ async fn wait_for_members(node: &Node, members: Vec<NodeInfo>) -> Vec<ReportResp
     let mut responses = query(node, members.clone()).await;
     loop {
         let is_pending = |it: &mut ReportResponse| {
-            !synced(node, it).is_some_and(|status| status.has_stored_revocations)
+            !synced_status(node, it).is_some_and(|status| status.has_stored_revocations)
         };
         if Instant::now() >= deadline || !responses.iter_mut().any(is_pending) {
             responses.sort_by(|a, b| a.name.cmp(&b.name));
@@ -133,20 +133,20 @@ async fn wait_for_members(node: &Node, members: Vec<NodeInfo>) -> Vec<ReportResp
         }
         sleep(POLL_INTERVAL).await;
         let pending = Vec::from_iter(responses.extract_if(.., is_pending).map(|it| it.id));
-        let again = members.iter().filter(|member| pending.contains(&member.id()));
-        responses.extend(query(node, again.cloned().collect()).await);
+        let to_retry = members.iter().filter(|member| pending.contains(&member.id()));
+        responses.extend(query(node, to_retry.cloned().collect()).await);
     }
 }
 
 fn print_outcome(
     node: &Node,
-    (name, until): (&str, SystemTime),
+    (name, cutoff): (&str, SystemTime),
     disconnected: &[String],
     responses: &[ReportResponse],
     output: Output,
 ) -> CommandResult {
     let names = |filter: fn(Option<&TrustStatus>) -> bool| {
-        let matching = responses.iter().filter(|response| filter(synced(node, response)));
+        let matching = responses.iter().filter(|response| filter(synced_status(node, response)));
         Vec::from_iter(matching.map(|response| response.name.clone()))
     };
     let confirmed = names(|status| status.is_some());
@@ -156,14 +156,14 @@ fn print_outcome(
     match output {
         Output::Json => {
             let value = json!({
-                "name": name, "issued_until": Utc(until).to_string(), "disconnected": disconnected,
+                "name": name, "issued_until": Utc(cutoff).to_string(), "disconnected": disconnected,
                 "confirmed": confirmed, "not_stored": not_stored, "unconfirmed": unconfirmed,
             });
             output::json(&value, output)?;
         }
         Output::Table if confirmed.is_empty() => {}
         Output::Table => {
-            let count = count_of(confirmed.len(), "node");
+            let count = pluralize(confirmed.len(), "node");
             let list = join_limited(&confirmed, 20);
             output::line(&escaped(&format!("`{name}` is revoked on {count}: {list}")))?;
         }
@@ -196,7 +196,7 @@ fn print_outcome(
 
 async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
     let responses = wait_for_members(node, others(node)).await;
-    if responses.iter().all(|response| synced(node, response).is_none()) {
+    if responses.iter().all(|response| synced_status(node, response).is_none()) {
         let text = "cannot fetch the revocations from any member; see `nebula doctor`";
         return Err(CommandError::NotRun(text.to_owned()));
     }

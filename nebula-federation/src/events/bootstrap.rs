@@ -25,30 +25,30 @@ pub(super) async fn run(
     imports: Arc<ImportTable>,
     stop: CancellationToken,
 ) {
-    let mut done = BTreeSet::new();
+    let mut bootstrapped = BTreeSet::new();
     let copy_periodically = async {
         loop {
-            copy_to_new_siblings(&bridge, &imports, &mut done).await;
+            copy_to_new_siblings(&bridge, &imports, &mut bootstrapped).await;
             sleep(COMMIT_INTERVAL).await;
         }
     };
     stop.run_until_cancelled(copy_periodically).await;
     // This bridge's successor may have started a moment ago.
-    copy_to_new_siblings(&bridge, &imports, &mut done).await;
+    copy_to_new_siblings(&bridge, &imports, &mut bootstrapped).await;
 }
 
 async fn copy_to_new_siblings(
     bridge: &BridgeState,
     imports: &ImportTable,
-    done: &mut BTreeSet<Sibling>,
+    bootstrapped: &mut BTreeSet<Sibling>,
 ) {
     let siblings = responsive_siblings(bridge);
-    done.retain(|sibling| siblings.contains(sibling));
-    let new = Vec::from_iter(siblings.difference(done).copied());
+    bootstrapped.retain(|sibling| siblings.contains(sibling));
+    let new = Vec::from_iter(siblings.difference(bootstrapped).copied());
     let copies = Vec::from_iter(new.iter().map(|(node, _)| copy_all(bridge, imports, *node)));
     for (sibling, result) in new.into_iter().zip(join_all(copies).await) {
         match result {
-            Ok(()) => drop(done.insert(sibling)),
+            Ok(()) => drop(bootstrapped.insert(sibling)),
             // An unreachable bridge is reported by the checks of its cluster.
             Err(error) => tracing::debug!(
                 target: "nebula_federation::events",
@@ -61,10 +61,10 @@ async fn copy_to_new_siblings(
 
 fn responsive_siblings(bridge: &BridgeState) -> BTreeSet<Sibling> {
     let mesh = bridge.inner.mesh();
-    let own = bridge.inner.id();
+    let local_id = bridge.inner.id();
     let view = mesh.view();
     let nodes = view.providers(method_id("nebula.importer", "adopt")).iter().map(|it| it.node);
-    let responsive = nodes.filter(|node| *node != own && !mesh.peer(node).suspect);
+    let responsive = nodes.filter(|node| *node != local_id && !mesh.peer(node).suspect);
     responsive.filter_map(|node| Some((node, mesh.record(&node)?.incarnation))).collect()
 }
 

@@ -11,9 +11,9 @@ use super::contract::FeedState;
 /// The progress of an import. Copies on different bridges [merge](Self::merge) in any order.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Checkpoint {
-    /// All subscribing nodes have acknowledged the events before it, or their loss.
+    /// All subscribing nodes have acknowledged the events before this cursor, or their loss.
     pub(super) delivered: EventCursor,
-    /// The events before it may have been republished.
+    /// The events before this cursor may have been republished.
     pub(super) published: EventCursor,
     /// Whether the cursors have each run that predates the import, so that any other run is wanted
     /// from its first event. False until a bridge with a log was read.
@@ -59,7 +59,7 @@ impl Checkpoint {
     }
 
     /// The update for a bridge that has stored `base`.
-    pub(super) fn update_of(&self, base: Option<&Self>) -> CheckpointUpdate {
+    pub(super) fn update_since(&self, base: Option<&Self>) -> CheckpointUpdate {
         let checkpoint = match base {
             None => self.clone(),
             Some(base) => Self {
@@ -85,7 +85,10 @@ impl Checkpoint {
             return;
         }
         let feed = feeds.iter().find(|(node, _)| Some(*node) == source);
-        match feed.and_then(|(_, feed)| feed.sent.as_ref()).filter(|(of, _)| *of == epoch) {
+        match feed
+            .and_then(|(_, feed)| feed.sent.as_ref())
+            .filter(|(sent_epoch, _)| *sent_epoch == epoch)
+        {
             Some((_, sent)) => self.published.merge(sent),
             None => feeds.iter().for_each(|(_, feed)| self.published.merge(&feed.end)),
         }
@@ -121,10 +124,10 @@ mod tests {
         let published = |released: &[u64], node, sent| {
             let checkpoint = Some(stored.clone());
             let feed = FeedState { checkpoint, sent, end: at(50), ..FeedState::default() };
-            let mut own = Checkpoint::default();
-            own.take_over(released, &[(node, feed)]);
-            assert_eq!(own.delivered.get(7), Some(5));
-            own.published.get(7).unwrap()
+            let mut successor = Checkpoint::default();
+            successor.take_over(released, &[(node, feed)]);
+            assert_eq!(successor.delivered.get(7), Some(5));
+            successor.published.get(7).unwrap()
         };
         assert_eq!(published(&[9], source, Some((3, at(8)))), 6);
         assert_eq!(published(&[], source, Some((3, at(8)))), 8);
@@ -137,9 +140,9 @@ mod tests {
         let old = Checkpoint { delivered: at(5), ..Checkpoint::default() };
         let new = Checkpoint { published: at(6), ..old.clone() };
         let mut stored = None;
-        assert!(!new.update_of(Some(&old)).apply(&mut stored) && stored.is_none());
-        assert!(old.update_of(None).apply(&mut stored));
-        assert!(new.update_of(Some(&old)).apply(&mut stored));
+        assert!(!new.update_since(Some(&old)).apply(&mut stored) && stored.is_none());
+        assert!(old.update_since(None).apply(&mut stored));
+        assert!(new.update_since(Some(&old)).apply(&mut stored));
         let stored = stored.unwrap();
         assert_eq!((stored.delivered.get(7), stored.published.get(7)), (Some(5), Some(6)));
     }

@@ -17,7 +17,7 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often an unchanged checkpoint is stored again, so that it does not expire.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// A run of a bridge that stores a copy of the checkpoint.
+/// An incarnation of a bridge that stores a copy of the checkpoint.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Replica {
     node: NodeId,
@@ -26,21 +26,21 @@ pub(super) struct Replica {
 }
 
 /// What a replica has stored.
-pub(super) struct Stored {
+pub(super) struct StoredCopy {
     version: u64,
-    at: Instant,
+    stored_at: Instant,
     checkpoint: Checkpoint,
 }
 
-pub(super) type StoredCopies = BTreeMap<Replica, Stored>;
+pub(super) type StoredCopies = BTreeMap<Replica, StoredCopy>;
 
 impl Reader {
     /// The other bridges of this cluster that import events.
     pub(super) fn siblings(&self) -> Vec<NodeId> {
         let view = self.bridge.inner.mesh().view();
-        let own = self.bridge.inner.id();
+        let local_id = self.bridge.inner.id();
         let providers = view.providers(method_id("nebula.importer", "store")).iter();
-        providers.map(|provider| provider.node).filter(|node| *node != own).collect()
+        providers.map(|provider| provider.node).filter(|node| *node != local_id).collect()
     }
 
     /// Advances the checkpoint as subscribers acknowledge events.
@@ -66,7 +66,7 @@ impl Reader {
         };
         if let Some(position) = unconfirmed.filter(|position| !position.is_empty()) {
             self.events.delivered().await;
-            self.change(|checkpoint, _| checkpoint.delivered.merge(&position));
+            self.update_progress(|checkpoint, _| checkpoint.delivered.merge(&position));
         }
     }
 
@@ -74,15 +74,15 @@ impl Reader {
     pub(super) async fn commit(&self) {
         let exporters = self.import.exporters.borrow().clone();
         let exporters = exporters.iter().filter(|it| it.has_log).map(|it| (it.node, true));
-        let all = exporters.chain(self.siblings().into_iter().map(|node| (node, false)));
-        let replicas = Vec::from_iter(all.filter_map(|(node, is_exporter)| {
+        let bridges = exporters.chain(self.siblings().into_iter().map(|node| (node, false)));
+        let replicas = Vec::from_iter(bridges.filter_map(|(node, is_exporter)| {
             let mesh = if is_exporter { &self.bridge.outer } else { &self.bridge.inner }.mesh();
             let incarnation = mesh.record(&node).filter(|_| !mesh.peer(&node).suspect)?.incarnation;
             Some(Replica { node, incarnation, is_exporter })
         }));
-        self.stored
-            .lock()
-            .retain(|it, copy| replicas.contains(it) && copy.at.elapsed() < REFRESH_INTERVAL);
+        self.stored.lock().retain(|it, copy| {
+            replicas.contains(it) && copy.stored_at.elapsed() < REFRESH_INTERVAL
+        });
         join_all(replicas.iter().map(|replica| self.store_on(*replica))).await;
     }
 
@@ -93,11 +93,11 @@ impl Reader {
             let base = stored.get(&replica);
             let is_stale = base.is_none_or(|base| base.version != state.version);
             let Some(checkpoint) = state.checkpoint.as_ref().filter(|_| is_stale) else { return };
-            let update = checkpoint.update_of(base.map(|base| &base.checkpoint));
+            let update = checkpoint.update_since(base.map(|base| &base.checkpoint));
             (
-                Stored {
+                StoredCopy {
                     version: state.version,
-                    at: Instant::now(),
+                    stored_at: Instant::now(),
                     checkpoint: checkpoint.clone(),
                 },
                 update,

@@ -30,36 +30,37 @@ impl Markers {
     /// Announces the reachable clusters of each allowlist entry. A marker that does not fit into
     /// the node record is retried at the next call.
     pub(super) fn set(&mut self, bridge: &BridgeState, readable: &BTreeMap<&str, BTreeSet<&str>>) {
-        let mut wanted = BTreeMap::new();
+        let mut desired = BTreeMap::new();
         for (entry, clusters) in readable {
             let clusters = Vec::from_iter(clusters.iter().map(|it| (*it).to_owned()));
-            for (at, part) in clusters.chunks(MAX_METHODS).enumerate() {
-                let suffix = if at == 0 { String::new() } else { format!("/{at}") };
-                wanted.insert(format!("{IMPORTS_PREFIX}{entry}{suffix}"), (*entry, part.to_vec()));
+            for (index, chunk) in clusters.chunks(MAX_METHODS).enumerate() {
+                let suffix = if index == 0 { String::new() } else { format!("/{index}") };
+                desired
+                    .insert(format!("{IMPORTS_PREFIX}{entry}{suffix}"), (*entry, chunk.to_vec()));
             }
         }
         let is_same = |(name, (_, clusters)): (&String, &(&str, Vec<String>))| {
             self.0.get(name).is_some_and(|it| it.clusters == *clusters)
         };
-        if wanted.len() == self.0.len() && wanted.iter().all(is_same) {
+        if desired.len() == self.0.len() && desired.iter().all(is_same) {
             return;
         }
         let mesh = bridge.inner.mesh();
-        let _held = mesh.hold_services();
-        let before = std::mem::take(&mut self.0);
-        for name in before.keys() {
+        let _batch_guard = mesh.hold_services();
+        let previous = std::mem::take(&mut self.0);
+        for name in previous.keys() {
             mesh.remove_service(name);
         }
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        for (name, (entry, clusters)) in wanted {
-            let started = before.get(&name).map_or(now.as_millis() as u64, |it| it.started);
+        for (name, (entry, clusters)) in desired {
+            let started = previous.get(&name).map_or(now.as_millis() as u64, |it| it.started);
             let method =
                 |it: &String| Method::new(it, method_id(&name, it), [0; 8], Gate::new(1, 0));
             match mesh
                 .serve(marker_service(name.clone(), clusters.iter().map(method)).started(started))
             {
                 Ok(()) => drop(self.0.insert(name, Marker { clusters, started })),
-                Err(error) => bridge.note_missing(entry, &error.to_string()),
+                Err(error) => bridge.report_missing(entry, &error.to_string()),
             }
         }
     }
@@ -83,14 +84,14 @@ impl<'v> Winners<'v> {
         for record in serving(inner) {
             for service in &record.services {
                 let entry = service.name.strip_prefix(IMPORTS_PREFIX);
-                let Some((event, named)) = entry.and_then(|it| it.split_once('@')) else {
+                let Some((event, entry_cluster)) = entry.and_then(|it| it.split_once('@')) else {
                     continue;
                 };
                 let is_old_release = service.methods.is_empty();
                 let candidate =
                     Candidate { started: service.started, node: record.node, is_old_release };
                 let clusters = service.methods.iter().map(|method| method.name.as_str());
-                for cluster in clusters.chain(is_old_release.then_some(named)) {
+                for cluster in clusters.chain(is_old_release.then_some(entry_cluster)) {
                     let best = winners.entry((event, cluster)).or_insert(candidate);
                     *best = candidate.min(*best);
                 }

@@ -27,7 +27,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 const PAGE_BYTES: usize = 256 << 10;
 /// The maximum number of clusters whose checkpoints are stored per event.
 const MAX_CONSUMERS: usize = 4096;
-/// How long the checkpoint of a silent cluster is stored.
+/// How long the checkpoint of an inactive cluster is stored.
 pub(super) const CHECKPOINT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The exported events of a bridge. Dropping it unsubscribes from them.
@@ -86,14 +86,15 @@ impl EventExports {
         for (_, feed, _) in &self.0 {
             feed.consumers
                 .lock()
-                .retain(|_, it| now.duration_since(it.seen) < CHECKPOINT_RETENTION);
+                .retain(|_, it| now.duration_since(it.last_seen) < CHECKPOINT_RETENTION);
         }
     }
 
     /// Resolves when the connected readers have read what the logs hold now.
     pub(crate) async fn flush(&self) {
-        let ends = self.0.iter().map(|(_, feed, _)| (feed, feed.log.lock().end_offset().index));
-        for (feed, end) in Vec::from_iter(ends) {
+        let end_indices =
+            self.0.iter().map(|(_, feed, _)| (feed, feed.log.lock().end_offset().index));
+        for (feed, end) in Vec::from_iter(end_indices) {
             feed.until_fetched(end).await;
         }
     }
@@ -115,25 +116,25 @@ struct Consumer {
     /// See [`FeedState::sent`].
     sent: Option<(u64, EventCursor)>,
     /// The time and the offset of the last `fetch`.
-    fetched: Option<(Instant, u64)>,
-    seen: Instant,
+    last_fetch: Option<(Instant, u64)>,
+    last_seen: Instant,
 }
 
 impl Feed {
     fn with_consumer<T>(
         &self,
         cluster: &str,
-        work: impl FnOnce(&mut Consumer) -> T,
+        update: impl FnOnce(&mut Consumer) -> T,
     ) -> Result<T, String> {
         let mut consumers = self.consumers.lock();
-        let seen = Instant::now();
+        let last_seen = Instant::now();
         if consumers.len() >= MAX_CONSUMERS && !consumers.contains_key(cluster) {
             return Err(format!("more than {MAX_CONSUMERS} clusters import this event"));
         }
-        let new = Consumer { checkpoint: None, sent: None, fetched: None, seen };
+        let new = Consumer { checkpoint: None, sent: None, last_fetch: None, last_seen };
         let consumer = consumers.entry(cluster.to_owned()).or_insert(new);
-        consumer.seen = seen;
-        Ok(work(consumer))
+        consumer.last_seen = last_seen;
+        Ok(update(consumer))
     }
 
     /// Waits until each consumer has read the entries before the index `end`, or has not fetched
@@ -150,7 +151,7 @@ impl Feed {
     /// The time of the latest `fetch` of the consumers that have not reached the index `end`.
     fn latest_fetch_before(&self, end: u64) -> Option<Instant> {
         let consumers = self.consumers.lock();
-        let fetches = consumers.values().filter_map(|consumer| consumer.fetched);
+        let fetches = consumers.values().filter_map(|consumer| consumer.last_fetch);
         fetches.filter(|(_, index)| *index < end).map(|(time, _)| time).max()
     }
 
@@ -257,9 +258,9 @@ impl EventFeed for FeedService {
         all_retained: bool,
     ) -> Result<Page, String> {
         let (cluster, usage) = self.caller(cx)?;
-        let _permit = usage.begin(self.flow).ok_or(QUOTA_EXCEEDED)?;
+        let _permit = usage.try_acquire(self.flow).ok_or(QUOTA_EXCEEDED)?;
         let page = self.feed.log.lock().seek(&position, all_retained);
-        usage.count(self.flow, page.items.iter().map(Item::size).sum());
+        usage.charge(self.flow, page.items.iter().map(Item::size).sum());
         self.feed.with_consumer(&cluster, |consumer| {
             consumer.checkpoint.get_or_insert_default().merge(&checkpoint);
             consumer.sent = Some((checkpoint.reader.epoch, position));
@@ -274,8 +275,9 @@ impl EventFeed for FeedService {
         from: LogOffset,
     ) -> Result<Option<Page>, String> {
         let (cluster, usage) = self.caller(cx)?;
-        let _permit = usage.begin(self.flow).ok_or(QUOTA_EXCEEDED)?;
-        self.feed.with_consumer(&cluster, |it| it.fetched = Some((Instant::now(), from.index)))?;
+        let _permit = usage.try_acquire(self.flow).ok_or(QUOTA_EXCEEDED)?;
+        self.feed
+            .with_consumer(&cluster, |it| it.last_fetch = Some((Instant::now(), from.index)))?;
         self.feed.fetch_started.notify_waiters();
         let next = async {
             usage.pace(self.flow, 0).await;
@@ -286,9 +288,11 @@ impl EventFeed for FeedService {
             return Ok(Some(Page { items: Vec::new(), next: from }));
         };
         let Some(page) = page else { return Ok(None) };
-        usage.count(self.flow, page.items.iter().map(Item::size).sum());
+        usage.charge(self.flow, page.items.iter().map(Item::size).sum());
         self.feed.with_consumer(&cluster, |consumer| {
-            if let Some((_, sent)) = consumer.sent.as_mut().filter(|(of, _)| *of == epoch) {
+            if let Some((_, sent)) =
+                consumer.sent.as_mut().filter(|(sent_epoch, _)| *sent_epoch == epoch)
+            {
                 for (run, end) in page.items.iter().map(Item::end) {
                     sent.advance(run, end);
                 }

@@ -55,10 +55,10 @@ pub(super) struct ImportState {
     /// Increases with each change that the reader makes.
     pub(super) version: u64,
     /// Without a checkpoint, the events since this time are read.
-    pub(super) wanted_since: Instant,
+    pub(super) baseline_time: Instant,
     /// Extended whenever an exporter responds, or the reader stores its checkpoint here.
     pub(super) expires: Instant,
-    reachable: Option<Instant>,
+    last_reachable: Option<Instant>,
     /// Set while this bridge is the reader. It is cancelled once the reader stops.
     stop: Option<CancellationToken>,
 }
@@ -75,16 +75,16 @@ pub(super) struct ImportTable {
     id: u64,
     started: Instant,
     list: AllowList,
-    all: Mutex<BTreeMap<(String, String), Arc<Import>>>,
+    entries: Mutex<BTreeMap<(String, String), Arc<Import>>>,
 }
 
 impl ImportTable {
-    /// Returns `None` if the bridge does not import it, or has reached its limit.
+    /// Returns `None` if the bridge does not import the event, or has reached its limit.
     fn get(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
-        self.list.import_of(event, cluster)?;
-        let mut all = self.all.lock();
+        self.list.matching_import(event, cluster)?;
+        let mut entries = self.entries.lock();
         let key = (event.to_owned(), cluster.to_owned());
-        if all.len() >= MAX_IMPORTS && !all.contains_key(&key) {
+        if entries.len() >= MAX_IMPORTS && !entries.contains_key(&key) {
             return None;
         }
         let new = |(event, cluster): &(String, String)| {
@@ -93,9 +93,9 @@ impl ImportTable {
                 position: EventCursor::default(),
                 version: 0,
                 // Earlier events may have been read before an evicted checkpoint.
-                wanted_since: Instant::now() - self.started.elapsed().min(CHECKPOINT_RETENTION),
+                baseline_time: Instant::now() - self.started.elapsed().min(CHECKPOINT_RETENTION),
                 expires: Instant::now() + CHECKPOINT_RETENTION,
-                reachable: None,
+                last_reachable: None,
                 stop: None,
             });
             Arc::new(Import {
@@ -106,11 +106,11 @@ impl ImportTable {
                 reading: tokio::sync::Mutex::default(),
             })
         };
-        Some(Arc::clone(all.entry(key).or_insert_with_key(new)))
+        Some(Arc::clone(entries.entry(key).or_insert_with_key(new)))
     }
 
     pub(super) fn snapshot(&self) -> Vec<Arc<Import>> {
-        self.all.lock().values().cloned().collect()
+        self.entries.lock().values().cloned().collect()
     }
 }
 
@@ -135,7 +135,7 @@ impl Importer for ImporterService {
         let Some(import) = self.0.get(&event, &cluster) else { return };
         let mut state = import.state.lock();
         // Restarts must not keep the checkpoint of a long-gone cluster alive.
-        if state.checkpoint.is_none() && state.reachable.is_none() {
+        if state.checkpoint.is_none() && state.last_reachable.is_none() {
             state.expires = Instant::now() + ttl.min(CHECKPOINT_RETENTION);
         }
         state.checkpoint.get_or_insert_default().merge(&checkpoint);
@@ -159,7 +159,7 @@ impl EventImports {
         let id = super::random_id();
         let started = Instant::now();
         let imports =
-            Arc::new(ImportTable { id, started, list: list.clone(), all: Mutex::default() });
+            Arc::new(ImportTable { id, started, list: list.clone(), entries: Mutex::default() });
         let mut tasks = JoinSet::new();
         let stop = CancellationToken::new();
         if !list.imports.is_empty() {
@@ -174,18 +174,19 @@ impl EventImports {
 
     /// Reads the feeds in `sources` for which this bridge is elected.
     pub(crate) fn update(&mut self, bridge: &Arc<BridgeState>, sources: &[Source<'_>]) {
-        while let Some(ended) = self.tasks.try_join_next() {
-            if let Err(error) = ended {
+        while let Some(result) = self.tasks.try_join_next() {
+            if let Err(error) = result {
                 tracing::error!(target: "nebula_federation::events", %error, "event import failed");
             }
         }
         let now = Instant::now();
-        let all = self.set_exporters(bridge, sources, now);
+        let entries = self.set_exporters(bridge, sources, now);
         let mut readable = BTreeMap::<_, BTreeSet<_>>::new();
-        for import in &all {
-            let reachable = import.state.lock().reachable;
-            if reachable.is_some_and(|at| now.duration_since(at) < UNREACHABLE_GRACE)
-                && let Some(entry) = self.imports.list.import_of(&import.event, &import.cluster)
+        for import in &entries {
+            let last_reachable = import.state.lock().last_reachable;
+            if last_reachable.is_some_and(|time| now.duration_since(time) < UNREACHABLE_GRACE)
+                && let Some(entry) =
+                    self.imports.list.matching_import(&import.event, &import.cluster)
             {
                 readable.entry(entry).or_default().insert(import.cluster.as_str());
             }
@@ -194,12 +195,12 @@ impl EventImports {
 
         let view = bridge.inner.mesh().view();
         let winners = Winners::new(&view);
-        for import in &all {
+        for import in &entries {
             // Without a candidate, the reader stays to keep the checkpoint replicated.
             let Some(winner) = winners.get(&import.event, &import.cluster) else { continue };
             let mut state = import.state.lock();
             if winner.is_old_release {
-                state.wanted_since = now;
+                state.baseline_time = now;
             }
             if winner.node != bridge.inner.id() {
                 state.stop_reading();
@@ -231,10 +232,10 @@ impl EventImports {
         for (event, _) in
             found.keys().filter(|(event, from)| self.imports.get(event, from).is_none())
         {
-            bridge.note_missing(event, &format!("a bridge imports at most {MAX_IMPORTS} events"));
+            bridge.report_missing(event, &format!("a bridge imports at most {MAX_IMPORTS} events"));
         }
-        let mut all = self.imports.all.lock();
-        all.retain(|_, import| {
+        let mut entries = self.imports.entries.lock();
+        entries.retain(|_, import| {
             let exporters =
                 found.get(&(&*import.event, &*import.cluster)).map_or(&[][..], Vec::as_slice);
             if *import.exporters.borrow() != exporters {
@@ -242,7 +243,7 @@ impl EventImports {
             }
             let mut state = import.state.lock();
             if exporters.iter().any(|exporter| exporter.is_responsive) {
-                state.reachable = Some(now);
+                state.last_reachable = Some(now);
                 state.expires = now + CHECKPOINT_RETENTION;
             }
             let is_expired = now >= state.expires;
@@ -251,12 +252,12 @@ impl EventImports {
             }
             !is_expired
         });
-        all.values().cloned().collect()
+        entries.values().cloned().collect()
     }
 
     /// Stops the readers, lets them store their final checkpoints, and withdraws from the election.
     pub(crate) async fn stop(&mut self, bridge: &BridgeState) {
-        self.imports.all.lock().values().for_each(|import| import.state.lock().stop_reading());
+        self.imports.entries.lock().values().for_each(|import| import.state.lock().stop_reading());
         self.stop_bootstrap.cancel();
         while self.tasks.join_next().await.is_some() {}
         self.markers.set(bridge, &BTreeMap::new());
@@ -270,7 +271,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn adopted_checkpoint_expires_with_its_original() {
         let list = AllowList { imports: ["Sale@*".to_owned()].into(), ..AllowList::default() };
-        let imports = ImportTable { id: 1, started: Instant::now(), list, all: Mutex::default() };
+        let imports =
+            ImportTable { id: 1, started: Instant::now(), list, entries: Mutex::default() };
         let importer = ImporterService(Arc::new(imports));
         let adopt = async |cluster: &str, ttl| {
             importer.adopt("Sale".into(), cluster.into(), Checkpoint::default(), ttl).await;

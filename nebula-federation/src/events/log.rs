@@ -75,7 +75,7 @@ struct RunRange {
     first: u64,
     end: u64,
     /// The index of the run's last entry.
-    touched: u64,
+    last_index: u64,
 }
 
 #[derive(Debug)]
@@ -102,20 +102,20 @@ impl Log {
     }
 
     pub(super) fn end_offset(&self) -> LogOffset {
-        self.offset_of(self.entries.len())
+        self.offset_at(self.entries.len())
     }
 
-    fn offset_of(&self, at: usize) -> LogOffset {
-        LogOffset { index: self.start.index + at as u64, ..self.start }
+    fn offset_at(&self, position: usize) -> LogOffset {
+        LogOffset { index: self.start.index + position as u64, ..self.start }
     }
 
     pub(super) fn append(&mut self, batch: &OpaqueBatch, now: Instant) {
         let OpaqueBatch { run, opened, ref events, end, .. } = *batch;
-        let live = opened.or(events.first().map(|event| event.number)).unwrap_or(end);
-        self.skip_to(run, live, now);
+        let first_live = opened.or(events.first().map(|event| event.number)).unwrap_or(end);
+        self.skip_to(run, first_live, now);
         for event in events {
             self.retained.insert(event);
-            let item = if event.number < live { Item::Retained } else { Item::Event };
+            let item = if event.number < first_live { Item::Retained } else { Item::Event };
             self.push(item(event.clone(), event.time), now);
         }
         self.skip_to(run, end, now);
@@ -129,14 +129,15 @@ impl Log {
 
     fn push(&mut self, item: Item, now: Instant) {
         let (run, end) = item.end();
-        let touched = self.end_offset().index;
-        let range = self.runs.entry(run).or_insert(RunRange { first: end, end, touched });
+        let last_index = self.end_offset().index;
+        let range = self.runs.entry(run).or_insert(RunRange { first: end, end, last_index });
         range.end = range.end.max(end);
-        range.touched = touched;
+        range.last_index = last_index;
         if self.runs.len() > MAX_RUNS
-            && let Some((&idlest, _)) = self.runs.iter().min_by_key(|(_, range)| range.touched)
+            && let Some((&least_recent, _)) =
+                self.runs.iter().min_by_key(|(_, range)| range.last_index)
         {
-            self.runs.remove(&idlest);
+            self.runs.remove(&least_recent);
         }
         self.bytes += item.size();
         self.entries.push_back((now, item));
@@ -161,7 +162,7 @@ impl Log {
 
     fn cursor(&self, position: impl Fn(u64, &RunRange) -> u64) -> EventCursor {
         let mut runs = Vec::from_iter(&self.runs);
-        runs.sort_by_key(|(_, range)| range.touched);
+        runs.sort_by_key(|(_, range)| range.last_index);
         runs.into_iter().map(|(run, range)| (*run, position(*run, range))).collect()
     }
 
@@ -177,14 +178,18 @@ impl Log {
     /// than any entry.
     pub(super) fn position_at(&self, time: Option<Instant>) -> EventCursor {
         let mut starts = BTreeMap::new();
-        for (_, item) in self.entries.iter().rev().take_while(|(at, _)| Some(*at) >= time) {
+        for (_, item) in
+            self.entries.iter().rev().take_while(|(appended_at, _)| Some(*appended_at) >= time)
+        {
             match item {
                 Item::Event(event, _) => starts.insert(event.run, event.number),
                 Item::Position { run, next } => starts.insert(*run, *next),
                 Item::Retained(..) => None,
             };
         }
-        self.cursor(|run, range| starts.get(&run).map_or(range.end, |at| range.first.max(*at)))
+        self.cursor(|run, range| {
+            starts.get(&run).map_or(range.end, |appended_at| range.first.max(*appended_at))
+        })
     }
 
     /// Returns the positions that a reader at `cursor` must skip to, the retained events before
@@ -203,8 +208,8 @@ impl Log {
             let (run, end) = item.end();
             cursor.get(run).is_none_or(|next| next < end)
         };
-        let at = self.entries.iter().position(is_unread).unwrap_or(self.entries.len());
-        Page { items: items.collect(), next: self.offset_of(at) }
+        let first_unread = self.entries.iter().position(is_unread).unwrap_or(self.entries.len());
+        Page { items: items.collect(), next: self.offset_at(first_unread) }
     }
 
     /// Reads from an offset until `max_bytes` are reached. Returns `None` if the offset was evicted
@@ -227,7 +232,7 @@ impl Log {
                 }
             }
         }
-        Some(Page { items, next: self.offset_of(end) })
+        Some(Page { items, next: self.offset_at(end) })
     }
 }
 
@@ -242,16 +247,16 @@ struct RetainedEvents {
 
 impl RetainedEvents {
     fn insert(&mut self, event: &OpaqueEvent) {
-        let known = self.by_key.get(event.key_bytes()).copied();
-        let previous = known.and_then(|at| self.events.get(&at));
+        let previous_id = self.by_key.get(event.key_bytes()).copied();
+        let previous = previous_id.and_then(|id| self.events.get(&id));
         if event.time == 0 || previous.is_some_and(|it| it.time > event.time && it.run != event.run)
         {
             return;
         }
-        let at = self.events.last_key_value().map_or(0, |(at, _)| at + 1);
-        known.into_iter().for_each(|known| self.remove(known));
-        self.by_key.insert(event.key_bytes().clone(), at);
-        self.events.insert(at, event.clone());
+        let id = self.events.last_key_value().map_or(0, |(id, _)| id + 1);
+        previous_id.into_iter().for_each(|previous_id| self.remove(previous_id));
+        self.by_key.insert(event.key_bytes().clone(), id);
+        self.events.insert(id, event.clone());
         self.bytes += event.size();
         while (self.events.len() > MAX_RETAINED || self.bytes > MAX_RETAINED_BYTES)
             && let Some((&oldest, _)) = self.events.first_key_value()
@@ -260,8 +265,8 @@ impl RetainedEvents {
         }
     }
 
-    fn remove(&mut self, at: u64) {
-        if let Some(event) = self.events.remove(&at) {
+    fn remove(&mut self, id: u64) {
+        if let Some(event) = self.events.remove(&id) {
             self.by_key.remove(event.key_bytes());
             self.bytes -= event.size();
         }

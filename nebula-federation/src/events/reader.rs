@@ -24,7 +24,7 @@ use crate::state::BridgeState;
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// The number of consecutive failures that are reported. Fewer are part of any failover.
-const REPORTED_FAILURES: u32 = 4;
+const FAILURE_REPORT_THRESHOLD: u32 = 4;
 /// The time allowed for discovering other candidates, and for subscribers to acknowledge the last
 /// events before a handover.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,9 +32,9 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// bridges of a cluster do not all return at the same time.
 const EXPORTER_GRACE: Duration = Duration::from_secs(5);
 /// How long a subscribing node or a group with a full queue may delay the other receivers.
-const BACKPRESSURE: Duration = Duration::from_secs(2);
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Without overload protection, how long all full queues drop events after that wait has timed out.
-const BACKPRESSURE_PAUSE: Duration = Duration::from_secs(10);
+const DROP_PERIOD: Duration = Duration::from_secs(10);
 
 /// Reads an import until `stop` is cancelled, and then stores a final checkpoint.
 pub(super) async fn run(
@@ -48,14 +48,16 @@ pub(super) async fn run(
     let reading = import.reading.lock().await;
     let reader = match Reader::new(Arc::clone(&bridge), Arc::clone(&import), id) {
         Ok(reader) => reader,
-        Err(why) => return bridge.note_missing(&in_cluster(&import.event, &import.cluster), &why),
+        Err(reason) => {
+            return bridge.report_missing(&in_cluster(&import.event, &import.cluster), &reason);
+        }
     };
     // It commits during the takeover too, when it may have the only copy of the checkpoint.
     stop.run_until_cancelled(join(reader.read(), reader.commit_periodically())).await;
     if reader.has_taken_over.load(Ordering::Relaxed) {
         // After a timeout, the successor replays the unacknowledged events.
         let _ = timeout(HANDOVER_TIMEOUT, reader.confirm_delivery()).await;
-        reader.change(|checkpoint, _| checkpoint.next_epoch(id, None));
+        reader.update_progress(|checkpoint, _| checkpoint.next_epoch(id, None));
         drop(reading);
         reader.commit().await;
     }
@@ -100,13 +102,13 @@ impl Reader {
     }
 
     /// Changes the checkpoint and the position.
-    pub(super) fn change<T>(
+    pub(super) fn update_progress<T>(
         &self,
-        change: impl FnOnce(&mut Checkpoint, &mut EventCursor) -> T,
+        update_progress: impl FnOnce(&mut Checkpoint, &mut EventCursor) -> T,
     ) -> T {
         let state = &mut *self.import.state.lock();
         state.version += 1;
-        change(state.checkpoint.get_or_insert_default(), &mut state.position)
+        update_progress(state.checkpoint.get_or_insert_default(), &mut state.position)
     }
 
     async fn read(&self) {
@@ -115,12 +117,12 @@ impl Reader {
         let mut source = self.connect_with_retries().await;
         let read = async {
             loop {
-                let ended = tokio::select! {
-                    ended = self.read_from(source) => ended,
+                let result = tokio::select! {
+                    result = self.read_from(source) => result,
                     () = self.until_better_than(source) => Ok(()),
                 };
-                if let Err(why) = ended {
-                    self.back_off(&why).await;
+                if let Err(reason) = result {
+                    self.back_off(&reason).await;
                 }
                 source = self.connect_with_retries().await;
             }
@@ -128,24 +130,26 @@ impl Reader {
         tokio::join!(read, self.confirm_periodically());
     }
 
-    async fn back_off(&self, why: &str) {
+    async fn back_off(&self, reason: &str) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let import = in_cluster(&self.import.event, &self.import.cluster);
-        if failures == REPORTED_FAILURES {
-            tracing::warn!(target: "nebula_federation::events", import, error = why, "cannot import events; retrying");
+        if failures == FAILURE_REPORT_THRESHOLD {
+            tracing::warn!(target: "nebula_federation::events", import, error = reason, "cannot import events; retrying");
         }
-        if failures >= REPORTED_FAILURES {
-            self.bridge.note_missing(&import, &format!("cannot read the event stream: {why}"));
+        if failures >= FAILURE_REPORT_THRESHOLD {
+            self.bridge.report_missing(&import, &format!("cannot read the event stream: {reason}"));
         }
         sleep(BACKOFF.delay(failures)).await;
     }
 
     /// Resolves when another exporter responds and `source` does not, or has no log.
     async fn until_better_than(&self, source: Exporter) {
-        let has_better = |all: &Vec<Exporter>| {
-            let is_silent = !all.iter().any(|it| it.node == source.node && it.is_responsive);
-            let mut others = all.iter().filter(|it| it.node != source.node && it.is_responsive);
-            others.any(|other| is_silent || (other.has_log && !source.has_log))
+        let has_better = |exporters: &Vec<Exporter>| {
+            let is_unresponsive =
+                !exporters.iter().any(|it| it.node == source.node && it.is_responsive);
+            let mut others =
+                exporters.iter().filter(|it| it.node != source.node && it.is_responsive);
+            others.any(|other| is_unresponsive || (other.has_log && !source.has_log))
         };
         // The import holds the sender.
         let _ = self.import.exporters.subscribe().wait_for(has_better).await;
@@ -154,15 +158,19 @@ impl Reader {
     async fn connect_with_retries(&self) -> Exporter {
         let mut accepts_loss_at = None;
         loop {
-            let is_reachable = |all: &Vec<Exporter>| all.iter().any(|it| it.is_responsive);
+            let is_reachable =
+                |exporters: &Vec<Exporter>| exporters.iter().any(|it| it.is_responsive);
             let _ = self.import.exporters.subscribe().wait_for(is_reachable).await;
-            match self.connect(accepts_loss_at.is_some_and(|at| at <= Instant::now())).await {
+            match self
+                .connect(accepts_loss_at.is_some_and(|deadline| deadline <= Instant::now()))
+                .await
+            {
                 Ok(Some(source)) => return source,
                 Ok(None) => {
                     accepts_loss_at.get_or_insert(Instant::now() + EXPORTER_GRACE);
                     sleep(EXPORTER_GRACE / 5).await;
                 }
-                Err(why) => self.back_off(&why).await,
+                Err(reason) => self.back_off(&reason).await,
             }
         }
     }
@@ -187,7 +195,7 @@ impl Reader {
                 position = checkpoint.delivered.clone();
             }
             // A bridge that has not replied may store the only checkpoint.
-            let is_unsure = !checkpoint.has_baseline
+            let may_miss_checkpoint = !checkpoint.has_baseline
                 && feeds.len() < exporters.iter().filter(|it| it.has_log).count();
             if !checkpoint.has_baseline && !feeds.is_empty() {
                 let baselines = feeds.iter().flat_map(|(_, feed)| feed.baseline.positions());
@@ -203,7 +211,7 @@ impl Reader {
             // Spread the importing clusters over the exporters.
             let best =
                 losses.min_by_key(|(loss, node)| (*loss, node.as_bytes()[0] ^ self.id as u8));
-            if !accepts_loss && (is_unsure || best.is_some_and(|(loss, _)| loss > 0)) {
+            if !accepts_loss && (may_miss_checkpoint || best.is_some_and(|(loss, _)| loss > 0)) {
                 return Ok(None);
             }
             let with_log =
@@ -245,16 +253,16 @@ impl Reader {
         let ago = {
             let state = self.import.state.lock();
             let has_baseline = state.checkpoint.as_ref().is_some_and(|it| it.has_baseline);
-            (!has_baseline).then(|| state.wanted_since.elapsed())
+            (!has_baseline).then(|| state.baseline_time.elapsed())
         };
         let load = async |node| (node, self.feed.load(ago).to(node).no_wait().await);
-        let asked = exporters.iter().filter(|it| it.has_log && it.is_responsive);
+        let responsive = exporters.iter().filter(|it| it.has_log && it.is_responsive);
         let mut feeds = Vec::new();
         let mut error = None;
-        for (node, reply) in join_all(Vec::from_iter(asked.map(|it| load(it.node)))).await {
+        for (node, reply) in join_all(Vec::from_iter(responsive.map(|it| load(it.node)))).await {
             match reply {
                 Ok(feed) => feeds.push((node, feed)),
-                Err(why) => error = Some(why.to_string()),
+                Err(reason) => error = Some(reason.to_string()),
             }
         }
         (feeds, error)
@@ -270,7 +278,8 @@ impl Reader {
 
     async fn read_log(&self, source: NodeId) -> Result<(), String> {
         loop {
-            let (checkpoint, position) = self.change(|it, position| (it.clone(), position.clone()));
+            let (checkpoint, position) =
+                self.update_progress(|it, position| (it.clone(), position.clone()));
             let epoch = checkpoint.reader.epoch;
             let has_retained = self.has_retained.load(Ordering::Relaxed);
             let seek = self.feed.seek(checkpoint, position, !has_retained).to(source).no_wait();
@@ -312,7 +321,8 @@ impl Reader {
             Item::Event(mut event, time) if !is_read => {
                 event.time = time;
                 self.skip_to(run, event.number).await?;
-                let is_replay = self.change(|it, _| it.published.is_past(run, event.number));
+                let is_replay =
+                    self.update_progress(|it, _| it.published.is_past(run, event.number));
                 let delivery = if is_replay { Delivery::Replay } else { Delivery::New };
                 self.republish(&event, delivery).await?;
                 self.advance(run, end);
@@ -323,7 +333,7 @@ impl Reader {
     }
 
     fn advance(&self, run: u64, next: u64) {
-        self.change(|checkpoint, position| {
+        self.update_progress(|checkpoint, position| {
             position.advance(run, next);
             checkpoint.published.advance(run, next);
         });
@@ -332,7 +342,7 @@ impl Reader {
     /// Reports the events of a run before `next` that were not read as missed.
     async fn skip_to(&self, run: u64, next: u64) -> Result<(), String> {
         if let missed @ 1.. =
-            self.change(|checkpoint, position| checkpoint.gap(position, (run, next)))
+            self.update_progress(|checkpoint, position| checkpoint.gap(position, (run, next)))
         {
             self.events.start_publishing().await.map_err(|error| error.to_string())?;
             self.events.report_missed(missed);
@@ -344,11 +354,11 @@ impl Reader {
     async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
         let mut event = event.clone();
         event.run = scoped_run(&self.import.cluster, event.run);
-        let drops = Instant::now() < *self.drops_until.lock();
-        let wait = if drops { Duration::ZERO } else { BACKPRESSURE };
+        let is_dropping = Instant::now() < *self.drops_until.lock();
+        let wait = if is_dropping { Duration::ZERO } else { BACKPRESSURE_TIMEOUT };
         match self.events.republish(&event, delivery, wait).await {
             Ok(1..) if !has_overload_protection(&self.bridge.inner) => {
-                *self.drops_until.lock() = Instant::now() + BACKPRESSURE_PAUSE;
+                *self.drops_until.lock() = Instant::now() + DROP_PERIOD;
             }
             // Subscribers learn of dropped events from their next batch.
             Ok(_) => {}

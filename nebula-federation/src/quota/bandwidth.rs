@@ -48,11 +48,11 @@ impl Bandwidth {
     pub(super) fn charge(&mut self, flow: Flow, bytes: usize, now: Instant) -> Duration {
         self.repay(now);
         let mut debt = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second);
-        if let Some(at) = self.debts.iter().position(|(other, _)| *other == flow) {
-            debt += self.debts.remove(at).1;
+        if let Some(index) = self.debts.iter().position(|(other, _)| *other == flow) {
+            debt += self.debts.remove(index).1;
         }
-        let at = self.debts.partition_point(|(_, other)| *other < debt);
-        self.debts.insert(at, (flow, debt));
+        let index = self.debts.partition_point(|(_, other)| *other < debt);
+        self.debts.insert(index, (flow, debt));
         let total: Duration = self.debts.iter().map(|(_, debt)| *debt).sum();
         let total_wait = total.saturating_sub(BURST);
         if !self.is_fair {
@@ -64,12 +64,12 @@ impl Bandwidth {
 
     /// Divides the elapsed time among the flows. What a small debt leaves goes to the larger ones.
     fn repay(&mut self, now: Instant) {
-        let mut time = now.saturating_duration_since(self.updated);
-        self.updated += time;
+        let mut budget = now.saturating_duration_since(self.updated);
+        self.updated += budget;
         let mut flows = self.debts.len() as u32;
         self.debts.retain_mut(|(_, debt)| {
-            let repaid = (time / flows).min(*debt);
-            time -= repaid;
+            let repaid = (budget / flows).min(*debt);
+            budget -= repaid;
             flows -= 1;
             *debt -= repaid;
             !debt.is_zero()

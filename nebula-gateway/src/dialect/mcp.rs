@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     ALIASES, Keywords, SERIALIZED, add_items, append_description, each_subschema, has_type,
-    referred,
+    ref_name,
 };
 
 /// The largest integer that JavaScript passes on unchanged.
@@ -35,7 +35,7 @@ pub(crate) fn output(schema: Value) -> Value {
 
 fn convert(schema: Value, adapt: &dyn Fn(&mut Keywords)) -> Value {
     fn visit(schema: &mut Value, adapt: &dyn Fn(&mut Keywords)) {
-        each_subschema(schema, &mut |_, part| visit(part, adapt));
+        each_subschema(schema, &mut |_, subschema| visit(subschema, adapt));
         if let Value::Object(keywords) = schema {
             adapt_common(keywords);
             adapt(keywords);
@@ -78,13 +78,13 @@ fn adapt_input(keywords: &mut Keywords) {
     }
     // Some hosts send an argument without a `type` as a string.
     let variants = keywords.get("oneOf").or(keywords.get("anyOf")).and_then(Value::as_array);
-    let mut kinds = variants.into_iter().flatten().map(|variant| variant.get("type"));
-    if let Some(Some(kind)) = kinds.next()
-        && kinds.all(|other| other == Some(kind))
-        && kind != "array"
+    let mut json_types = variants.into_iter().flatten().map(|variant| variant.get("type"));
+    if let Some(Some(json_type)) = json_types.next()
+        && json_types.all(|other| other == Some(json_type))
+        && json_type != "array"
     {
-        let kind = kind.clone();
-        keywords.entry("type").or_insert(kind);
+        let json_type = json_type.clone();
+        keywords.entry("type").or_insert(json_type);
     }
 }
 
@@ -99,7 +99,7 @@ fn adapt_output(keywords: &mut Keywords) {
         return;
     }
     let mut variants = match keywords.remove("oneOf") {
-        Some(Value::Array(all)) => all,
+        Some(Value::Array(alternatives)) => alternatives,
         _ if has_type(keywords, "string") && keywords.contains_key("enum") => {
             vec![json!({ "type": keywords.remove("type"), "enum": keywords.remove("enum") })]
         }
@@ -108,8 +108,8 @@ fn adapt_output(keywords: &mut Keywords) {
     let other = json!({ "type": ["string", "object"], "description": "Another variant" });
     // The unit variants of a union have been opened already.
     for variant in &mut variants {
-        if let Some(Value::Array(all)) = variant.get("anyOf")
-            && let [units, last] = all.as_slice()
+        if let Some(Value::Array(alternatives)) = variant.get("anyOf")
+            && let [units, last] = alternatives.as_slice()
             && *last == other
         {
             *variant = units.clone();
@@ -127,7 +127,7 @@ fn inline(mut schema: Value) -> Value {
     };
     let mut inliner = Inliner {
         definitions: &definitions,
-        open: Vec::new(),
+        stack: Vec::new(),
         kept: BTreeSet::new(),
         pending: Vec::new(),
         budget: MAX_INLINED_BYTES,
@@ -148,7 +148,7 @@ fn inline(mut schema: Value) -> Value {
 struct Inliner<'d> {
     definitions: &'d Keywords,
     /// The definitions that are being inlined.
-    open: Vec<&'d String>,
+    stack: Vec<&'d String>,
     /// The definitions that stay in `$defs`, and those of them that are not expanded yet.
     kept: BTreeSet<&'d String>,
     pending: Vec<(&'d String, &'d Value)>,
@@ -158,22 +158,22 @@ struct Inliner<'d> {
 
 impl Inliner<'_> {
     fn expand(&mut self, schema: &mut Value, depth: usize) {
-        each_subschema(schema, &mut |_, part| self.expand(part, depth + 1));
+        each_subschema(schema, &mut |_, subschema| self.expand(subschema, depth + 1));
         let definitions = self.definitions;
-        let found = referred(schema).and_then(|name| definitions.get_key_value(name));
+        let found = ref_name(schema).and_then(|name| definitions.get_key_value(name));
         let (Some((name, definition)), Value::Object(keywords)) = (found, schema) else { return };
         if self.budget > 0
             && depth < MAX_INLINED_DEPTH
             && !self.kept.contains(name)
-            && !self.open.contains(&name)
+            && !self.stack.contains(&name)
             // Both would have `properties` or a union, which cannot be merged.
             && !["properties", "oneOf", "anyOf"].iter().any(|it| keywords.contains_key(*it))
         {
             self.budget = self.budget.saturating_sub(definition.to_string().len());
             let mut inlined = definition.clone();
-            self.open.push(name);
+            self.stack.push(name);
             self.expand(&mut inlined, depth + 1);
-            self.open.pop();
+            self.stack.pop();
             if let (false, Value::Object(inlined)) = (self.kept.contains(name), inlined) {
                 return merge(keywords, inlined);
             }
@@ -181,8 +181,8 @@ impl Inliner<'_> {
         if self.kept.insert(name) {
             self.pending.push((name, definition));
         }
-        if let Some(kind) = definition.get("type").filter(|kind| *kind == "object") {
-            keywords.entry("type").or_insert_with(|| kind.clone());
+        if let Some(json_type) = definition.get("type").filter(|json_type| *json_type == "object") {
+            keywords.entry("type").or_insert_with(|| json_type.clone());
         }
     }
 }

@@ -12,20 +12,20 @@ pub(crate) mod openapi;
 
 use serde_json::{Map, Value, json};
 
-use crate::openapi::DEFINITIONS;
+use crate::openapi::DEFS_PREFIX;
 
 /// The keyword that lists the other names under which a struct accepts its fields.
 pub(crate) const ALIASES: &str = "x-aliases";
 /// The keyword that lists the optional fields that a struct always serializes.
 const SERIALIZED: &str = "x-serialized";
 /// Marks the `description` of a schema that accepts more values than its type.
-pub(crate) const GAP: &str = "Not described: ";
+pub(crate) const UNDESCRIBED_MARKER: &str = "Not described: ";
 
 type Keywords = Map<String, Value>;
 
 /// The name of the definition to which a schema refers.
-pub(crate) fn referred(schema: &Value) -> Option<&str> {
-    schema.get("$ref")?.as_str()?.strip_prefix(DEFINITIONS)
+pub(crate) fn ref_name(schema: &Value) -> Option<&str> {
+    schema.get("$ref")?.as_str()?.strip_prefix(DEFS_PREFIX)
 }
 
 /// Calls `visit` with each direct subschema and the keyword that holds it. A property that is named
@@ -33,11 +33,11 @@ pub(crate) fn referred(schema: &Value) -> Option<&str> {
 fn each_subschema(schema: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
     for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
         match (keyword.as_str(), value) {
-            ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(all)) => {
-                all.iter_mut().for_each(|one| visit(keyword, one));
+            ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(children)) => {
+                children.iter_mut().for_each(|subschema| visit(keyword, subschema));
             }
-            ("properties" | "patternProperties" | "$defs", Value::Object(all)) => {
-                all.values_mut().for_each(|one| visit(keyword, one));
+            ("properties" | "patternProperties" | "$defs", Value::Object(children)) => {
+                children.values_mut().for_each(|subschema| visit(keyword, subschema));
             }
             (
                 "items"
@@ -49,20 +49,20 @@ fn each_subschema(schema: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
                 | "if"
                 | "then"
                 | "else",
-                one,
-            ) => visit(keyword, one),
+                subschema,
+            ) => visit(keyword, subschema),
             _ => {}
         }
     }
 }
 
-fn has_type(keywords: &Keywords, kind: &str) -> bool {
-    keywords.get("type").is_some_and(|own| own == kind)
+fn has_type(keywords: &Keywords, json_type: &str) -> bool {
+    keywords.get("type").is_some_and(|existing| existing == json_type)
 }
 
 fn append_description(keywords: &mut Keywords, text: &str) {
-    let own = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
-    keywords.insert("description".to_owned(), format!("{own}\n\n{text}").trim_start().into());
+    let existing = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
+    keywords.insert("description".to_owned(), format!("{existing}\n\n{text}").trim_start().into());
 }
 
 /// Gives each array `items`, which many consumers require. For a tuple, that is the union of its
@@ -72,9 +72,10 @@ fn add_items(keywords: &mut Keywords) {
         return;
     }
     let elements = keywords.get("prefixItems").and_then(Value::as_array);
-    let is_closed = |all: &&Vec<Value>| keywords.get("maxItems") == Some(&all.len().into());
+    let is_closed =
+        |children: &&Vec<Value>| keywords.get("maxItems") == Some(&children.len().into());
     // Copies of nested tuples would double the size at each level.
-    let is_flat = |all: &&Vec<Value>| !all.iter().any(has_tuple);
+    let is_flat = |children: &&Vec<Value>| !children.iter().any(has_tuple);
     let mut distinct = Vec::new();
     for element in elements.filter(is_closed).filter(is_flat).into_iter().flatten().take(128) {
         if !distinct.contains(&element) {
@@ -91,8 +92,10 @@ fn add_items(keywords: &mut Keywords) {
 
 fn has_tuple(schema: &Value) -> bool {
     match schema {
-        Value::Array(all) => all.iter().any(has_tuple),
-        Value::Object(all) => all.contains_key("prefixItems") || all.values().any(has_tuple),
+        Value::Array(children) => children.iter().any(has_tuple),
+        Value::Object(children) => {
+            children.contains_key("prefixItems") || children.values().any(has_tuple)
+        }
         _ => false,
     }
 }

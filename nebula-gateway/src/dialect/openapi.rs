@@ -4,9 +4,9 @@ use serde_json::{Map, Value, json};
 
 use super::{
     ALIASES, Keywords, SERIALIZED, add_items, append_description, each_subschema, has_type,
-    referred,
+    ref_name,
 };
-use crate::openapi::COMPONENTS;
+use crate::openapi::COMPONENTS_PREFIX;
 
 /// The number of constant fields that are tried as the tag of an enum.
 const MAX_TAGS: usize = 4;
@@ -15,8 +15,8 @@ const MAX_TAGS: usize = 4;
 pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
     for operation in paths.values_mut().flat_map(values_of) {
         let Value::Object(operation) = operation else { continue };
-        for (part, value) in operation {
-            let bodies = match part.as_str() {
+        for (field, value) in operation {
+            let bodies = match field.as_str() {
                 "requestBody" => vec![value],
                 "responses" => values_of(value).collect(),
                 _ => continue,
@@ -40,13 +40,13 @@ pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Va
 /// with the same fields apart.
 fn discriminator(union: &Value, schemas: &Map<String, Value>) -> Option<Value> {
     let names: Vec<_> =
-        union.get("oneOf")?.as_array()?.iter().map(referred).collect::<Option<_>>()?;
+        union.get("oneOf")?.as_array()?.iter().map(ref_name).collect::<Option<_>>()?;
     let fields = |name: &str| schemas.get(name)?.get("properties")?.as_object();
     let tags = fields(names.first()?)?.iter().filter(|(_, field)| field.get("const").is_some());
     tags.take(MAX_TAGS).find_map(|(tag, _)| {
         let entry = |name: &&str| {
             let value = fields(name)?.get(tag)?.get("const")?.as_str()?;
-            Some((value.to_owned(), format!("{COMPONENTS}{name}").into()))
+            Some((value.to_owned(), format!("{COMPONENTS_PREFIX}{name}").into()))
         };
         let mapping: Map<_, _> = names.iter().map(entry).collect::<Option<_>>()?;
         (mapping.len() == names.len()).then(|| json!({ "propertyName": tag, "mapping": mapping }))
@@ -58,8 +58,8 @@ fn values_of(object: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 fn convert(schema: &mut Value, is_variant: bool) {
-    each_subschema(schema, &mut |keyword, part| {
-        convert(part, ["anyOf", "oneOf"].contains(&keyword))
+    each_subschema(schema, &mut |keyword, subschema| {
+        convert(subschema, ["anyOf", "oneOf"].contains(&keyword))
     });
     let Value::Object(keywords) = schema else { return };
     keywords.remove(ALIASES);
@@ -77,19 +77,19 @@ fn convert(schema: &mut Value, is_variant: bool) {
 
 /// Requires the fields with a default of a struct that only responses contain.
 fn require_serialized(keywords: &mut Keywords) {
-    if let Some(Value::Array(always)) = keywords.remove(SERIALIZED)
+    if let Some(Value::Array(serialized)) = keywords.remove(SERIALIZED)
         && let Value::Array(required) = keywords.entry("required").or_insert_with(|| json!([]))
     {
-        required.extend(always);
+        required.extend(serialized);
     }
 }
 
 /// OpenAPI defines only `int32` and `int64`. Generators take any other format, or none, for 32 bits.
 fn set_integer_format(keywords: &mut Keywords) {
-    let own = keywords.get("format").and_then(Value::as_str).unwrap_or_default();
-    let is_small = ["int8", "uint8", "int16", "uint16", "int32"].contains(&own);
-    if own.ends_with("128") {
+    let declared = keywords.get("format").and_then(Value::as_str).unwrap_or_default();
+    let fits_int32 = ["int8", "uint8", "int16", "uint16", "int32"].contains(&declared);
+    if declared.ends_with("128") {
         append_description(keywords, "Has 128 bits, so it can exceed `int64`");
     }
-    keywords.insert("format".to_owned(), if is_small { "int32" } else { "int64" }.into());
+    keywords.insert("format".to_owned(), if fits_int32 { "int32" } else { "int64" }.into());
 }

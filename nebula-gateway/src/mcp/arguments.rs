@@ -22,7 +22,7 @@ use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::dialect::{ALIASES, GAP, referred};
+use crate::dialect::{ALIASES, UNDESCRIBED_MARKER, ref_name};
 
 /// The maximum number of comparisons of a value with a subschema.
 const MAX_STEPS: usize = 100_000;
@@ -30,7 +30,7 @@ const MAX_STEPS: usize = 100_000;
 const MAX_DEPTH: usize = 16;
 /// The maximum number of unknown fields that are reported, and the length of each in bytes.
 const MAX_REPORTED: usize = 8;
-const MAX_PATH: usize = 200;
+const MAX_PATH_BYTES: usize = 200;
 
 /// Arguments that may be passed to the method.
 pub(super) struct Checked {
@@ -41,31 +41,32 @@ pub(super) struct Checked {
 
 /// Checks an object of arguments. Fails if a field is misspelled.
 pub(super) fn check(
-    given: Box<RawValue>,
+    provided: Box<RawValue>,
     schema: &Value,
     definitions: &SchemaDefinitions,
 ) -> Result<Checked, Status> {
-    let mut walk = Walk { definitions, steps: 0, misspelled: Vec::new(), unknown: Vec::new() };
-    let changed = walk.value(&given, vec![schema], "", 0);
-    if !walk.misspelled.is_empty() {
-        return Err(Status::bad_request(walk.misspelled.join("; ")));
+    let mut checker =
+        Checker { definitions, steps: 0, misspelled: Vec::new(), unknown: Vec::new() };
+    let changed = checker.value(&provided, vec![schema], "", 0);
+    if !checker.misspelled.is_empty() {
+        return Err(Status::bad_request(checker.misspelled.join("; ")));
     }
-    let note = (!walk.unknown.is_empty()).then(|| {
-        let fields = walk.unknown.join("`, `");
+    let note = (!checker.unknown.is_empty()).then(|| {
+        let fields = checker.unknown.join("`, `");
         format!("Warning: not in the input schema, and probably ignored: `{fields}`")
     });
-    let arguments = changed.and_then(|json| RawValue::from_string(json).ok()).unwrap_or(given);
+    let arguments = changed.and_then(|json| RawValue::from_string(json).ok()).unwrap_or(provided);
     Ok(Checked { arguments, note })
 }
 
-struct Walk<'s> {
+struct Checker<'s> {
     definitions: &'s SchemaDefinitions,
     steps: usize,
     misspelled: Vec<String>,
     unknown: Vec<String>,
 }
 
-impl<'s> Walk<'s> {
+impl<'s> Checker<'s> {
     /// Checks a value that should match one of `schemas`. Returns its JSON if that has changed.
     fn value(
         &mut self,
@@ -91,16 +92,16 @@ impl<'s> Walk<'s> {
     }
 
     /// Resolves references and unions. Returns `None` if any value may match.
-    fn variants(&mut self, mut open: Vec<&'s Value>) -> Option<Vec<&'s Value>> {
+    fn variants(&mut self, mut pending: Vec<&'s Value>) -> Option<Vec<&'s Value>> {
         let mut variants = Vec::new();
         let mut seen = BTreeSet::new();
-        while let Some(schema) = open.pop() {
+        while let Some(schema) = pending.pop() {
             self.step()?;
             let union = ["anyOf", "oneOf", "allOf"].map(|it| schema.get(it)?.as_array());
-            open.extend(union.into_iter().flatten().flatten());
-            let name = referred(schema);
+            pending.extend(union.into_iter().flatten().flatten());
+            let name = ref_name(schema);
             if let Some(name) = name.filter(|name| seen.insert(*name)) {
-                open.push(self.definitions.get(name)?);
+                pending.push(self.definitions.get(name)?);
             }
             if schema.get("type").is_some_and(Value::is_string) {
                 variants.push(schema);
@@ -139,12 +140,12 @@ impl<'s> Walk<'s> {
         depth: usize,
     ) -> Option<String> {
         let items: Vec<&RawValue> = serde_json::from_str(value.get()).ok()?;
-        let changed = items.iter().enumerate().map(|(at, item)| {
+        let changed = items.iter().enumerate().map(|(index, item)| {
             self.step()?;
             let schemas = variants.iter().map(|array| {
-                array.get("prefixItems").and_then(|all| all.get(at)).or(array.get("items"))
+                array.get("prefixItems").and_then(|list| list.get(index)).or(array.get("items"))
             });
-            self.value(item, schemas.collect::<Option<_>>()?, &format!("{path}[{at}]"), depth)
+            self.value(item, schemas.collect::<Option<_>>()?, &format!("{path}[{index}]"), depth)
         });
         let changed: Vec<_> = changed.collect();
         changed.iter().find(|item| item.is_some())?;
@@ -161,7 +162,7 @@ impl<'s> Walk<'s> {
         depth: usize,
     ) -> Option<String> {
         let entries =
-            serde_json::Deserializer::from_str(value.get()).deserialize_map(Entries).ok()?;
+            serde_json::Deserializer::from_str(value.get()).deserialize_map(EntriesVisitor).ok()?;
         let mut changed = Vec::new();
         for (name, field) in &entries {
             self.steps += variants.len();
@@ -171,7 +172,7 @@ impl<'s> Walk<'s> {
         }
         for (name, field) in &entries {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            let path = path.get(..path.floor_char_boundary(MAX_PATH)).unwrap_or_default();
+            let path = path.get(..path.floor_char_boundary(MAX_PATH_BYTES)).unwrap_or_default();
             let schemas = variants.iter().filter_map(|variant| {
                 let rest = variant.get("additionalProperties").filter(|rest| rest.is_object());
                 property(variant, name).or(rest)
@@ -190,12 +191,12 @@ impl<'s> Walk<'s> {
     }
 
     /// Records a field that no variant lists, if the service would silently ignore it.
-    fn report(&mut self, name: &str, path: &str, variants: &[&Value], given: &[Entry<'_>]) {
-        let may_know = |variant: &&Value| {
+    fn report(&mut self, name: &str, path: &str, variants: &[&Value], provided: &[Entry<'_>]) {
+        let may_accept = |variant: &&Value| {
             let aliases = variant.get(ALIASES).and_then(Value::as_array);
             let text = variant.get("description").and_then(Value::as_str);
-            aliases.is_some_and(|all| all.iter().any(|alias| alias == name))
-                || text.is_some_and(|text| text.contains(GAP))
+            aliases.is_some_and(|list| list.iter().any(|alias| alias == name))
+                || text.is_some_and(|text| text.contains(UNDESCRIBED_MARKER))
                 || variant.get("properties").is_none()
                 || variant.get("patternProperties").is_some()
                 || variant.get("additionalProperties") == Some(&Value::Bool(true))
@@ -203,25 +204,27 @@ impl<'s> Walk<'s> {
         // The service rejects an unknown field of a closed object, and lists the known ones.
         let is_closed = |it: &&Value| it.get("additionalProperties") == Some(&Value::Bool(false));
         let is_full = self.misspelled.len() + self.unknown.len() >= MAX_REPORTED;
-        if is_full || variants.iter().any(may_know) || variants.iter().all(is_closed) {
+        if is_full || variants.iter().any(may_accept) || variants.iter().all(is_closed) {
             return;
         }
-        let given: BTreeSet<_> = given.iter().map(|(name, _)| name).collect();
+        let provided: BTreeSet<_> = provided.iter().map(|(name, _)| name).collect();
         let known = variants.iter().filter_map(|it| it.get("properties")?.as_object()).flatten();
-        let absent = known.map(|(name, _)| name).filter(|name| !given.contains(name));
-        match intended(name, absent) {
-            Some(meant) => self.misspelled.push(format!("unknown field `{path}`; use `{meant}`")),
+        let absent = known.map(|(name, _)| name).filter(|name| !provided.contains(name));
+        match closest_field(name, absent) {
+            Some(suggestion) => {
+                self.misspelled.push(format!("unknown field `{path}`; use `{suggestion}`"))
+            }
             None => self.unknown.push(path.to_owned()),
         }
     }
 }
 
 /// The known name that differs from `name` only in case, in separators or by a typo.
-fn intended<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
-    let letters = |name: &str| name.replace(['_', '-', ' '], "").to_lowercase();
-    let name = letters(name);
-    let known = Vec::from_iter(known.map(|it| (letters(it), it)));
-    // Two edits turn many a short word into another.
+fn closest_field<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
+    let normalize = |name: &str| name.replace(['_', '-', ' '], "").to_lowercase();
+    let name = normalize(name);
+    let known = Vec::from_iter(known.map(|it| (normalize(it), it)));
+    // Short names must match exactly, because unrelated ones are often two edits apart.
     let candidates = known.iter().map(|(it, _)| it.as_str());
     let found =
         closest(&name, candidates.filter(|it| *it == name || it.len().min(name.len()) > 3))?;
@@ -240,30 +243,30 @@ fn has_tag(schema: &Value, value: &RawValue) -> bool {
 
 /// Whether the value is of the schema's type and, for a string, one of its constants.
 fn accepts(schema: &Value, value: &RawValue) -> bool {
-    let kind = schema.get("type").and_then(Value::as_str).unwrap_or_default();
+    let json_type = schema.get("type").and_then(Value::as_str).unwrap_or_default();
     match value.get().as_bytes().first() {
         Some(b'"') => {
-            let is_listed = |all: &Vec<Value>| {
-                serde_json::from_str::<Value>(value.get()).is_ok_and(|text| all.contains(&text))
+            let is_listed = |list: &Vec<Value>| {
+                serde_json::from_str::<Value>(value.get()).is_ok_and(|text| list.contains(&text))
             };
-            kind == "string"
+            json_type == "string"
                 && has_tag(schema, value)
                 && schema.get("enum").and_then(Value::as_array).is_none_or(is_listed)
         }
-        Some(b'{') => kind == "object",
-        Some(b'[') => kind == "array",
-        Some(b't' | b'f') => kind == "boolean",
-        Some(b'n') => kind == "null",
-        _ => kind == "integer" || kind == "number",
+        Some(b'{') => json_type == "object",
+        Some(b'[') => json_type == "array",
+        Some(b't' | b'f') => json_type == "boolean",
+        Some(b'n') => json_type == "null",
+        _ => json_type == "integer" || json_type == "number",
     }
 }
 
 type Entry<'j> = (String, &'j RawValue);
 
 /// Reads the entries of an object in order and with duplicates, which a service may care about.
-struct Entries;
+struct EntriesVisitor;
 
-impl<'j> Visitor<'j> for Entries {
+impl<'j> Visitor<'j> for EntriesVisitor {
     type Value = Vec<Entry<'j>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

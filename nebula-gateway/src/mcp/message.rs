@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::response::json_response;
 
 /// The stateless protocol version, in which each request is self-contained.
-const VERSION: &str = "2026-07-28";
+const STATELESS_VERSION: &str = "2026-07-28";
 /// The protocol versions with an `initialize` handshake, newest first.
 pub(super) const HANDSHAKE_VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
 
@@ -34,7 +34,7 @@ const UNSUPPORTED_VERSION: i32 = -32022;
 
 /// All supported protocol versions, newest first.
 pub(super) fn versions() -> Vec<&'static str> {
-    [VERSION].into_iter().chain(HANDSHAKE_VERSIONS).collect()
+    [STATELESS_VERSION].into_iter().chain(HANDSHAKE_VERSIONS).collect()
 }
 
 /// The two families of protocol versions.
@@ -104,16 +104,16 @@ impl<'j> Message<'j> {
     }
 
     /// The id of a message that is otherwise invalid, if it can be read.
-    pub(super) fn id_in(body: &[u8]) -> Option<&RawValue> {
+    pub(super) fn extract_id(body: &[u8]) -> Option<&RawValue> {
         Fields::from_object(serde_json::from_slice(body).ok()?)?.get("id").filter(|id| is_id(id))
     }
 
     /// Validates the protocol version of a request, and the requirements of that version.
-    pub(super) fn era(&self, headers: &HeaderMap) -> Result<ProtocolFamily, RpcError> {
+    pub(super) fn protocol_family(&self, headers: &HeaderMap) -> Result<ProtocolFamily, RpcError> {
         const VERSION_HEADER: &str = "mcp-protocol-version";
-        let stated = self.meta.text(META_VERSION);
-        if stated.is_some() {
-            check_header(headers, VERSION_HEADER, stated.as_deref())?;
+        let declared = self.meta.text(META_VERSION);
+        if declared.is_some() {
+            check_header(headers, VERSION_HEADER, declared.as_deref())?;
         } else if self.method == "initialize" {
             return Ok(ProtocolFamily::Handshake);
         }
@@ -125,12 +125,12 @@ impl<'j> Message<'j> {
         if HANDSHAKE_VERSIONS.contains(&&*version) {
             return Ok(ProtocolFamily::Handshake);
         }
-        if version != VERSION {
+        if version != STATELESS_VERSION {
             let text = "unsupported protocol version";
             let data = Some(json!({ "supported": versions(), "requested": version }));
             return Err(RpcError { data, ..RpcError::new(400, UNSUPPORTED_VERSION, text) });
         }
-        if stated.is_none()
+        if declared.is_none()
             || self.meta.get(META_CAPABILITIES).and_then(Fields::from_object).is_none()
         {
             let text = format!("`_meta` must contain `{META_VERSION}` and `{META_CAPABILITIES}`");
@@ -158,7 +158,7 @@ fn is_id(id: &RawValue) -> bool {
 }
 
 /// Decodes a header value of the form `=?base64?…?=`. Other values stand for themselves.
-fn decoded(value: &[u8]) -> Cow<'_, [u8]> {
+fn decode_header(value: &[u8]) -> Cow<'_, [u8]> {
     let encoded = value.strip_prefix(b"=?base64?").and_then(|rest| rest.strip_suffix(b"?="));
     encoded.and_then(|it| BASE64_STANDARD.decode(it).ok()).map_or(Cow::Borrowed(value), Cow::Owned)
 }
@@ -167,7 +167,8 @@ fn decoded(value: &[u8]) -> Cow<'_, [u8]> {
 /// header.
 fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Result<(), RpcError> {
     let values = headers.get_all(name).into_iter().map(|value| value.as_bytes());
-    let values = values.map(|it| if name == NAME_HEADER { decoded(it) } else { Cow::Borrowed(it) });
+    let values =
+        values.map(|it| if name == NAME_HEADER { decode_header(it) } else { Cow::Borrowed(it) });
     if values.eq(in_body.map(str::as_bytes)) {
         Ok(())
     } else {
@@ -196,9 +197,9 @@ impl RpcError {
         Self::new(200, INVALID_PARAMS, message)
     }
 
-    pub(super) fn unknown_method(era: ProtocolFamily) -> Self {
+    pub(super) fn unknown_method(protocol_family: ProtocolFamily) -> Self {
         // After a handshake, 404 would mean that the session has ended.
-        let http = if era == ProtocolFamily::Stateless { 404 } else { 200 };
+        let http = if protocol_family == ProtocolFamily::Stateless { 404 } else { 200 };
         Self::new(http, METHOD_NOT_FOUND, "method not found; this gateway supports only tools")
     }
 

@@ -66,11 +66,11 @@ pub(crate) async fn handle(
     let (request, body) = server.reader.read(request).await?;
     let message = match Message::parse(&body) {
         Ok(message) => message,
-        Err(error) => return Ok(error.response(Message::id_in(&body))),
+        Err(error) => return Ok(error.response(Message::extract_id(&body))),
     };
     // Notifications get no response, and have no meaning without a session.
     let Some(id) = message.id else { return Ok(StatusCode::ACCEPTED.into_response()) };
-    Ok(match server.answer(&message, request).await {
+    Ok(match server.dispatch(&message, request).await {
         Ok(result) => {
             // This cannot fail: it contains valid JSON only.
             let result = serde_json::to_string(&result).unwrap_or_default();
@@ -105,19 +105,20 @@ impl McpServer {
         }
     }
 
-    async fn answer(
+    async fn dispatch(
         &self,
         message: &Message<'_>,
         request: AdmittedRequest,
     ) -> Result<RpcResult, RpcError> {
-        let era = message.era(&request.parts.headers)?;
+        let protocol_family = message.protocol_family(&request.parts.headers)?;
         let capabilities = json!({ "tools": {} });
-        let mut result: RpcResult = match (&*message.method, era) {
+        let mut result: RpcResult = match (&*message.method, protocol_family) {
             ("initialize", ProtocolFamily::Handshake) => {
-                let wanted = message.params.text("protocolVersion");
-                let known = wanted.as_deref().filter(|wanted| HANDSHAKE_VERSIONS.contains(wanted));
+                let requested = message.params.text("protocolVersion");
+                let supported =
+                    requested.as_deref().filter(|requested| HANDSHAKE_VERSIONS.contains(requested));
                 json!({
-                    "protocolVersion": known.unwrap_or(HANDSHAKE_VERSIONS[0]),
+                    "protocolVersion": supported.unwrap_or(HANDSHAKE_VERSIONS[0]),
                     "capabilities": capabilities,
                     "serverInfo": self.info,
                 })
@@ -127,13 +128,13 @@ impl McpServer {
             ("server/discover", ProtocolFamily::Stateless) => {
                 let found =
                     json!({ "supportedVersions": versions(), "capabilities": capabilities });
-                cached(found, true).into()
+                with_cache_hints(found, true).into()
             }
-            ("tools/list", _) => self.list(message, era, &request).await?.into(),
+            ("tools/list", _) => self.list(message, protocol_family, &request).await?.into(),
             ("tools/call", _) => self.call(message, request).await?,
-            _ => return Err(RpcError::unknown_method(era)),
+            _ => return Err(RpcError::unknown_method(protocol_family)),
         };
-        if era == ProtocolFamily::Stateless {
+        if protocol_family == ProtocolFamily::Stateless {
             result.fields["resultType"] = "complete".into();
             result.fields["_meta"] = json!({ "io.modelcontextprotocol/serverInfo": self.info });
         }
@@ -143,7 +144,7 @@ impl McpServer {
     async fn list(
         &self,
         message: &Message<'_>,
-        era: ProtocolFamily,
+        protocol_family: ProtocolFamily,
         request: &AdmittedRequest,
     ) -> Result<Value, RpcError> {
         if message.params.get("cursor").is_some() {
@@ -152,10 +153,10 @@ impl McpServer {
         // Query all services concurrently, since each service that is not running adds a delay.
         let services: BTreeMap<_, _> =
             self.tools.values().map(|(_, tool)| (&*tool.service, &tool.descriptions)).collect();
-        let asked = services.into_iter().map(|(service, descriptions)| async move {
+        let lookups = services.into_iter().map(|(service, descriptions)| async move {
             (service, descriptions.get_schemas(service).await)
         });
-        let services = BTreeMap::from_iter(join_all(asked).await);
+        let services = BTreeMap::from_iter(join_all(lookups).await);
         let mut tools = Vec::new();
         let mut is_complete = true;
         for (name, (options, tool)) in &self.tools {
@@ -167,7 +168,11 @@ impl McpServer {
             }
         }
         let list = json!({ "tools": tools });
-        Ok(if era == ProtocolFamily::Stateless { cached(list, is_complete) } else { list })
+        Ok(if protocol_family == ProtocolFamily::Stateless {
+            with_cache_hints(list, is_complete)
+        } else {
+            list
+        })
     }
 
     async fn call(
@@ -206,25 +211,29 @@ impl McpServer {
     }
 
     /// Compares the arguments with their schema, if it is known.
-    async fn check(&self, tool: &ExposedMethod, given: Box<RawValue>) -> Result<Checked, Status> {
+    async fn check(
+        &self,
+        tool: &ExposedMethod,
+        unchecked: Box<RawValue>,
+    ) -> Result<Checked, Status> {
         if self.settings.checks_arguments
             && let Some(service) = tool.descriptions.get(&tool.service).await
             && let Some(method) = tool.find(Some(&service))
         {
             return arguments::check(
-                given,
+                unchecked,
                 &crate::openapi::arguments(method),
                 &service.definitions,
             );
         }
-        Ok(Checked { arguments: given, note: None })
+        Ok(Checked { arguments: unchecked, note: None })
     }
 }
 
 /// Sets how long the client may cache a result. The scope is private, since other clients may not
 /// be allowed to see it.
-fn cached(mut result: Value, is_lasting: bool) -> Value {
-    result["ttlMs"] = if is_lasting { MAX_AGE.as_secs() * 1000 } else { 0 }.into();
+fn with_cache_hints(mut result: Value, is_cacheable: bool) -> Value {
+    result["ttlMs"] = if is_cacheable { MAX_AGE.as_secs() * 1000 } else { 0 }.into();
     result["cacheScope"] = "private".into();
     result
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::Tool;
-use crate::call::{AdmittedRequest, ExposedMethod, Returned};
+use crate::call::{AdmittedRequest, ExposedMethod, MethodOutput};
 use crate::dialect;
 use crate::gateway::ApiSettings;
 use crate::keyed::{add_key_argument, take_key_argument};
@@ -15,28 +15,28 @@ use crate::openapi::{arguments_schema, result_schema};
 use crate::response::CallFailure;
 
 /// Maximum length of a tool name. MCP allows longer names and dots, but many model APIs do not.
-const MAX_NAME: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// The names of these tools. A name that is empty or too long, or that collides with another, gets
 /// a hash suffix.
 pub(super) fn names(tools: &[&Tool]) -> Vec<String> {
-    let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
-    let plain = |tool: &&Tool| -> String {
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
+    let base_names = |tool: &&Tool| -> String {
         let name = tool.name.clone().unwrap_or_else(|| format!("{}_{}", tool.service, tool.method));
-        name.chars().map(allowed).collect()
+        name.chars().map(sanitize).collect()
     };
-    let plain: Vec<_> = tools.iter().map(plain).collect();
+    let base_names: Vec<_> = tools.iter().map(base_names).collect();
     let unique = |(name, Tool { service, method, .. }): (&String, &Tool)| {
-        let is_unique = plain.iter().filter(|other| *other == name).count() == 1;
-        if is_unique && (1..=MAX_NAME).contains(&name.len()) {
+        let is_unique = base_names.iter().filter(|other| *other == name).count() == 1;
+        if is_unique && (1..=MAX_NAME_LEN).contains(&name.len()) {
             return name.clone();
         }
         // FNV-1a, so that all gateways and releases choose the same name.
         let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
         let hash = format!("{service}/{method}").bytes().fold(0x811c_9dc5, step);
-        format!("{name:.length$}-{hash:08x}", length = MAX_NAME - 9)
+        format!("{name:.length$}-{hash:08x}", length = MAX_NAME_LEN - 9)
     };
-    plain.iter().zip(tools.iter().copied()).map(unique).collect()
+    base_names.iter().zip(tools.iter().copied()).map(unique).collect()
 }
 
 /// The entry in the tool list. Without a method description, the tool accepts any arguments.
@@ -99,16 +99,17 @@ pub(super) async fn call(
     request: &mut AdmittedRequest,
     max_bytes: usize,
 ) -> Result<Box<RawValue>, CallFailure> {
-    let began = Instant::now();
+    let started = Instant::now();
     let service = tool.descriptions.get(&tool.service).await;
     let arguments = take_key_argument(arguments, service.as_deref(), &mut request.headers)?;
     let result = match tool.call(arguments, request).await? {
-        Returned::Value(value) => Box::<str>::from(value).into(),
-        Returned::Items(items, time) => {
-            let late = Status::new("timeout", 504, "timed out waiting for the stream to finish");
-            let left = time.saturating_sub(began.elapsed());
-            let list = timeout(left, collect(items, max_bytes)).await;
-            list.map_err(|_| CallFailure::Failed(late, Executed::Yes))??
+        MethodOutput::Value(value) => Box::<str>::from(value).into(),
+        MethodOutput::Items(items, call_timeout) => {
+            let timed_out =
+                Status::new("timeout", 504, "timed out waiting for the stream to finish");
+            let remaining = call_timeout.saturating_sub(started.elapsed());
+            let list = timeout(remaining, collect(items, max_bytes)).await;
+            list.map_err(|_| CallFailure::Failed(timed_out, Executed::Yes))??
         }
     };
     RawValue::from_string(format!(r#"{{"result":{result}}}"#))
@@ -125,8 +126,8 @@ async fn collect(
         let separator = if list.is_empty() { "" } else { "," };
         let item = item?;
         if list.len() + separator.len() + item.get().len() > max_bytes {
-            let text = format!("the stream's items exceed the limit of {max_bytes} bytes");
-            let status = Status::too_large(text).with("limit", max_bytes);
+            let message = format!("the stream's items exceed the limit of {max_bytes} bytes");
+            let status = Status::too_large(message).with("limit", max_bytes);
             return Err(CallFailure::Failed(status, Executed::Yes));
         }
         list.extend([separator, item.get()]);
@@ -156,7 +157,7 @@ mod tests {
         let all = names(&methods);
         assert_eq!(all[..2], ["Users_find", "shop_Users_look-up"]);
         assert_eq!(BTreeSet::from_iter(&all).len(), methods.len());
-        assert!(all.iter().all(|name| name.is_ascii() && name.len() <= MAX_NAME), "{all:?}");
+        assert!(all.iter().all(|name| name.is_ascii() && name.len() <= MAX_NAME_LEN), "{all:?}");
         // After a collision, the plain name must not resolve to the other method.
         assert_eq!(names(&methods[2..3]), ["a_b_c"]);
         assert!(!all.iter().any(|name| name == "a_b_c"), "{all:?}");

@@ -15,9 +15,9 @@ use nebula::{Node, Status};
 use serde_json::{Map, Value, json};
 
 use self::event_schemas::EventSchemas;
-use self::operation::STATUS;
+use self::operation::STATUS_PLACEHOLDER;
 pub(crate) use self::operation::{
-    COMPONENTS, DEFINITIONS, arguments, arguments_schema, result_schema,
+    COMPONENTS_PREFIX, DEFS_PREFIX, arguments, arguments_schema, result_schema,
 };
 use crate::descriptions::DescriptionCache;
 use crate::dialect;
@@ -46,12 +46,12 @@ pub(crate) async fn handle(
         join_all(document.methods.keys().map(|name| document.descriptions.get_schemas(name)));
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
     let (services, events) = join(services, events).await;
-    let written = tokio::task::spawn_blocking(move || {
+    let rendered = tokio::task::spawn_blocking(move || {
         // The router may be nested in another router.
         let base = uri.path().strip_suffix("/openapi.json").filter(|base| !base.is_empty());
-        document.write(base.unwrap_or("/"), &services, events).to_string()
+        document.render(base.unwrap_or("/"), &services, events).to_string()
     });
-    match written.await {
+    match rendered.await {
         Ok(json) => json_response(200, json),
         Err(error) => Status::internal_error(error.to_string()).into_response(),
     }
@@ -80,7 +80,7 @@ impl OpenApiDocument {
 
     /// `services` and `events` hold the known descriptions of the exposed services and events, in
     /// the same order.
-    fn write(
+    fn render(
         &self,
         base: &str,
         services: &[Option<Arc<ServiceDescription>>],
@@ -95,12 +95,12 @@ impl OpenApiDocument {
         for ((name, methods), service) in self.methods.iter().zip(services) {
             let docs = service.as_ref().map_or("", |service| &service.docs);
             tags.push(json!({ "name": name, "description": docs }));
-            let mut own = operations(name, methods, service.as_deref(), self.has_caller);
+            let mut path_items = operations(name, methods, service.as_deref(), self.has_caller);
             if let Some(service) = service {
                 // Types used only by unexposed methods are not disclosed.
-                own = definitions.add(service.definitions.standalone(&own));
+                path_items = definitions.add(service.definitions.standalone(&path_items));
             }
-            paths.extend(own.as_object_mut().map(std::mem::take).unwrap_or_default());
+            paths.extend(path_items.as_object_mut().map(std::mem::take).unwrap_or_default());
         }
         for (name, schema) in self.events.iter().zip(events) {
             let schema = schema.map(|schema| definitions.add(schema));
@@ -129,8 +129,8 @@ impl OpenApiDocument {
     }
 
     fn add_security(&self, document: &mut Value) {
-        let assumed = self.has_caller.then(Login::bearer);
-        let Some(login) = self.login.as_ref().or(assumed.as_ref()) else {
+        let default_login = self.has_caller.then(Login::bearer);
+        let Some(login) = self.login.as_ref().or(default_login.as_ref()) else {
             document["security"] = json!([]);
             return;
         };
@@ -144,10 +144,10 @@ impl OpenApiDocument {
 
 /// Defines the body of an error response, and returns the name that it got.
 fn add_status(definitions: &mut SchemaDefinitions, name: &str) -> String {
-    let reference = format!("{DEFINITIONS}{name}");
+    let reference = format!("{DEFS_PREFIX}{name}");
     let added = definitions
         .add(json!({ "$ref": reference, "$defs": { name: operation::status_schema() } }));
-    added["$ref"].as_str().and_then(|it| it.strip_prefix(DEFINITIONS)).unwrap_or(name).to_owned()
+    added["$ref"].as_str().and_then(|it| it.strip_prefix(DEFS_PREFIX)).unwrap_or(name).to_owned()
 }
 
 /// The path items of a service's exposed methods that are callable over HTTP.
@@ -159,8 +159,8 @@ fn operations(
 ) -> Value {
     let mut paths = Map::new();
     for exposed in exposed {
-        let mut known = service.iter().flat_map(|service| &service.methods);
-        let method = known.find(|method| method.name == *exposed);
+        let mut described = service.iter().flat_map(|service| &service.methods);
+        let method = described.find(|method| method.name == *exposed);
         if !method.is_some_and(|method| method.takes_stream) {
             let mut operation = operation::call(name, exposed, method);
             if service.is_some_and(|service| service.keyed) {
@@ -182,17 +182,17 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
     let response = path_item.pointer_mut("/post/responses/422/content/application~1json/schema");
     let Some(response) = response.filter(|schema| schema.get("$ref").is_none()) else { return };
     let error = response["properties"]["error"]["$ref"].as_str();
-    let stem = match error.and_then(|error| error.strip_prefix(DEFINITIONS)) {
+    let stem = match error.and_then(|error| error.strip_prefix(DEFS_PREFIX)) {
         Some(error) => format!("{error}Response"),
         None => format!("{method}Error"),
     };
     let mut name = stem.clone();
     let mut number = 1;
-    while schemas.get(&name).is_some_and(|known| known != response) {
+    while schemas.get(&name).is_some_and(|existing| existing != response) {
         number += 1;
         name = format!("{stem}{number}");
     }
-    let reference = json!({ "$ref": format!("{COMPONENTS}{name}") });
+    let reference = json!({ "$ref": format!("{COMPONENTS_PREFIX}{name}") });
     schemas.insert(name, std::mem::replace(response, reference));
 }
 
@@ -202,10 +202,13 @@ fn refer_to_components(value: &mut Value, status: &str) {
         Value::Array(items) => items.iter_mut().for_each(|it| refer_to_components(it, status)),
         Value::Object(entries) => {
             if let Some(Value::String(target)) = entries.get_mut("$ref")
-                && let Some(name) =
-                    if target == STATUS { Some(status) } else { target.strip_prefix(DEFINITIONS) }
+                && let Some(name) = if target == STATUS_PLACEHOLDER {
+                    Some(status)
+                } else {
+                    target.strip_prefix(DEFS_PREFIX)
+                }
             {
-                *target = format!("{COMPONENTS}{name}");
+                *target = format!("{COMPONENTS_PREFIX}{name}");
             }
             entries.values_mut().for_each(|it| refer_to_components(it, status));
         }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use serde_json::{Map, Value, json};
 
-use super::rust_types::{is_optional, schema_of, value_type};
+use super::rust_types::{is_optional, type_schema, value_type};
 use crate::response::is_failure;
 
 /// `$ref` prefixes: in service descriptions, and in the OpenAPI document.
-pub(crate) const DEFINITIONS: &str = "#/$defs/";
-pub(crate) const COMPONENTS: &str = "#/components/schemas/";
-/// Stands for the reference to the schema of an error response, until that has its name.
-pub(super) const STATUS: &str = "#status";
+pub(crate) const DEFS_PREFIX: &str = "#/$defs/";
+pub(crate) const COMPONENTS_PREFIX: &str = "#/components/schemas/";
+/// Placeholder for the `$ref` of the error schema, whose name is chosen last.
+pub(super) const STATUS_PLACEHOLDER: &str = "#status";
 
 /// The schema of a method's argument object, with its definitions in `$defs`.
 pub(crate) fn arguments_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
@@ -29,12 +29,13 @@ pub(crate) fn arguments(method: &MethodDescription) -> Value {
     if let Some(schemas) = &method.schemas {
         return schemas.arguments.clone();
     }
-    let properties = method.arguments.iter().map(|one| (one.name.clone(), schema_of(&one.ty)));
-    let required = method.arguments.iter().filter(|one| !is_optional(&one.ty));
+    let properties =
+        method.arguments.iter().map(|argument| (argument.name.clone(), type_schema(&argument.ty)));
+    let required = method.arguments.iter().filter(|argument| !is_optional(&argument.ty));
     json!({
         "type": "object",
         "properties": properties.collect::<Map<_, _>>(),
-        "required": required.map(|one| &one.name).collect::<Vec<_>>(),
+        "required": required.map(|argument| &argument.name).collect::<Vec<_>>(),
         "additionalProperties": false,
     })
 }
@@ -42,7 +43,7 @@ pub(crate) fn arguments(method: &MethodDescription) -> Value {
 fn result(method: &MethodDescription) -> Value {
     match &method.schemas {
         Some(schemas) => schemas.returns.clone(),
-        None => schema_of(value_type(&method.returns)),
+        None => type_schema(value_type(&method.returns)),
     }
 }
 
@@ -66,7 +67,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
         .and_then(|method| method.schemas.as_ref())
         .iter()
         .flat_map(|it| &it.gaps)
-        .fold(String::new(), |all, gap| format!("{all}\n\nNot described: {gap}"));
+        .fold(String::new(), |notes, gap| format!("{notes}\n\nNot described: {gap}"));
     json!({
         "operationId": format!("{service}.{name}"),
         "tags": [service],
@@ -86,12 +87,12 @@ fn summary(docs: &str) -> String {
     let lines = docs.lines().map(str::trim).skip_while(|line| line.is_empty());
     let paragraph = lines.take_while(|line| !line.is_empty() && !line.starts_with(['*', '-', '#']));
     let mut text = Vec::from_iter(paragraph).join(" ");
-    let ends_sentence = |at: &usize| {
-        let (before, after) = text.split_at(*at);
+    let ends_sentence = |index: &usize| {
+        let (before, after) = text.split_at(*index);
         after[2..].starts_with(char::is_uppercase)
-            && !["e.g", "i.e", " vs"].iter().any(|short| before.ends_with(short))
+            && !["e.g", "i.e", " vs"].iter().any(|abbreviation| before.ends_with(abbreviation))
     };
-    if let Some(end) = text.match_indices(". ").map(|(at, _)| at).find(ends_sentence) {
+    if let Some(end) = text.match_indices(". ").map(|(index, _)| index).find(ends_sentence) {
         text.truncate(end + 1);
     }
     text
@@ -99,7 +100,7 @@ fn summary(docs: &str) -> String {
 
 /// The error responses of a method, by HTTP status code.
 fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
-    let mut all = Map::from_iter([("default".to_owned(), status("The call failed"))]);
+    let mut responses = Map::from_iter([("default".to_owned(), status("The call failed"))]);
     let schemas = method.and_then(|method| method.schemas.as_ref());
     match schemas.map(|schemas| (&schemas.error, &schemas.statuses)) {
         Some((None, _)) => {}
@@ -109,15 +110,18 @@ fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
                 let http = if is_failure(*http) { *http } else { 500 };
                 codes.entry(http.to_string()).or_default().push(format!("`{code}`"));
             }
-            all.extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
+            responses
+                .extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
         }
-        Some((Some(error), None)) => drop(all.insert("422".to_owned(), application_error(error))),
+        Some((Some(error), None)) => {
+            drop(responses.insert("422".to_owned(), application_error(error)))
+        }
         None => {
             let unknown = json!({ "description": "Not described: the method's error type" });
-            all.insert("422".to_owned(), application_error(&unknown));
+            responses.insert("422".to_owned(), application_error(&unknown));
         }
     }
-    all
+    responses
 }
 
 fn application_error(error: &Value) -> Value {
@@ -161,7 +165,7 @@ fn response(description: &str, media_type: &str, schema: Value) -> Value {
 }
 
 fn status(description: &str) -> Value {
-    response(description, "application/json", json!({ "$ref": STATUS }))
+    response(description, "application/json", json!({ "$ref": STATUS_PLACEHOLDER }))
 }
 
 /// The schema of an error response body.

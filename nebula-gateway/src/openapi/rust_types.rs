@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 const MAX_DEPTH: usize = 16;
 
 /// The schema of a type such as `Option<Vec<u64>>`.
-pub(super) fn schema_of(ty: &str) -> Value {
+pub(super) fn type_schema(ty: &str) -> Value {
     schema(ty.trim(), MAX_DEPTH)
 }
 
@@ -76,7 +76,7 @@ fn schema(ty: &str, depth: usize) -> Value {
 /// Splits a type into its unqualified name and its generic arguments.
 fn parse(ty: &str) -> (&str, Vec<&str>) {
     let (path, arguments) = match ty.split_once('<') {
-        Some((path, rest)) => (path, rest.rsplit_once('>').map_or("", |(within, _)| within)),
+        Some((path, rest)) => (path, rest.rsplit_once('>').map_or("", |(inner, _)| inner)),
         None => (ty, ""),
     };
     let name = path.rsplit("::").next().unwrap_or(path).trim();
@@ -93,13 +93,13 @@ fn split(list: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut level = 0_usize;
     let mut start = 0;
-    for (at, c) in list.char_indices() {
+    for (index, c) in list.char_indices() {
         match c {
             '<' | '(' | '[' => level += 1,
             '>' | ')' | ']' => level = level.saturating_sub(1),
             ',' if level == 0 => {
-                parts.push(list[start..at].trim());
-                start = at + 1;
+                parts.push(list[start..index].trim());
+                start = index + 1;
             }
             _ => {}
         }
@@ -117,18 +117,18 @@ mod tests {
     fn schema_follows_types_of_the_standard_library() {
         let integer = json!({ "type": "integer", "format": "uint64", "minimum": 0 });
         let text = json!({ "type": "string" });
-        assert_eq!(schema_of("u64"), integer);
-        assert_eq!(schema_of("()"), json!({ "type": "null" }));
+        assert_eq!(type_schema("u64"), integer);
+        assert_eq!(type_schema("()"), json!({ "type": "null" }));
         assert_eq!(
-            schema_of("Option<std::collections::BTreeMap<String, Vec<u64>>>"),
+            type_schema("Option<std::collections::BTreeMap<String, Vec<u64>>>"),
             json!({ "anyOf": [
                 { "type": "object", "additionalProperties": { "type": "array", "items": integer } },
                 { "type": "null" },
             ] })
         );
         let pair = json!({ "type": "array", "prefixItems": [text, integer], "minItems": 2, "maxItems": 2 });
-        assert_eq!(schema_of("(String, usize)"), pair);
-        assert_eq!(schema_of("Vec<(String, u64)>"), json!({ "type": "array", "items": pair }));
+        assert_eq!(type_schema("(String, usize)"), pair);
+        assert_eq!(type_schema("Vec<(String, u64)>"), json!({ "type": "array", "items": pair }));
     }
 
     #[test]
@@ -160,10 +160,10 @@ mod tests {
         for ty in
             ["User", "Option", "Result<u8, Error>", "Vec<u8", "<", "", "&'static str", "[u8; 4]"]
         {
-            let schema = schema_of(ty);
+            let schema = type_schema(ty);
             assert!(schema.get("type").is_none_or(|known| known == "array"), "{ty}: {schema}");
         }
         let deep = format!("{}u8{}", "Vec<".repeat(10_000), ">".repeat(10_000));
-        assert!(schema_of(&deep).to_string().len() < 100_000);
+        assert!(type_schema(&deep).to_string().len() < 100_000);
     }
 }

@@ -65,9 +65,9 @@ impl Body for RequestBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(task));
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if frame.is_none() || self.body.is_end_stream() {
             self.connection.is_mid_request.store(false, Ordering::Relaxed);
         }
@@ -91,7 +91,7 @@ pub(super) struct ConnectionStream {
     /// Whether the stream was shut down cleanly, with no response left incomplete.
     is_shut_down: bool,
     /// Timer that runs while writes are blocked.
-    unread: Option<Pin<Box<tokio::time::Sleep>>>,
+    write_timer: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The idle timer and the deadline while the rest of a request is discarded.
     discarding: Option<(Pin<Box<tokio::time::Sleep>>, tokio::time::Instant)>,
 }
@@ -105,7 +105,7 @@ impl ConnectionStream {
                 stream,
                 connection: shared,
                 is_shut_down: false,
-                unread: None,
+                write_timer: None,
                 discarding: None,
             },
             connection,
@@ -115,7 +115,7 @@ impl ConnectionStream {
     /// Reads and discards data until the client closes the connection (a lingering close, RFC 9112,
     /// section 9.6). Closing a socket with unread data resets the connection, and the client would
     /// see a broken pipe instead of an early response such as 413.
-    fn poll_discard(&mut self, task: &mut Context<'_>) -> Poll<()> {
+    fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = tokio::time::Instant::now;
         let (idle, deadline) = self.discarding.get_or_insert_with(|| {
             (Box::pin(tokio::time::sleep(DISCARD_IDLE_TIMEOUT)), now() + DISCARD_TIMEOUT)
@@ -123,30 +123,31 @@ impl ConnectionStream {
         let mut bytes = [0; 16 << 10];
         while now() < *deadline {
             let mut buffer = ReadBuf::new(&mut bytes);
-            match Pin::new(&mut self.stream).poll_read(task, &mut buffer) {
+            match Pin::new(&mut self.stream).poll_read(cx, &mut buffer) {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     idle.as_mut().reset((*deadline).min(now() + DISCARD_IDLE_TIMEOUT));
                 }
                 // The client has closed or reset the connection.
                 Poll::Ready(_) => break,
-                Poll::Pending => return idle.as_mut().poll(task),
+                Poll::Pending => return idle.as_mut().poll(cx),
             }
         }
         Poll::Ready(())
     }
 
     /// Fails a write that has been blocked for [`WRITE_TIMEOUT`].
-    fn limit(
+    fn apply_write_timeout(
         &mut self,
         written: Poll<io::Result<usize>>,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         if written.is_ready() {
-            self.unread = None;
+            self.write_timer = None;
             return written;
         }
-        let unread = self.unread.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_TIMEOUT)));
-        unread.as_mut().poll(task).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        let write_timer =
+            self.write_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_TIMEOUT)));
+        write_timer.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -162,11 +163,11 @@ impl Drop for ConnectionStream {
 impl AsyncRead for ConnectionStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(task, buffer))?;
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         if buffer.filled().len() > before {
             self.connection.has_received.store(true, Ordering::Relaxed);
             self.connection.is_mid_request.store(true, Ordering::Relaxed);
@@ -178,40 +179,40 @@ impl AsyncRead for ConnectionStream {
 impl AsyncWrite for ConnectionStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(task, bytes);
-        self.limit(written, task)
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.apply_write_timeout(written, cx)
     }
 
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
-        task: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
+        cx: &mut Context<'_>,
+        buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(task, parts);
-        self.limit(written, task)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, buffers);
+        self.apply_write_timeout(written, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(task)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_shut_down = true;
         if self.discarding.is_none() {
-            ready!(Pin::new(&mut self.stream).poll_shutdown(task))?;
+            ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
             let ConnectionFlags { is_mid_request, is_upgraded, .. } = &*self.connection;
             if !is_mid_request.load(Ordering::Relaxed) || is_upgraded.load(Ordering::Relaxed) {
                 return Poll::Ready(Ok(()));
             }
         }
-        self.poll_discard(task).map(Ok)
+        self.poll_discard(cx).map(Ok)
     }
 }
 
@@ -233,7 +234,7 @@ impl Timer for RequestTimer {
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
         self.0.has_received.store(false, Ordering::Relaxed);
         let sleep = Box::pin(tokio::time::sleep_until(deadline.into()));
-        Box::pin(RequestTimeout { sleep, connection: Arc::clone(&self.0), has_begun: false })
+        Box::pin(RequestTimeout { sleep, connection: Arc::clone(&self.0), has_first_byte: false })
     }
 
     fn now(&self) -> Instant {
@@ -245,7 +246,7 @@ impl Timer for RequestTimer {
             Some(timeout) => {
                 let timeout = timeout.get_mut();
                 self.0.has_received.store(false, Ordering::Relaxed);
-                timeout.has_begun = false;
+                timeout.has_first_byte = false;
                 timeout.sleep.as_mut().reset(deadline.into());
             }
             None => *sleep = self.sleep_until(deadline),
@@ -257,7 +258,7 @@ struct RequestTimeout {
     sleep: Pin<Box<tokio::time::Sleep>>,
     connection: Arc<ConnectionFlags>,
     /// The first byte of the request has arrived.
-    has_begun: bool,
+    has_first_byte: bool,
 }
 
 impl Sleep for RequestTimeout {}
@@ -265,12 +266,12 @@ impl Sleep for RequestTimeout {}
 impl Future for RequestTimeout {
     type Output = ();
 
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
-        if !self.has_begun && self.connection.has_received.load(Ordering::Relaxed) {
-            self.has_begun = true;
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.has_first_byte && self.connection.has_received.load(Ordering::Relaxed) {
+            self.has_first_byte = true;
             self.sleep.as_mut().reset(tokio::time::Instant::now() + HEAD_TIMEOUT);
         }
-        self.sleep.as_mut().poll(task)
+        self.sleep.as_mut().poll(cx)
     }
 }
 

@@ -32,7 +32,7 @@ use tower_service::Service as _;
 
 use self::connection::{ConnectionStream, RequestBody, RequestTimer};
 use self::normalize::normalize;
-use self::syn_filter::{close, ignore_new};
+use self::syn_filter::{close, drop_syn_packets};
 
 /// Keep-alive timeout. Proxies close idle connections earlier, so they do not send a request on a
 /// connection that is being closed.
@@ -44,7 +44,7 @@ const HANDSHAKE_WAIT: Duration = Duration::from_millis(50);
 /// Deadline for draining the accept backlog at shutdown.
 const BACKLOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Default grace period for in-flight requests.
-const GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Backoff after `accept` fails, for example because the process has too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -96,7 +96,13 @@ pub fn serve<'a, T>(
     app: Router,
     stop: impl Future<Output = T> + Send + 'a,
 ) -> Serve<'a, T> {
-    Serve { listener, app, stop: Box::pin(stop), delay: Duration::ZERO, grace: GRACE }
+    Serve {
+        listener,
+        app,
+        stop: Box::pin(stop),
+        delay: Duration::ZERO,
+        grace: DEFAULT_GRACE_PERIOD,
+    }
 }
 
 /// A server that starts when awaited. Created by [`serve`].
@@ -136,26 +142,26 @@ impl<T> Serve<'_, T> {
         let (phase, phases) = watch::channel(StopPhase::Serving);
         let mut connections = JoinSet::new();
         let mut stop = pin!(async {
-            let stopped = stop.await;
+            let output = stop.await;
             phase.send_replace(StopPhase::Delaying);
             sleep(delay).await;
-            stopped
+            output
         });
-        let stopped = loop {
+        let output = loop {
             tokio::select! {
                 stream = accept(&listener) => {
                     connections.spawn(serve_connection(stream, app.clone(), phases.clone()));
                 }
                 Some(_) = connections.join_next() => {}
-                stopped = &mut stop => break stopped,
+                output = &mut stop => break output,
             }
         };
         phase.send_replace(StopPhase::Stopping);
         // Closing a listener resets the connections in its backlog, and a proxy cannot tell whether
         // their requests ran.
-        let wait = if ignore_new(&listener) { HANDSHAKE_WAIT } else { Duration::ZERO };
-        let until = Instant::now() + BACKLOG_DRAIN_TIMEOUT;
-        while Instant::now() < until
+        let wait = if drop_syn_packets(&listener) { HANDSHAKE_WAIT } else { Duration::ZERO };
+        let deadline = Instant::now() + BACKLOG_DRAIN_TIMEOUT;
+        while Instant::now() < deadline
             && let Ok(stream) = timeout(wait, accept(&listener)).await
         {
             connections.spawn(serve_connection(stream, app.clone(), phases.clone()));
@@ -167,8 +173,8 @@ impl<T> Serve<'_, T> {
                 phase.send_replace(StopPhase::Closing);
                 std::future::pending::<()>().await;
             };
-            let ended = async { while connections.join_next().await.is_some() {} };
-            tokio::select! { () = closing => {} () = ended => {} }
+            let joined = async { while connections.join_next().await.is_some() {} };
+            tokio::select! { () = closing => {} () = joined => {} }
         };
         if timeout(grace, all_closed).await.is_err() {
             let count = connections.len();
@@ -179,7 +185,7 @@ impl<T> Serve<'_, T> {
             );
             connections.shutdown().await;
         }
-        stopped
+        output
     }
 }
 
@@ -221,13 +227,13 @@ impl ServerState {
     }
 
     /// Waits until the server stops accepting connections.
-    async fn stops(mut self) {
+    async fn until_stopping(mut self) {
         // A dropped sender also means that the server has stopped.
         let _ = self.0.wait_for(|phase| *phase >= StopPhase::Stopping).await;
     }
 
     /// Applies the server's guarantees to a response of the app.
-    fn complete(self, method: &Method, mut response: Response) -> Response {
+    fn finalize_response(self, method: &Method, mut response: Response) -> Response {
         if response.status() == StatusCode::NOT_FOUND && has_no_body(&response) {
             let status = Status::not_found("no route matches this path").into_response();
             let (status, body) = status.into_parts();
@@ -238,13 +244,15 @@ impl ServerState {
         if self.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let kind = response.headers().get(CONTENT_TYPE);
-        let has_events = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+        let content_type = response.headers().get(CONTENT_TYPE);
+        let is_event_stream = content_type
+            .is_some_and(|content_type| content_type.as_bytes().starts_with(b"text/event-stream"));
         // Close only `GET` event streams at shutdown, since clients do not reconnect after a
         // `POST`.
-        if has_events && method == Method::GET {
-            response
-                .map(|events| Body::from_stream(events.into_data_stream().take_until(self.stops())))
+        if is_event_stream && method == Method::GET {
+            response.map(|events| {
+                Body::from_stream(events.into_data_stream().take_until(self.until_stopping()))
+            })
         } else {
             response
         }
@@ -298,7 +306,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
             if response.status() == StatusCode::SWITCHING_PROTOCOLS || method == Method::CONNECT {
                 connection.set_upgraded();
             }
-            Ok::<_, Infallible>(server.complete(&method, response))
+            Ok::<_, Infallible>(server.finalize_response(&method, response))
         }
     });
     let mut http = http1::Builder::new();

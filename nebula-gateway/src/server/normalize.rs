@@ -22,7 +22,9 @@ fn normalized(uri: &Uri) -> Option<Uri> {
         let (hex, rest) = piece.split_at_checked(2)?;
         let byte = hex.chars().try_fold(0, |byte, digit| Some(byte * 16 + digit.to_digit(16)?))?;
         match char::from_u32(byte)? {
-            plain if plain.is_ascii_alphanumeric() || "-._~".contains(plain) => target.push(plain),
+            unreserved if unreserved.is_ascii_alphanumeric() || "-._~".contains(unreserved) => {
+                target.push(unreserved)
+            }
             _ => target.push_str(&format!("%{byte:02X}")),
         }
         target.push_str(rest);

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 /// another server. No connection therefore arrives between the last `accept` and the closing of the
 /// listener.
 #[cfg(target_os = "linux")]
-pub(super) fn ignore_new(listener: &TcpListener) -> bool {
+pub(super) fn drop_syn_packets(listener: &TcpListener) -> bool {
     use socket2::{SockFilter, SockRef};
 
     // The opcodes of classic BPF, as in `linux/bpf_common.h`.
@@ -45,7 +45,7 @@ pub(super) fn close(listener: TcpListener) {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn ignore_new(_: &TcpListener) -> bool {
+pub(super) fn drop_syn_packets(_: &TcpListener) -> bool {
     false
 }
 

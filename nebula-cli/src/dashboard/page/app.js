@@ -1,7 +1,7 @@
 // Renders the header and the page for the current URL, every second and after each change.
 
-import { forgetPointer } from "./charts.js";
-import { pollSummary, dropUnwanted, keepLive, live, now } from "./data.js";
+import { clearHover } from "./charts.js";
+import { pollSummary, abortUnused, keepLive, live, now } from "./data.js";
 import { h, onRedraw, patch, redraw, selectedRange } from "./dom.js";
 import { eventPage, follow } from "./event.js";
 import { duration, exactClock, plural } from "./format.js";
@@ -13,21 +13,21 @@ import { searchPage } from "./search.js";
 import { servicePage } from "./service.js";
 
 // Fallback redraw interval, so that ages advance even without live updates.
-const TICK = 1200;
+const REDRAW_INTERVAL = 1200;
 // Time for a previously hidden tab to fetch new data before it warns of stale data.
-const GRACE = 2000;
+const STALE_GRACE_PERIOD = 2000;
 const PAGES = { "": overview, node: nodePage, service: servicePage, event: eventPage };
 
 const [status, warning, field, main] = ["status", "warning", "search", "page"].map((id) => document.getElementById(id));
 let shownKey = null;
 let tick = null;
-let seenSince = 0;
+let visibleSince = 0;
 
 // A warning if the page may be showing stale data.
 const staleReason = (summary) => {
   const since = live.at ? ` Last update: ${exactClock(live.at)}.` : "";
   if (live.isLost) return `The connection to the dashboard is lost; reconnecting.${since}`;
-  if (performance.now() - seenSince < GRACE) return null;
+  if (performance.now() - visibleSince < STALE_GRACE_PERIOD) return null;
   if (live.isStale) return `The dashboard has stopped sending updates.${since}`;
   if (!summary.isStale) return null;
   return `Problems, calls and incidents are from ${exactClock(summary.at)}: ${summary.error ?? "the nodes are slow to respond"}.`;
@@ -64,17 +64,17 @@ const page = (isSearch) => {
 
 const draw = () => {
   clearTimeout(tick);
-  tick = setTimeout(draw, TICK);
+  tick = setTimeout(draw, REDRAW_INTERVAL);
   keepLive();
   drawHeader();
   if (field.value !== route.search) field.value = route.search;
   const isSearch = route.search.trim() !== "";
   const key = isSearch ? "search" : address(route.kind, route.name);
-  if (key !== shownKey) forgetPointer();
+  if (key !== shownKey) clearHover();
   shownKey = key;
   follow(route.kind === "event" && !document.hidden ? route.name : null);
   if (!document.hidden) patch(main, h("div.page", { key }, page(isSearch)));
-  dropUnwanted();
+  abortUnused();
 };
 
 const onKey = (event) => {
@@ -99,7 +99,7 @@ startRoutes(draw);
 field.addEventListener("input", () => setSearch(field.value));
 document.addEventListener("keydown", onKey);
 document.addEventListener("visibilitychange", () => {
-  seenSince = performance.now();
+  visibleSince = performance.now();
   redraw();
 });
 draw();

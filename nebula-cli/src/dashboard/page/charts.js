@@ -6,35 +6,35 @@ import { clock, compact, count, duration, exactClock, latency, percent, rate } f
 import { linkList, nameLink } from "./links.js";
 import { choice, section } from "./parts.js";
 
-const PERIOD = 15_000;
+const POLL_INTERVAL = 15_000;
 const MINUTE = 60_000;
 const RANGES = [["15 min", 15 * MINUTE], ["1 h", 60 * MINUTE], ["4 h", 240 * MINUTE]];
 // Minimum span of the time axis, which is shorter than the range in a new cluster.
 const MIN_SPAN = 2 * MINUTE;
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60];
 // Up to this many values, each is drawn with a dot.
-const FEW = 12;
+const MAX_DOTTED_VALUES = 12;
 
 const sum = (values) => values.reduce((all, value) => all + value, 0);
 const highest = (values) => Math.max(0, ...values);
 
-// `least` is the minimum upper bound of the y axis, and `join` aggregates the nodes' current
+// `minTop` is the minimum upper bound of the y axis, and `join` aggregates the nodes' current
 // values. With `isNarrow`, the y axis need not start at zero, so that losing one node in hundreds
 // is visible.
 const SERIES = [
-  { key: "failed_per_second", title: "Failed per second", write: rate, axis: compact, least: 2, join: sum, isBad: true },
-  { key: "calls_per_second", title: "Calls per second", write: rate, axis: compact, least: 2, join: sum },
-  { key: "p99_us", title: "Highest p99", own: "p99", write: latency, axis: latency, least: 1000, join: highest },
-  { key: "cpu_permille", title: "Highest CPU", own: "CPU", write: percent, axis: percent, least: 1000, join: highest },
-  { key: "nodes", title: "Live nodes", write: count, axis: count, least: 2, isNarrow: true },
+  { key: "failed_per_second", title: "Failed per second", format: rate, axis: compact, minTop: 2, join: sum, isBad: true },
+  { key: "calls_per_second", title: "Calls per second", format: rate, axis: compact, minTop: 2, join: sum },
+  { key: "p99_us", title: "Highest p99", nodeTitle: "p99", format: latency, axis: latency, minTop: 1000, join: highest },
+  { key: "cpu_permille", title: "Highest CPU", nodeTitle: "CPU", format: percent, axis: percent, minTop: 1000, join: highest },
+  { key: "nodes", title: "Live nodes", format: count, axis: count, minTop: 2, isNarrow: true },
 ];
 
 let range = RANGES[1][1];
 // The time under the pointer.
-let pointed = null;
+let hovered = null;
 
 const point = (time) => {
-  pointed = time;
+  hovered = time;
   redraw();
 };
 
@@ -85,10 +85,10 @@ const handlers = (axis) => {
     point(axis.start + (axis.span * (clientX - box.left)) / box.width);
   };
   const onkeydown = (event) => {
-    const way = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
-    if (!way || event.altKey || !axis.times.length) return;
+    const direction = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    if (!direction || event.altKey || !axis.times.length) return;
     event.preventDefault();
-    point(pointed === null ? axis.end : axis.times[stepAt(axis, pointed)] + way * axis.step * (event.shiftKey ? 10 : 1));
+    point(hovered === null ? axis.end : axis.times[stepAt(axis, hovered)] + direction * axis.step * (event.shiftKey ? 10 : 1));
   };
   // After a touch the value stays, since the finger has covered it.
   const onpointerleave = (event) => event.pointerType !== "touch" && point(null);
@@ -96,7 +96,7 @@ const handlers = (axis) => {
 };
 
 const valueAxis = (series, values) => {
-  const max = Math.max(series.least, ...values);
+  const max = Math.max(series.minTop, ...values);
   const span = roundUp(Math.max(10, max - Math.min(...values) + 1));
   return series.isNarrow && max > span ? [max - span, max] : [0, roundUp(max)];
 };
@@ -104,14 +104,14 @@ const valueAxis = (series, values) => {
 const plot = (series, values, axis, marks, chosen) => {
   const [bottom, top] = valueAxis(series, values);
   const y = (value) => 100 - (100 * (value - bottom)) / (top - bottom);
-  const across = (name, time) => {
+  const verticalLine = (name, time) => {
     const x = `${Math.min(100, axis.x(time)).toFixed(1)}%`;
     return h(`line.${name}`, { x1: x, x2: x, y1: 0, y2: "100%" });
   };
   const dot = (at, r) => h("circle", { cx: `${axis.x(axis.times[at])}%`, cy: `${y(values[at])}%`, r });
   const points = values.map((value, at) => `${axis.x(axis.times[at]).toFixed(2)},${y(value).toFixed(1)}`).join(" ");
   const times = ticks(axis);
-  const label = `${series.title} since ${clock(axis.start)}: at most ${series.write(highest(values))}`;
+  const label = `${series.title} since ${clock(axis.start)}: at most ${series.format(highest(values))}`;
   return h("div.plot", { tabindex: 0, role: "img", "aria-label": label, ...handlers(axis) },
     h("svg",
       [bottom, (bottom + top) / 2, top].map((value) => [
@@ -119,18 +119,18 @@ const plot = (series, values, axis, marks, chosen) => {
         h("text.y", { x: -6, y: `${y(value)}%`, dy: 4 }, value ? series.axis(value) : "0"),
       ]),
       times.map((time, at) => [
-        across("grid", time),
+        verticalLine("grid", time),
         h("text.x", { x: `${axis.x(time)}%`, y: "100%", dy: 15, class: times.length > 2 && at % 2 ? "minor" : null }, clock(time)),
       ]),
-      marks.map((time) => across("loss", time)),
+      marks.map((time) => verticalLine("loss", time)),
       values.length > 1 && h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
         bottom === 0 && h("polygon", { points: `${axis.x(axis.times[0])},100 ${points} 100,100` }),
         h("polyline", { points })),
-      values.length <= FEW && values.map((_, at) => dot(at, 2)),
-      chosen !== null && [across("pointer", axis.times[chosen]), dot(chosen, 3.5)]));
+      values.length <= MAX_DOTTED_VALUES && values.map((_, at) => dot(at, 2)),
+      chosen !== null && [verticalLine("pointer", axis.times[chosen]), dot(chosen, 3.5)]));
 };
 
-const present = (series, node) => {
+const currentValue = (series, node) => {
   if (node) return node[series.key];
   const liveNodes = live.nodes?.filter((one) => !isGone(one));
   return liveNodes && (series.join ? series.join(liveNodes.map((one) => one[series.key] ?? 0)) : liveNodes.length);
@@ -141,7 +141,7 @@ const caption = (result, axis, lost) => {
   if (result.isStale) return h("span.warn", `no response since ${exactClock(result.at)}`);
   if (!axis.times.length) return "the first samples arrive within a minute";
   // Near a mark, only its nodes are named.
-  const near = lost.filter(({ time }) => pointed !== null && Math.abs(time - pointed) < axis.span / 30);
+  const near = lost.filter(({ time }) => hovered !== null && Math.abs(time - hovered) < axis.span / 30);
   const known = axis.times.length * axis.step;
   return [
     known < range && h("span", `data covers only the last ${duration(known)}`),
@@ -152,19 +152,19 @@ const caption = (result, axis, lost) => {
 
 // The history of `node`, or of the whole cluster if `node` is omitted.
 export const historySection = (node) => {
-  const result = poll(node ? `api/history/${encodeURIComponent(node.id)}` : "api/history", PERIOD);
+  const result = poll(node ? `api/history/${encodeURIComponent(node.id)}` : "api/history", POLL_INTERVAL);
   const axis = timeAxis(result.data);
   const lost = losses(axis);
   // Simultaneous losses share one mark.
   const marks = [...new Map(lost.map(({ time }) => [Math.round(axis.x(time)), time])).values()];
-  const chosen = pointed !== null && axis.times.length ? stepAt(axis, pointed) : null;
+  const chosen = hovered !== null && axis.times.length ? stepAt(axis, hovered) : null;
   const charts = SERIES.filter((series) => !node || series.join).map((series) => {
     const values = axis.times.length ? result.data[series.key].slice(-axis.times.length) : [];
-    const value = chosen === null ? present(series, node) : values[chosen];
+    const value = chosen === null ? currentValue(series, node) : values[chosen];
     const time = chosen !== null ? exactClock(axis.times[chosen]) : live.isStale || live.isLost ? clock(live.at) : "now";
     return h("figure", { id: `chart-${series.key}`, class: series.isBad && highest(values) > 0 ? "failures" : null },
-      h("figcaption", h("p.dim", (node && series.own) || series.title),
-        h("p", h("strong", { class: series.isBad && value > 0 ? "bad" : null }, series.write(value)), " ", h("span.dim", time))),
+      h("figcaption", h("p.dim", (node && series.nodeTitle) || series.title),
+        h("p", h("strong", { class: series.isBad && value > 0 ? "bad" : null }, series.format(value)), " ", h("span.dim", time))),
       result.data ? plot(series, values, axis, marks, chosen) : h("div.plot.blank"));
   });
   const controls = choice("Range", RANGES, range, (length) => (range = length));
@@ -172,6 +172,6 @@ export const historySection = (node) => {
     h("div.charts", { class: node ? "four" : "five" }, charts));
 };
 
-export const forgetPointer = () => {
-  pointed = null;
+export const clearHover = () => {
+  hovered = null;
 };

@@ -63,7 +63,7 @@ export const pollSummary = () => poll("api/summary");
 
 // Aborts requests that the page has not used since the last call: a browser has only six
 // connections per server, and requests to frozen nodes would occupy them all.
-export const dropUnwanted = () => {
+export const abortUnused = () => {
   for (const [url, result] of results) {
     if (wanted.has(url)) continue;
     if (result.request) result.request.abort("unwanted");

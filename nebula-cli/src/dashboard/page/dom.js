@@ -101,8 +101,8 @@ export const selectedRange = () => {
 // Updates the children of `parent` to match the descriptions.
 export const patch = (parent, ...children) => update(parent, flat(children), selectedRange());
 
-export const onRedraw = (given) => {
-  draw = given;
+export const onRedraw = (callback) => {
+  draw = callback;
 };
 
 // Schedules a redraw, coalescing all changes until then.

@@ -6,11 +6,11 @@ const hours = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
 const seconds = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const days = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 
-const ifKnown = (write) => (value) => (value === null || value === undefined ? NONE : write(value));
+const ifKnown = (format) => (value) => (value === null || value === undefined ? NONE : format(value));
 const short = (number) => Number(number.toFixed(number < 10 ? 1 : 0));
 
 // Orders "Stock-2" before "Stock-10".
-export const naturally = new Intl.Collator("en", { numeric: true }).compare;
+export const naturalOrder = new Intl.Collator("en", { numeric: true }).compare;
 
 export const count = ifKnown(numbers.format);
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;

@@ -3,7 +3,7 @@
 
 import { pollSummary, isGone, nodesNamed } from "./data.js";
 import { h, redraw } from "./dom.js";
-import { compact, count, latency, naturally, plural, rate } from "./format.js";
+import { compact, count, latency, naturalOrder, plural, rate } from "./format.js";
 import { VERTEX_HEIGHT, layOut } from "./layout.js";
 import { linkList, nameLink, serviceLink } from "./links.js";
 import { badge, choice, errorCount, failureCount, note, section, shorten, table, whenLoaded } from "./parts.js";
@@ -23,7 +23,7 @@ ruler.font = "600 13px system-ui, sans-serif";
 // The diagram needs horizontal scrolling on a phone.
 let isTable = matchMedia("(max-width: 40rem)").matches;
 // The id of the vertex that has the pointer or the focus.
-let pointed = null;
+let hovered = null;
 let cached = { key: null };
 
 // A node and a service may have the same name.
@@ -32,7 +32,7 @@ const caller = (edge) => vertex(edge.from, edge.from_is_service);
 const callee = (edge) => vertex(edge.to, true);
 const edgeId = (edge) => JSON.stringify([caller(edge).id, edge.to]);
 
-const byName = (a, b) => naturally(a.from, b.from) || naturally(a.to, b.to) || a.from_is_service - b.from_is_service;
+const byName = (a, b) => naturalOrder(a.from, b.from) || naturalOrder(a.to, b.to) || a.from_is_service - b.from_is_service;
 
 // Rates count by their order of magnitude, so that the selection rarely changes between responses.
 const magnitude = (edge) => Math.floor(Math.log10(Math.max(0.01, edge.per_second)));
@@ -54,8 +54,8 @@ const layoutFor = (edges) => {
   const sorted = edges.toSorted(byName);
   const key = sorted.map(edgeId).join();
   if (key !== cached.key) {
-    const ends = new Map(sorted.flatMap((edge) => [caller(edge), callee(edge)]).map((one) => [one.id, one]));
-    const vertices = [...ends.values()].map((one) => ({ ...one, ...fit(one.name) }));
+    const endpoints = new Map(sorted.flatMap((edge) => [caller(edge), callee(edge)]).map((one) => [one.id, one]));
+    const vertices = [...endpoints.values()].map((one) => ({ ...one, ...fit(one.name) }));
     const layout = layOut(vertices, sorted.map((edge) => ({ id: edgeId(edge), from: caller(edge).id, to: callee(edge).id })));
     // The tab order follows the layers.
     const box = ({ id }) => layout.vertices.get(id);
@@ -96,7 +96,7 @@ const vertexAddress = ({ name, isService }) => {
 };
 
 const point = (id) => {
-  pointed = id;
+  hovered = id;
   redraw();
 };
 
@@ -115,13 +115,13 @@ const drawVertex = (one, { x, y, width }) => {
 const diagram = (edges) => {
   const { vertices, layout } = layoutFor(edges);
   // An element that is removed gets no event for the pointer or the focus that it had.
-  if (!layout.vertices.has(pointed) || !document.querySelector(".vertex:is(:hover, :focus)")) pointed = null;
+  if (!layout.vertices.has(hovered) || !document.querySelector(".vertex:is(:hover, :focus)")) hovered = null;
   const label = "Call graph. The table view lists the same edges.";
   return [
     h("div.diagram", { tabindex: 0, role: "group", "aria-label": label },
       h("svg", { width: layout.width, height: layout.height },
         // Failing edges are drawn last, on top of the others.
-        edges.toReversed().map((edge) => drawEdge(edge, layout.edges.get(edgeId(edge)), pointed)),
+        edges.toReversed().map((edge) => drawEdge(edge, layout.edges.get(edgeId(edge)), hovered)),
         vertices.map((one) => drawVertex(one, layout.vertices.get(one.id))))),
     h("ul.legend",
       h("li", h("span.sample.service"), "service"),
@@ -160,8 +160,8 @@ const content = (edges) => {
 export const graphSection = (service) => {
   const summary = pollSummary();
   const all = summary.data?.graph ?? [];
-  const isOwn = (edge) => edge.to === service || (edge.from_is_service && edge.from === service);
-  const edges = (service === undefined ? all : all.filter(isOwn)).toSorted(byImportance);
+  const touchesService = (edge) => edge.to === service || (edge.from_is_service && edge.from === service);
+  const edges = (service === undefined ? all : all.filter(touchesService)).toSorted(byImportance);
   const failing = edges.filter((edge) => edge.is_failing).length;
   const aside = [
     edges.length > 0 && plural(edges.length, "edge"),

@@ -8,7 +8,7 @@ import { linkList, nameLink, nodeLink, serviceLink } from "./links.js";
 import { addressOf, stateBadge, successor } from "./nodes.js";
 import { errorCount, failureCount, staleWarning, whenLoaded, facts, heading, loading, note, section, when } from "./parts.js";
 import { problemsAbout } from "./problems.js";
-import { agedTo, failureTable, incidentTable, instanceTable, methodTable, actorTable, voterTable } from "./tables.js";
+import { rebaseAges, failureTable, incidentTable, instanceTable, methodTable, actorTable, voterTable } from "./tables.js";
 
 // An id may be listed twice if its node has rejoined.
 export const findNode = (id) => {
@@ -17,7 +17,7 @@ export const findNode = (id) => {
 };
 
 const about = (node, report) => {
-  const again = successor(node);
+  const restarted = successor(node);
   const metrics = node.version === undefined ? [] : [
     ["Uptime", duration(1000 * node.uptime_seconds)],
     ["Version", node.version],
@@ -29,7 +29,7 @@ const about = (node, report) => {
   ];
   return h("section", { id: "about", "aria-label": "About the node" }, facts(
     isGone(node) && [node.state === "lost" ? "Lost" : "Left", when(goneAt(node))],
-    again && ["Restarted as", nodeLink(again)],
+    restarted && ["Restarted as", nodeLink(restarted)],
     ["Machine", node.machine ?? "unknown"],
     ["Address", addressOf(node) ?? "unknown"],
     report?.through && ["Reached through", nameLink(report.through)],
@@ -52,11 +52,11 @@ const voterSection = (node) => {
 const incidentsSection = (node, result) => {
   const summary = pollSummary();
   const at = summary.at || result?.at;
-  const own = agedTo(result?.data?.incidents ?? [], result?.at, at);
-  const isOwn = (one) => own.some(({ kind, subject }) => kind === one.kind && subject === one.subject);
+  const reported = rebaseAges(result?.data?.incidents ?? [], result?.at, at);
+  const isReported = (one) => reported.some(({ kind, subject }) => kind === one.kind && subject === one.subject);
   const isAbout = (one) => one.subject === node.name || one.nodes.includes(node.name);
-  const others = summary.data?.incidents.filter((one) => isAbout(one) && !isOwn(one)) ?? [];
-  const rows = [...own, ...others].sort((a, b) => a.last_ms - b.last_ms);
+  const others = summary.data?.incidents.filter((one) => isAbout(one) && !isReported(one)) ?? [];
+  const rows = [...reported, ...others].sort((a, b) => a.last_ms - b.last_ms);
   const show = () => incidentTable(rows, at);
   return section({ id: "incidents", title: "Incidents" }, rows.length ? show() : whenLoaded(summary, show));
 };

@@ -2,19 +2,19 @@
 
 import { goneAt, isGone, live, nodesNamed } from "./data.js";
 import { h } from "./dom.js";
-import { count, latency, naturally, percent, rate } from "./format.js";
+import { count, latency, naturalOrder, percent, rate } from "./format.js";
 import { linkList, nodeLink, serviceLink } from "./links.js";
 import { failureCount, badge, choice, hint, loading, note, section, table, when } from "./parts.js";
 import { address } from "./route.js";
 
 // Above this count, tiles are too small to show a name.
-const MANY = 48;
+const MAX_NAMED_TILES = 48;
 // Above this count, tiles show only the name on a phone.
-const FEW = 8;
+const MAX_DETAILED_TILES = 8;
 const MAX_LOST_TILES = 24;
 const MAX_ROWS = 8;
 // Seconds after which a lost node sorts below nodes that are currently failing.
-const LONG_AGO = 3600;
+const RECENT_LOSS_SECONDS = 3600;
 
 // In the sort order of the table.
 const STATES = {
@@ -29,10 +29,10 @@ const STATES = {
 const ORDER = Object.keys(STATES);
 
 const MEASURES = [
-  { key: "cpu_permille", title: "CPU", write: percent, top: 1000 },
-  { key: "memory_permille", title: "memory", write: percent, top: 1000 },
-  { key: "calls_per_second", title: "calls", write: (value) => `${rate(value)}/s` },
-  { key: "p99_us", title: "p99", write: latency },
+  { key: "cpu_permille", title: "CPU", format: percent, top: 1000 },
+  { key: "memory_permille", title: "memory", format: percent, top: 1000 },
+  { key: "calls_per_second", title: "calls", format: (value) => `${rate(value)}/s` },
+  { key: "p99_us", title: "p99", format: latency },
 ];
 let measure = MEASURES[0];
 
@@ -49,9 +49,9 @@ export const addressOf = (node) => node?.address && [
 
 const rank = (node) => {
   if (successor(node)) return ORDER.indexOf("left");
-  return ORDER.indexOf(node.state === "lost" && node.gone_seconds > LONG_AGO ? "drained" : stateOf(node));
+  return ORDER.indexOf(node.state === "lost" && node.gone_seconds > RECENT_LOSS_SECONDS ? "drained" : stateOf(node));
 };
-const byName = (a, b) => naturally(a.name, b.name) || naturally(a.id, b.id);
+const byName = (a, b) => naturalOrder(a.name, b.name) || naturalOrder(a.id, b.id);
 
 // Sorts nodes that need attention first, and departed nodes by most recent departure.
 export const byAttention = (nodes) =>
@@ -84,7 +84,7 @@ const tile = (node, top, isSmall) => {
   const state = stateOf(node);
   const mark = STATES[state]?.mark;
   const value = node[measure.key];
-  const figure = value !== undefined && measure.write(value);
+  const figure = value !== undefined && measure.format(value);
   const title = [`${node.name}: ${state}`, node.machine, node.address, figure && `${measure.title} ${figure}`].filter(Boolean).join("\n");
   const attributes = {
     key: node.id, class: state, href: address("node", node.id), title, "aria-label": title,
@@ -100,7 +100,7 @@ const tile = (node, top, isSmall) => {
 
 const legend = (top) =>
   h("ul.legend",
-    h("li", `${measure.title} 0`, h("span.scale"), measure.write(top)),
+    h("li", `${measure.title} 0`, h("span.scale"), measure.format(top)),
     Object.entries(STATES).filter(([, { mark }]) => mark).map(([state, { mark, meaning }]) =>
       h("li", h("span.tile", { class: state }, mark), `${state}: ${meaning}`)));
 
@@ -119,11 +119,11 @@ export const nodesSection = () => {
   const lost = rows.filter((node) => node.state === "lost" && !successor(node)).slice(0, MAX_LOST_TILES);
   const tiles = [...rows.filter((node) => !isGone(node)), ...lost].sort(byName);
   const top = measure.top ?? Math.max(1, ...tiles.map((node) => node[measure.key] ?? 0));
-  const isSmall = tiles.length > MANY;
+  const isSmall = tiles.length > MAX_NAMED_TILES;
   const limit = Math.min(MAX_ROWS, rows.filter((node) => stateOf(node) !== "up").length);
   const controls = choice("Tile colour", MEASURES.map((one) => [one.title, one]), measure, (one) => (measure = one));
   return section({ ...head, aside: tally(rows), controls },
-    h("div", { id: "map", class: isSmall ? "many" : tiles.length > FEW ? "some" : null }, tiles.map((node) => tile(node, top, isSmall))),
+    h("div", { id: "map", class: isSmall ? "many" : tiles.length > MAX_DETAILED_TILES ? "some" : null }, tiles.map((node) => tile(node, top, isSmall))),
     legend(top),
     nodeTable(rows, { limit, label: `List all ${count(rows.length)}` }));
 };

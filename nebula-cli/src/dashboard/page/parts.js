@@ -20,7 +20,7 @@ export const loading = () => h("p.note", "loading …");
 export const badge = (tone, text) => h("span.badge", { class: tone }, text);
 
 // A number of failures, which is red unless it is zero.
-export const failureCount = (number, write = count) => h("span", { class: number > 0 ? "bad" : "dim" }, write(number));
+export const failureCount = (number, format = count) => h("span", { class: number > 0 ? "bad" : "dim" }, format(number));
 
 // A rate of calls that returned `Err`. It is not red, because such errors are often expected.
 export const errorCount = (number) => h("span", { class: number > 0 ? "warn" : "dim" }, rate(number));
@@ -65,9 +65,9 @@ export const whenLoaded = (result, show) => {
 };
 
 // Warns that the last request failed or is overdue.
-export const staleWarning = (result, who) =>
+export const staleWarning = (result, source) =>
   (result.error || result.isStale) && h("p.callout",
-    h("strong", `No response from ${who}`), result.error ? `: ${result.error}.` : ".",
+    h("strong", `No response from ${source}`), result.error ? `: ${result.error}.` : ".",
     result.data && ` The tables below are from ${exactClock(result.at)}.`);
 
 // The first `limit` rows, and a button that shows all rows.

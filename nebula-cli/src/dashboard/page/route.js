@@ -10,7 +10,7 @@ export const searchAddress = (text) => `#/?q=${encodeURIComponent(text)}`;
 // How many entries of the browser's history before this one belong to the dashboard.
 let depth = 0;
 let draw = null;
-const places = new Map();
+const scrollStates = new Map();
 
 const decode = (text = "") => {
   try {
@@ -26,38 +26,38 @@ const read = () => {
   return { kind, name: decode(name), search: decode(search) };
 };
 
-const placeKey = () => `${depth} ${Boolean(route.search.trim())}`;
+const scrollStateKey = () => `${depth} ${Boolean(route.search.trim())}`;
 
-const remember = () => {
+const saveScrollState = () => {
   const link = document.activeElement.closest("main a");
-  places.set(placeKey(), { top: scrollY, href: link?.getAttribute("href"), section: link?.closest("section")?.id });
+  scrollStates.set(scrollStateKey(), { top: scrollY, href: link?.getAttribute("href"), section: link?.closest("section")?.id });
 };
 
-const findLink = (place) => {
-  const links = document.getElementById(place?.section)?.querySelectorAll("a") ?? [];
-  return [...links].find((link) => link.getAttribute("href") === place.href);
+const findLink = (scrollState) => {
+  const links = document.getElementById(scrollState?.section)?.querySelectorAll("a") ?? [];
+  return [...links].find((link) => link.getAttribute("href") === scrollState.href);
 };
 
-const arrive = () => {
-  remember();
+const onNavigate = () => {
+  saveScrollState();
   const isNew = !history.state;
   depth = isNew ? depth + 1 : history.state.depth;
   history.replaceState({ depth }, "");
-  if (isNew) [true, false].forEach((isSearch) => places.delete(`${depth} ${isSearch}`));
+  if (isNew) [true, false].forEach((isSearch) => scrollStates.delete(`${depth} ${isSearch}`));
   Object.assign(route, read());
   getSelection().removeAllRanges();
   draw();
-  const place = places.get(placeKey());
-  (findLink(place) ?? document.querySelector("main")).focus({ preventScroll: true });
-  scrollTo(0, place?.top ?? 0);
+  const scrollState = scrollStates.get(scrollStateKey());
+  (findLink(scrollState) ?? document.querySelector("main")).focus({ preventScroll: true });
+  scrollTo(0, scrollState?.top ?? 0);
 };
 
 // The search overlays the current page and adds no history entry.
 export const setSearch = (text) => {
-  remember();
+  saveScrollState();
   route.search = text;
   draw();
-  scrollTo(0, text.trim() ? 0 : (places.get(placeKey())?.top ?? 0));
+  scrollTo(0, text.trim() ? 0 : (scrollStates.get(scrollStateKey())?.top ?? 0));
   const query = text ? `?q=${encodeURIComponent(text)}` : "";
   history.replaceState({ depth }, "", address(route.kind, route.name) + query);
 };
@@ -69,13 +69,13 @@ export const goBack = () => {
   else if (route.kind) location.hash = address("");
 };
 
-export const startRoutes = (given) => {
-  draw = given;
+export const startRoutes = (callback) => {
+  draw = callback;
   depth = history.state?.depth ?? 0;
   history.scrollRestoration = "manual";
   history.replaceState({ depth }, "");
   Object.assign(route, read());
-  addEventListener("hashchange", arrive);
+  addEventListener("hashchange", onNavigate);
   addEventListener("click", (event) => {
     // A link to the current URL would erase the depth of its history entry.
     if (event.target.closest("a")?.href !== location.href || event.ctrlKey || event.metaKey) return;

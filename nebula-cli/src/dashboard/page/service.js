@@ -8,7 +8,7 @@ import { allServices, sentence } from "./links.js";
 import { byAttention, nodeTable, successor } from "./nodes.js";
 import { failureCount, staleWarning, whenLoaded, facts, heading, section, table } from "./parts.js";
 import { problemsAbout } from "./problems.js";
-import { agedTo, failureTable, incidentTable, instanceTable, methodColumns, actorTable, serviceBadge } from "./tables.js";
+import { rebaseAges, failureTable, incidentTable, instanceTable, methodColumns, actorTable, serviceBadge } from "./tables.js";
 
 const about = (rows, description) => {
   const [first] = rows;
@@ -62,11 +62,11 @@ const methods = (rows, report) => {
 // The service's incidents, plus the departures of its former providers.
 const incidents = (result, absent) => {
   const summary = pollSummary();
-  const own = result.data.incidents;
-  const isEnd = ({ kind, subject }) =>
-    absent.some((node) => node.name === subject && node.state === kind) && !own.some((one) => one.kind === kind && one.subject === subject);
-  const ends = agedTo(summary.data?.incidents.filter(isEnd) ?? [], summary.at, result.at);
-  return incidentTable([...own, ...ends].sort((a, b) => a.last_ms - b.last_ms), result.at);
+  const reported = result.data.incidents;
+  const isDeparture = ({ kind, subject }) =>
+    absent.some((node) => node.name === subject && node.state === kind) && !reported.some((one) => one.kind === kind && one.subject === subject);
+  const departures = rebaseAges(summary.data?.incidents.filter(isDeparture) ?? [], summary.at, result.at);
+  return incidentTable([...reported, ...departures].sort((a, b) => a.last_ms - b.last_ms), result.at);
 };
 
 export const servicePage = (name) => {

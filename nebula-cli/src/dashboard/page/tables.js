@@ -2,7 +2,7 @@
 
 import { isGone, nodesNamed, now } from "./data.js";
 import { h } from "./dom.js";
-import { bytes, count, duration, latency, naturally, plural, rate } from "./format.js";
+import { bytes, count, duration, latency, naturalOrder, plural, rate } from "./format.js";
 import { isService, linkList, methodLink, nameLink, sentence, serviceLink } from "./links.js";
 import { addressOf } from "./nodes.js";
 import { RECENT, ago, errorCount, failureCount, badge, clockOrDay, hint, table, when } from "./parts.js";
@@ -20,13 +20,13 @@ const nodeNamed = (name) => {
   return second && !isGone(second) ? undefined : first;
 };
 
-const whereColumns = (nameOf) => [
+const locationColumns = (nameOf) => [
   ["Machine", "fact", (row) => nodeNamed(nameOf(row))?.machine, "13%"],
   ["Address", "fact", (row) => addressOf(nodeNamed(nameOf(row))), "18%"],
 ];
 
 // Rebases the ages of incidents from the response time `from` to the time `to`.
-export const agedTo = (rows, from, to) =>
+export const rebaseAges = (rows, from, to) =>
   rows.map((one) => ({ ...one, first_ms: one.first_ms + to - from, last_ms: one.last_ms + to - from }));
 
 export const incidentTable = (rows, at, empty = "no incidents") => table({
@@ -64,12 +64,12 @@ export const failureTable = (rows, at) => {
 
 export const serviceBadge = (row) => row.state && badge(SERVICE_TONES[row.state] ?? "warn", row.state);
 
-export const serviceTable = (given) => {
+export const serviceTable = (unsorted) => {
   const isHealthy = (row) => !row.state || row.state === "ok";
-  const rows = [...given.filter((row) => !isHealthy(row)), ...given.filter(isHealthy).sort((a, b) => naturally(a.service, b.service))];
+  const rows = [...unsorted.filter((row) => !isHealthy(row)), ...unsorted.filter(isHealthy).sort((a, b) => naturalOrder(a.service, b.service))];
   // The rates are those of all versions, so only the first row of a service has them.
   const first = (row) => rows.find((one) => one.service === row.service);
-  const isAlone = (row) => row.nodes.length === 1 && !rows.some((one) => one !== row && one.service === row.service);
+  const hasSingleProvider = (row) => row.nodes.length === 1 && !rows.some((one) => one !== row && one.service === row.service);
   return table({
     id: "services", rows, limit: 10, empty: "no services",
     key: (row) => `${row.service} ${row.version}`,
@@ -79,7 +79,7 @@ export const serviceTable = (given) => {
       ["Nodes", "text", (row) => [
         row.problem && h("p", sentence(row.problem)),
         row.nodes.length > 0 && h("p", { class: row.problem ? "small" : null },
-          linkList(row.nodes, nameLink, 3), isAlone(row) && [" ", hint("single node")]),
+          linkList(row.nodes, nameLink, 3), hasSingleProvider(row) && [" ", hint("single node")]),
       ]],
       ["Calls/s", "number", (row) => first(row) === row && rate(row.calls_per_second)],
       ["Failed/s", "number", (row) => first(row) === row && failureCount(row.failed_per_second, rate)],
@@ -117,21 +117,21 @@ const ofLimit = (number, limit) => [
 ];
 
 // A node page lists services, and a service page lists nodes.
-export const instanceTable = (given, empty) => {
-  const isOfNode = route.kind === "node";
-  const name = (one) => (isOfNode ? one.service : one.node);
+export const instanceTable = (unsorted, empty) => {
+  const isNodePage = route.kind === "node";
+  const name = (one) => (isNodePage ? one.service : one.node);
   const isFull = (one) => one.queue > 0 && one.queued >= one.queue;
   const rank = (one) => (one.state === "failed" ? 0 : isFull(one) ? 1 : one.state === "running" || one.state === "stands by" ? 3 : 2);
-  const rows = [...given].sort((a, b) => rank(a) - rank(b) || naturally(name(a), name(b)));
+  const rows = [...unsorted].sort((a, b) => rank(a) - rank(b) || naturalOrder(name(a), name(b)));
   return table({
     id: "instances", rows, empty, key: name,
     columns: [
-      isOfNode ? ["Service", "lead", (one) => serviceLink(one.service)] : ["Node", "lead", (one) => nameLink(one.node), "19%"],
+      isNodePage ? ["Service", "lead", (one) => serviceLink(one.service)] : ["Node", "lead", (one) => nameLink(one.node), "19%"],
       ["State", "plain", (one) => [
         badge(INSTANCE_TONES[one.state] ?? "warn", one.state), " ",
         one.reason ? sentence(one.reason) : one.takes_calls === false && h("span.dim", "not accepting calls"),
       ]],
-      ...(isOfNode ? [] : whereColumns(name)),
+      ...(isNodePage ? [] : locationColumns(name)),
       rows.some((one) => one.objects) && ["Actors", "number", (one) => one.objects && ofLimit(...one.objects), "10rem"],
       ["Running", "number", (one) => ofLimit(one.running, one.max_concurrent), "7rem"],
       ["Queued", "number", (one) => ofLimit(one.queued, one.queue), "8rem"],
@@ -155,7 +155,7 @@ export const voterTable = (rows) => table({
   columns: [
     ["Voter", "lead", (one) => nameLink(one.name), "13%"],
     ["State", "plain", (one) => [badge(VOTER_TONES[one.state] ?? "bad", one.state), one.problem && [" ", sentence(one.problem)]]],
-    ...whereColumns((one) => one.name),
+    ...locationColumns((one) => one.name),
     ["Behind", "number", (one) => one.behind !== null && h("span", { title: "replication lag, in log entries" }, count(one.behind))],
     ["File", "number", (one) => one.file_bytes !== null && bytes(one.file_bytes)],
     ["Disk free", "number", (one) => one.free_bytes !== null && bytes(one.free_bytes)],

@@ -21,25 +21,32 @@ pub(crate) struct ActorRow {
 }
 
 impl ActorRow {
-    pub(crate) fn new(service: &str, node: &str, object: &ObjectReport) -> Self {
+    pub(crate) fn new(service: &str, node: &str, actor: &ObjectReport) -> Self {
         Self {
             service: service.to_owned(),
-            key: object.key.clone(),
+            key: actor.key.clone(),
             node: node.to_owned(),
-            per_second: f64::from(object.calls) / object.window.as_secs_f64().max(1.0),
-            load: object.load,
-            idle_ms: millis(object.idle),
+            per_second: f64::from(actor.calls) / actor.window.as_secs_f64().max(1.0),
+            load: actor.load,
+            idle_ms: millis(actor.idle),
         }
     }
 }
 
 /// The busiest actors in `reports`, optionally for one service only.
-pub(crate) fn actor_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<ActorRow> {
+pub(crate) fn actor_rows(
+    reports: &[NamedReport<'_>],
+    service_filter: Option<&str>,
+) -> Vec<ActorRow> {
     let mut rows = Vec::new();
     for (node, report) in reports {
-        for service in report.services.iter().filter(|it| only.is_none_or(|only| only == it.name)) {
-            let objects = service.objects.iter().flat_map(|objects| &objects.busiest);
-            rows.extend(objects.map(|object| ActorRow::new(&service.name, node, object)));
+        for service in report
+            .services
+            .iter()
+            .filter(|it| service_filter.is_none_or(|service_filter| service_filter == it.name))
+        {
+            let actors = service.objects.iter().flat_map(|actors| &actors.busiest);
+            rows.extend(actors.map(|actor| ActorRow::new(&service.name, node, actor)));
         }
     }
     sort_actors(&mut rows, MAX_ROWS);
