@@ -176,23 +176,25 @@ impl IncidentLog {
     ) {
         let [subject, detail] =
             [subject, detail].map(|text| &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]);
-        let goes_on = |known: &LoggedIncident| {
+        let is_ongoing = |known: &LoggedIncident| {
             // Nodes on one machine may be rejected for different reasons.
             let is_same_reason = kind != IncidentKind::Refused || known.detail == detail;
             let is_recent = now.saturating_duration_since(known.last) <= MAX_OCCURRENCE_GAP;
             known.kind == kind && known.subject == subject && is_same_reason && is_recent
         };
-        let known = self.0.iter().rposition(goes_on).and_then(|at| self.0.remove(at));
+        let known = self.0.iter().rposition(is_ongoing).and_then(|at| self.0.remove(at));
         if known.is_none() && !self.ensure_capacity(kind, now) {
             return;
         }
         let mut incident = known.unwrap_or_else(|| {
-            let (subject, detail) = (subject.to_owned(), String::new());
+            let subject = subject.to_owned();
+            let detail = String::new();
             LoggedIncident { kind, cause, subject, detail, first: now, last: now, count: 0 }
         });
         detail.clone_into(&mut incident.detail);
         incident.cause = cause;
-        (incident.last, incident.count) = (now, incident.count.saturating_add(count));
+        incident.last = now;
+        incident.count = incident.count.saturating_add(count);
         self.0.push_back(incident);
     }
 
@@ -200,13 +202,13 @@ impl IncidentLog {
     /// overloads are not evicted. Otherwise many concurrent overloads would keep evicting each
     /// other, and none would show as ongoing.
     fn ensure_capacity(&mut self, kind: IncidentKind, now: Instant) -> bool {
-        let most = if kind.is_about_members() { MAX_PER_MEMBERSHIP_KIND } else { MAX_PER_KIND };
-        if self.0.iter().filter(|known| known.kind == kind).count() >= most
+        let capacity = if kind.is_about_members() { MAX_PER_MEMBERSHIP_KIND } else { MAX_PER_KIND };
+        if self.0.iter().filter(|known| known.kind == kind).count() >= capacity
             && let Some(oldest) = self.0.iter().position(|known| known.kind == kind)
         {
-            let goes_on =
+            let is_ongoing =
                 now.saturating_duration_since(self.0[oldest].last) <= Duration::from_secs(2);
-            if kind == IncidentKind::Overloaded && goes_on {
+            if kind == IncidentKind::Overloaded && is_ongoing {
                 return false;
             }
             self.0.remove(oldest);

@@ -106,7 +106,7 @@ pub(crate) struct ControlTrafficCounters {
     pub(crate) directory: TrafficCounter,
     pub(crate) facts: TrafficCounter,
     pub(crate) dials: AtomicU64,
-    pub(crate) unused: AtomicU64,
+    pub(crate) closed_idle: AtomicU64,
     pub(crate) links: AtomicU64,
     pub(crate) link_failures: AtomicU64,
 }
@@ -118,7 +118,7 @@ impl ControlTrafficCounters {
             directory: self.directory.sent(),
             facts: self.facts.sent(),
             dials: self.dials.load(Relaxed),
-            unused: self.unused.load(Relaxed),
+            unused: self.closed_idle.load(Relaxed),
             relayed: TrafficCount::default(),
             not_relayed: 0,
             links: self.links.load(Relaxed),

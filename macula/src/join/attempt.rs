@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use nebula_util::backoff::{Backoff, jitter};
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
 use crate::incidents::IncidentCause;
 
 /// Initial and maximum backoff for a seed that is not a known member.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// Interval for re-resolving a seed name and dialling its other addresses, once a member is known
 /// there. Jitter shortens it by up to half.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -28,13 +29,13 @@ pub(crate) struct JoinRetries {
     /// The expected node, if its id is known. Other nodes are ignored.
     expected: Option<NodeId>,
     /// The seed is a host name, so its addresses may change.
-    is_name: bool,
+    is_host_name: bool,
     known_addrs: KnownAddrs,
     failures: u32,
     /// The time of the next attempt if no known member is at these addresses.
-    retry: Instant,
+    retry_at: Instant,
     /// The time of the next attempt if a known member is at these addresses.
-    recheck: Instant,
+    recheck_at: Instant,
     outcome: Option<(IncidentCause, String)>,
     /// The failure has been logged.
     is_logged: bool,
@@ -51,7 +52,7 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) addrs: Option<Vec<SocketAddr>>,
     pub(crate) answered: Vec<(SocketAddr, NodeId)>,
     /// The addresses at which no node answered.
-    pub(crate) silent: Vec<SocketAddr>,
+    pub(crate) unresponsive: Vec<SocketAddr>,
     /// Human-readable reason for the failure.
     pub(crate) reason: Option<String>,
     /// The cause of the first failure in dialling a seed.
@@ -87,15 +88,15 @@ impl KnownMembers {
 }
 
 impl JoinRetries {
-    pub(crate) fn seed(name: String, is_name: bool, now: Instant) -> Self {
+    pub(crate) fn seed(name: String, is_host_name: bool, now: Instant) -> Self {
         Self {
             name,
             expected: None,
-            is_name,
+            is_host_name,
             known_addrs: KnownAddrs::new(),
             failures: 0,
-            retry: now,
-            recheck: now,
+            retry_at: now,
+            recheck_at: now,
             outcome: None,
             is_logged: false,
             was_member: false,
@@ -135,28 +136,31 @@ impl JoinRetries {
 
     /// Returns the [outcome](Self::outcome), or a placeholder while an attempt is in flight and no
     /// member is known at this seed.
-    pub(crate) fn progress(&self, live_nodes: &KnownMembers) -> Option<&str> {
-        let is_tried = self.in_progress && self.coverage(live_nodes) == MemberCoverage::None;
+    pub(crate) fn progress(&self, known_members: &KnownMembers) -> Option<&str> {
+        let is_tried = self.in_progress && self.coverage(known_members) == MemberCoverage::None;
         self.outcome().or(is_tried.then_some("no answer yet"))
     }
 
     /// Returns the reason for the last failure, while no member is known at this seed. A member
     /// that has since dialled this node counts as known.
-    pub(crate) fn silence(&self, live_nodes: &KnownMembers) -> Option<&(IncidentCause, String)> {
-        self.outcome.as_ref().filter(|_| self.coverage(live_nodes) == MemberCoverage::None)
+    pub(crate) fn current_failure(
+        &self,
+        known_members: &KnownMembers,
+    ) -> Option<&(IncidentCause, String)> {
+        self.outcome.as_ref().filter(|_| self.coverage(known_members) == MemberCoverage::None)
     }
 
     /// Returns whether all the addresses belong to this node.
-    pub(crate) fn is_only(&self, me: NodeId) -> bool {
+    pub(crate) fn is_only_node(&self, me: NodeId) -> bool {
         !self.known_addrs.is_empty() && self.known_addrs.values().all(|node| *node == Some(me))
     }
 
     /// Returns when the next attempt became due, if it is due.
-    pub(crate) fn due(&self, live_nodes: &KnownMembers, now: Instant) -> Option<Instant> {
-        let at = match self.coverage(live_nodes) {
-            MemberCoverage::None => self.retry,
-            MemberCoverage::All if !self.is_name => return None,
-            MemberCoverage::Some | MemberCoverage::All => self.recheck,
+    pub(crate) fn due(&self, known_members: &KnownMembers, now: Instant) -> Option<Instant> {
+        let at = match self.coverage(known_members) {
+            MemberCoverage::None => self.retry_at,
+            MemberCoverage::All if !self.is_host_name => return None,
+            MemberCoverage::Some | MemberCoverage::All => self.recheck_at,
         };
         (!self.in_progress && at <= now).then_some(at)
     }
@@ -165,44 +169,43 @@ impl JoinRetries {
         self.in_progress = true;
     }
 
-    /// Records the result of an attempt. `jitter`, in 0..1, randomizes the delay before the next
+    /// Records the result of an attempt. `random`, in 0..1, jitters the delay before the next
     /// attempt. Returns true if the failure should be logged. That happens once: for the first
     /// failure, or for the second one if a member was known there before.
     pub(crate) fn finish(
         &mut self,
         result: JoinAttemptResult,
-        live_nodes: &KnownMembers,
+        known_members: &KnownMembers,
         now: Instant,
-        jitter: f64,
+        random: f64,
     ) -> bool {
         self.in_progress = false;
-        let factor = 0.5 + jitter.clamp(0.0, 1.0) / 2.0;
         if let Some(addrs) = result.addrs {
             let known = std::mem::take(&mut self.known_addrs);
             let known_node = |addr| (addr, known.get(&addr).copied().flatten());
             self.known_addrs = addrs.into_iter().map(known_node).collect();
         }
-        for addr in result.silent {
+        for addr in result.unresponsive {
             if let Some(node) = self.known_addrs.get_mut(&addr) {
                 *node = self.expected;
             }
         }
-        let others = result.answered.iter().any(|(_, node)| *node != live_nodes.me);
+        let others = result.answered.iter().any(|(_, node)| *node != known_members.me);
         for (addr, node) in result.answered {
             self.known_addrs.insert(addr, Some(node));
         }
-        self.recheck = now + RECHECK_INTERVAL.mul_f64(factor);
-        if others || self.coverage(live_nodes) != MemberCoverage::None {
+        self.recheck_at = now + jitter(RECHECK_INTERVAL, 0.5, random);
+        if others || self.coverage(known_members) != MemberCoverage::None {
             self.failures = 0;
             self.outcome = None;
             self.is_logged = false;
             self.was_member = true;
-            self.retry = now + RETRY_BACKOFF.0;
+            self.retry_at = now + RETRY_BACKOFF.delay(0);
             return false;
         }
-        let pause = RETRY_BACKOFF.0.saturating_mul(1 << self.failures.min(8)).min(RETRY_BACKOFF.1);
+        let delay = RETRY_BACKOFF.delay(self.failures);
         self.failures = self.failures.saturating_add(1);
-        self.retry = now + pause.mul_f64(factor);
+        self.retry_at = now + jitter(delay, 0.5, random);
         let reason = result.reason.unwrap_or_else(|| "no node responded".into());
         self.outcome = Some((result.cause.unwrap_or(IncidentCause::Unreachable), reason));
         let should_log = !self.was_member || self.failures > 1;
@@ -211,18 +214,23 @@ impl JoinRetries {
 
     /// Returns how many of the addresses have a known member. Returns `All` if every address
     /// belongs to this node, because there is no other node to find.
-    fn coverage(&self, live_nodes: &KnownMembers) -> MemberCoverage {
+    fn coverage(&self, known_members: &KnownMembers) -> MemberCoverage {
         if let Some(node) = &self.expected {
-            return if live_nodes.knows(node) { MemberCoverage::All } else { MemberCoverage::None };
+            return if known_members.knows(node) {
+                MemberCoverage::All
+            } else {
+                MemberCoverage::None
+            };
         }
-        if self.is_only(live_nodes.me) {
+        if self.is_only_node(known_members.me) {
             return MemberCoverage::All;
         }
-        let others = || self.known_addrs.iter().filter(|(_, node)| **node != Some(live_nodes.me));
-        let met = others().filter(|(addr, node)| live_nodes.is_at(**addr, **node)).count();
-        match met {
+        let others =
+            || self.known_addrs.iter().filter(|(_, node)| **node != Some(known_members.me));
+        let covered = others().filter(|(addr, node)| known_members.is_at(**addr, **node)).count();
+        match covered {
             0 => MemberCoverage::None,
-            met if met == others().count() => MemberCoverage::All,
+            covered if covered == others().count() => MemberCoverage::All,
             _ => MemberCoverage::Some,
         }
     }
@@ -244,7 +252,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, n], 9443))
     }
 
-    fn live_nodes(nodes: &[u8], addrs: &[u8]) -> KnownMembers {
+    fn known_members(nodes: &[u8], addrs: &[u8]) -> KnownMembers {
         KnownMembers {
             me: ME,
             nodes: nodes.iter().map(|n| id(*n)).collect(),
@@ -252,40 +260,40 @@ mod tests {
         }
     }
 
-    fn result(addrs: &[u8], answered: &[(u8, u8)], silent: &[u8]) -> JoinAttemptResult {
+    fn result(addrs: &[u8], answered: &[(u8, u8)], unresponsive: &[u8]) -> JoinAttemptResult {
         JoinAttemptResult {
             addrs: Some(addrs.iter().map(|n| addr(*n)).collect()),
             answered: answered.iter().map(|(at, node)| (addr(*at), id(*node))).collect(),
-            silent: silent.iter().map(|n| addr(*n)).collect(),
-            reason: silent.first().map(|n| format!("{n} is silent")),
+            unresponsive: unresponsive.iter().map(|n| addr(*n)).collect(),
+            reason: unresponsive.first().map(|n| format!("{n} is silent")),
             cause: None,
         }
     }
 
     /// Returns the time from `now` until the next attempt is due, in whole seconds up to a minute.
-    fn wait(attempts: &JoinRetries, live_nodes: &KnownMembers, now: Instant) -> Option<u32> {
-        (0..=60).find(|n| attempts.due(live_nodes, now + SECOND * *n).is_some())
+    fn wait(attempts: &JoinRetries, known_members: &KnownMembers, now: Instant) -> Option<u32> {
+        (0..=60).find(|n| attempts.due(known_members, now + SECOND * *n).is_some())
     }
 
     #[tokio::test(start_paused = true)]
     async fn unreachable_seed_is_retried_forever_with_backoff() {
         let now = Instant::now();
         let mut seed = JoinRetries::seed("a:1".into(), true, now);
-        let nobody = live_nodes(&[], &[]);
+        let nobody = known_members(&[], &[]);
         assert_eq!(wait(&seed, &nobody, now), Some(0));
         seed.begin();
         assert_eq!(wait(&seed, &nobody, now), None, "an attempt is in flight");
-        let mut waits = Vec::new();
+        let mut is_queued = Vec::new();
         for n in 0..100 {
             assert_eq!(
                 seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0),
                 n == 0,
                 "the failure is logged once"
             );
-            waits.push(wait(&seed, &nobody, now).unwrap());
+            is_queued.push(wait(&seed, &nobody, now).unwrap());
         }
-        assert_eq!(waits[..6], [1, 2, 4, 8, 15, 15]);
-        assert_eq!(waits[99], 15);
+        assert_eq!(is_queued[..6], [1, 2, 4, 8, 15, 15]);
+        assert_eq!(is_queued[99], 15);
         assert_eq!(seed.outcome(), Some("1 is silent"));
         seed.finish(result(&[1], &[], &[1]), &nobody, now, 0.0);
         assert_eq!(
@@ -312,15 +320,15 @@ mod tests {
         let now = Instant::now();
         let mut seed = JoinRetries::seed("10.0.0.1:9443".into(), false, now);
         seed.set_addr(addr(1));
-        assert_eq!(wait(&seed, &live_nodes(&[], &[]), now), Some(0));
-        assert_eq!(wait(&seed, &live_nodes(&[7], &[1]), now), None);
-        seed.finish(result(&[1], &[(1, 7)], &[]), &live_nodes(&[], &[]), now, 1.0);
+        assert_eq!(wait(&seed, &known_members(&[], &[]), now), Some(0));
+        assert_eq!(wait(&seed, &known_members(&[7], &[1]), now), None);
+        seed.finish(result(&[1], &[(1, 7)], &[]), &known_members(&[], &[]), now, 1.0);
         let later = now + SECOND * 2;
-        assert_eq!(wait(&seed, &live_nodes(&[7], &[]), later), None);
-        assert_eq!(wait(&seed, &live_nodes(&[8], &[]), later), Some(0));
+        assert_eq!(wait(&seed, &known_members(&[7], &[]), later), None);
+        assert_eq!(wait(&seed, &known_members(&[8], &[]), later), Some(0));
         // The node did not answer the last attempt at this address, so it must have moved.
-        seed.finish(result(&[1], &[], &[1]), &live_nodes(&[], &[]), later, 1.0);
-        assert_eq!(wait(&seed, &live_nodes(&[7], &[]), later), Some(1));
+        seed.finish(result(&[1], &[], &[1]), &known_members(&[], &[]), later, 1.0);
+        assert_eq!(wait(&seed, &known_members(&[7], &[]), later), Some(1));
     }
 
     /// CL-4: a name with some known members is looked up again, because its other addresses may
@@ -329,47 +337,47 @@ mod tests {
     async fn seed_name_with_a_known_member_is_looked_up_again_after_15_to_30_seconds() {
         let now = Instant::now();
         let mut seed = JoinRetries::seed("site".into(), true, now);
-        assert!(!seed.finish(result(&[1, 2], &[(1, 1)], &[2]), &live_nodes(&[], &[]), now, 1.0));
-        let half = live_nodes(&[1], &[]);
+        assert!(!seed.finish(result(&[1, 2], &[(1, 1)], &[2]), &known_members(&[], &[]), now, 1.0));
+        let half = known_members(&[1], &[]);
         assert_eq!(wait(&seed, &half, now), Some(30));
         assert!(!seed.finish(result(&[1, 2], &[], &[2]), &half, now, 0.0), "not a join failure");
         assert_eq!((wait(&seed, &half, now), seed.outcome()), (Some(15), None));
         // All addresses belong to known members, but the name may later resolve to more.
-        assert_eq!(wait(&seed, &live_nodes(&[1], &[2]), now), Some(15));
+        assert_eq!(wait(&seed, &known_members(&[1], &[2]), now), Some(15));
         // No member is known at any address, so the attempt is due immediately.
-        assert_eq!(wait(&seed, &live_nodes(&[], &[]), now + SECOND * 2), Some(0));
+        assert_eq!(wait(&seed, &known_members(&[], &[]), now + SECOND * 2), Some(0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn node_among_the_addresses_of_its_seed_still_retries_the_other_addresses() {
         let now = Instant::now();
         let mut seed = JoinRetries::seed("site".into(), true, now);
-        let nobody = live_nodes(&[], &[]);
+        let nobody = known_members(&[], &[]);
         seed.finish(result(&[9], &[(9, 0)], &[]), &nobody, now, 1.0);
-        assert!(seed.is_only(ME));
+        assert!(seed.is_only_node(ME));
         assert_eq!((wait(&seed, &nobody, now), seed.outcome()), (Some(30), None));
         assert!(!seed.finish(result(&[9, 1], &[(9, 0)], &[1]), &nobody, now, 1.0));
-        assert!(!seed.is_only(ME));
+        assert!(!seed.is_only_node(ME));
         assert_eq!(wait(&seed, &nobody, now), Some(1), "the node has no peers");
-        assert_eq!(wait(&seed, &live_nodes(&[], &[1]), now), Some(30));
+        assert_eq!(wait(&seed, &known_members(&[], &[1]), now), Some(30));
     }
 
     #[tokio::test(start_paused = true)]
     async fn previous_addresses_are_kept_while_the_lookup_fails() {
         let now = Instant::now();
         let mut seed = JoinRetries::seed("site".into(), true, now);
-        seed.finish(result(&[1], &[(1, 1)], &[]), &live_nodes(&[], &[]), now, 1.0);
+        seed.finish(result(&[1], &[(1, 1)], &[]), &known_members(&[], &[]), now, 1.0);
         let lost = JoinAttemptResult {
             reason: Some("DNS is down".into()),
             ..JoinAttemptResult::default()
         };
-        assert!(!seed.finish(lost, &live_nodes(&[1], &[]), now, 1.0));
+        assert!(!seed.finish(lost, &known_members(&[1], &[]), now, 1.0));
         assert_eq!(seed.known_addrs().len(), 1);
         let lost = JoinAttemptResult {
             reason: Some("DNS is down".into()),
             ..JoinAttemptResult::default()
         };
-        assert!(!seed.finish(lost, &live_nodes(&[], &[]), now, 1.0));
+        assert!(!seed.finish(lost, &known_members(&[], &[]), now, 1.0));
         assert_eq!(seed.outcome(), Some("DNS is down"));
     }
 
@@ -379,10 +387,10 @@ mod tests {
         let mut local_node = JoinRetries::local_node("b".into(), id(2), now);
         local_node.set_addr(addr(1));
         // A dead node may still be listed.
-        assert_eq!(wait(&local_node, &live_nodes(&[1], &[1]), now), Some(0));
-        assert!(local_node.finish(result(&[1], &[], &[1]), &live_nodes(&[1], &[1]), now, 1.0));
-        assert_eq!(wait(&local_node, &live_nodes(&[1], &[1]), now), Some(1));
-        assert_eq!(wait(&local_node, &live_nodes(&[2], &[]), now), None);
+        assert_eq!(wait(&local_node, &known_members(&[1], &[1]), now), Some(0));
+        assert!(local_node.finish(result(&[1], &[], &[1]), &known_members(&[1], &[1]), now, 1.0));
+        assert_eq!(wait(&local_node, &known_members(&[1], &[1]), now), Some(1));
+        assert_eq!(wait(&local_node, &known_members(&[2], &[]), now), None);
         local_node.set_addr(addr(3));
         assert!(local_node.known_addrs().contains_key(&addr(3)));
     }

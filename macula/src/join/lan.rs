@@ -16,7 +16,7 @@ use crate::trust::store::TrustStore;
 
 const SERVICE: &str = "_macula._udp.local.";
 /// The TXT record key of the realm marker.
-const MARK: &str = "m";
+const MARKER_KEY: &str = "m";
 /// Maximum number of discovered nodes, and of addresses per node.
 const MAX_NODES: usize = 64;
 const MAX_ADDRS: usize = 4;
@@ -47,13 +47,15 @@ impl LanDiscovery {
         let events = daemon.browse(SERVICE).map_err(|error| error.to_string())?;
         let found = FoundNodes::default();
         let name = format!("{:016x}", rand::random::<u64>());
-        let (nodes, own, of_realm) = (Arc::clone(&found), name.clone(), Arc::clone(&trust));
+        let nodes = Arc::clone(&found);
+        let ours = name.clone();
+        let task_trust = Arc::clone(&trust);
         // The task exits with the daemon.
         tokio::spawn(async move {
             while let Ok(event) = events.recv_async().await {
                 match event {
-                    ServiceEvent::ServiceResolved(node) if !node.fullname.starts_with(&own) => {
-                        let addrs = addrs_of(&node, &of_realm);
+                    ServiceEvent::ServiceResolved(node) if !node.fullname.starts_with(&ours) => {
+                        let addrs = addrs_of(&node, &task_trust);
                         let mut nodes = nodes.lock();
                         if addrs.is_empty() {
                             nodes.remove(&node.fullname);
@@ -71,9 +73,9 @@ impl LanDiscovery {
 
     /// Returns the addresses of the discovered nodes. Re-announces this node when its marker changes.
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
-        let mark = self.trust.policy.load().lan_marks(today()).into_iter().next();
-        if self.announced != mark {
-            self.announced = mark;
+        let marker = self.trust.policy.load().lan_marks(today()).into_iter().next();
+        if self.announced != marker {
+            self.announced = marker;
             if let Err(error) = self.announce() {
                 tracing::warn!(
                     target: "macula::join::lan",
@@ -87,9 +89,15 @@ impl LanDiscovery {
 
     fn announce(&self) -> Result<(), mdns_sd::Error> {
         let host = format!("{}.local.", self.name);
-        let mark = self.announced.as_deref().unwrap_or_default();
-        let info =
-            ServiceInfo::new(SERVICE, &self.name, &host, (), self.port, &[(MARK, mark)][..])?;
+        let marker = self.announced.as_deref().unwrap_or_default();
+        let info = ServiceInfo::new(
+            SERVICE,
+            &self.name,
+            &host,
+            (),
+            self.port,
+            &[(MARKER_KEY, marker)][..],
+        )?;
         self.daemon.register(info.enable_addr_auto())
     }
 }
@@ -115,12 +123,12 @@ fn today() -> u64 {
 
 /// Returns the addresses of an announced node, if it belongs to the realm.
 fn addrs_of(node: &ResolvedService, trust: &TrustStore) -> Vec<SocketAddr> {
-    let mark = node.txt_properties.get_property_val_str(MARK).unwrap_or_default();
+    let marker = node.txt_properties.get_property_val_str(MARKER_KEY).unwrap_or_default();
     // Allow for clock skew.
     let today = today();
     let policy = trust.policy.load();
-    let mut marks = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_marks(day));
-    if !marks.any(|own| own == mark) {
+    let mut markers = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_marks(day));
+    if !markers.any(|ours| ours == marker) {
         return Vec::new();
     }
     let is_usable = |ip: &IpAddr| match ip {

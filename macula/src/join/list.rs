@@ -25,33 +25,34 @@ impl SeedLists {
     /// Reads the seeds from code, the environment variable and the files. Any invalid entry is an
     /// error, because an operator can fix it at startup.
     pub(crate) fn read(
-        named: &[String],
+        configured: &[String],
         variable: Option<OsString>,
         files: Vec<PathBuf>,
     ) -> Result<Self, SeedError> {
         let mut fixed =
-            named.iter().map(|text| Seed::parse(text, "")).collect::<Result<Vec<_>, _>>()?;
+            configured.iter().map(|text| Seed::parse(text, "")).collect::<Result<Vec<_>, _>>()?;
         fixed.extend(variable.map_or(Ok(Vec::new()), |value| parse_variable(&value))?);
         let files = files.into_iter().map(|path| Ok((path.clone(), read_file(&path)?)));
         let lists = Self { fixed, files: files.collect::<Result<_, SeedError>>()? };
-        lists.bounded()
+        lists.check_limit()
     }
 
     /// Reads the files again. A file with an error keeps its previous seeds, and the error is
     /// returned.
     pub(crate) fn reread(&self) -> (Self, Vec<SeedError>) {
-        let (mut lists, mut faults) = (self.clone(), Vec::new());
+        let mut lists = self.clone();
+        let mut errors = Vec::new();
         for (path, seeds) in &mut lists.files {
             match read_file(path) {
-                Ok(now) => *seeds = now,
-                Err(fault) => faults.push(fault),
+                Ok(reloaded) => *seeds = reloaded,
+                Err(error) => errors.push(error),
             }
         }
-        let lists = lists.bounded().unwrap_or_else(|fault| {
-            faults.push(fault);
+        let lists = lists.check_limit().unwrap_or_else(|error| {
+            errors.push(error);
             self.clone()
         });
-        (lists, faults)
+        (lists, errors)
     }
 
     pub(crate) fn has_files(&self) -> bool {
@@ -65,7 +66,7 @@ impl SeedLists {
         all.filter(|seed| seen.insert(&seed.text)).cloned().collect()
     }
 
-    fn bounded(self) -> Result<Self, SeedError> {
+    fn check_limit(self) -> Result<Self, SeedError> {
         let count = self.seeds().len();
         if count > SEEDS { Err(SeedError::TooMany(count)) } else { Ok(self) }
     }
@@ -88,8 +89,8 @@ fn read_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
         return Err(SeedError::TooLong { path: path.into() });
     }
     let at = path.display().to_string();
-    let no_text = |NoText { line }| SeedError::Text { at: format!("{at}:{line}") };
-    parse_lines(&decode(&bytes).map_err(no_text)?, &at)
+    let not_utf8 = |NoText { line }| SeedError::Text { at: format!("{at}:{line}") };
+    parse_lines(&decode(&bytes).map_err(not_utf8)?, &at)
 }
 
 /// Parses seeds separated by newlines or commas. A `#` starts a comment.
@@ -118,9 +119,9 @@ mod tests {
         let path = dir.path().join("seeds");
         fs::write(&path, "\u{feff}# the first two\r\nfile-1\r\n\r\n  b:2, a:1 # again\nfile-2")
             .unwrap();
-        let named = ["a:1".to_owned(), "b:2".to_owned()];
+        let configured = ["a:1".to_owned(), "b:2".to_owned()];
         let variable = Some(", c, users@d.example\n[::1]:9,,a:1 ".into());
-        let lists = SeedLists::read(&named, variable, vec![path]).unwrap();
+        let lists = SeedLists::read(&configured, variable, vec![path]).unwrap();
         let all = ["a:1", "b:2", "c", "users@d.example", "[::1]:9", "file-1", "file-2"];
         assert_eq!(texts(&lists), all);
         // CL-5: an empty list is valid.
@@ -131,20 +132,21 @@ mod tests {
     fn invalid_seed_is_reported_with_its_file_and_line_or_variable() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("seeds");
-        let fault = |content: &[u8]| {
+        let read_error = |content: &[u8]| {
             fs::write(&path, content).unwrap();
             SeedLists::read(&[], None, vec![path.clone()]).unwrap_err().to_string()
         };
         let shown = path.display();
-        let error = fault(b"a:1\n# b\nc:1 d:1\n");
+        let error = read_error(b"a:1\n# b\nc:1 d:1\n");
         assert!(error.starts_with(&format!("{shown}:3: invalid seed `c:1 d:1`: ")), "{error}");
         assert!(
-            fault(b"a:1\n\xff").starts_with(&format!("{shown}:2: invalid seed list: not UTF-8"))
+            read_error(b"a:1\n\xff")
+                .starts_with(&format!("{shown}:2: invalid seed list: not UTF-8"))
         );
-        let long = fault(&vec![b'#'; usize::try_from(SEED_FILE).unwrap() + 1]);
+        let long = read_error(&vec![b'#'; usize::try_from(SEED_FILE).unwrap() + 1]);
         assert!(long.contains("exceeds the limit of 262144 bytes"), "{long}");
         let many: String = (0..=SEEDS).map(|n| format!("h{n}\n")).collect();
-        assert!(fault(many.as_bytes()).starts_with("too many seeds: 1025"));
+        assert!(read_error(many.as_bytes()).starts_with("too many seeds: 1025"));
         fs::remove_file(&path).unwrap();
         let missing = SeedLists::read(&[], None, vec![path.clone()]).unwrap_err().to_string();
         assert!(missing.starts_with(&format!("cannot read the seed file `{shown}`: ")));
@@ -170,19 +172,19 @@ mod tests {
         let lists = SeedLists::read(&["c:1".into()], None, vec![one.clone(), two.clone()]).unwrap();
         fs::write(&one, "a:x").unwrap();
         fs::write(&two, "d:1\ne:1").unwrap();
-        let (lists, faults) = lists.reread();
+        let (lists, errors) = lists.reread();
         assert_eq!(texts(&lists), ["c:1", "a:1", "d:1", "e:1"]);
-        assert_eq!(faults.len(), 1);
+        assert_eq!(errors.len(), 1);
         fs::write(&one, "").unwrap();
         fs::remove_file(&two).unwrap();
-        let (lists, faults) = lists.reread();
+        let (lists, errors) = lists.reread();
         assert_eq!(texts(&lists), ["c:1", "d:1", "e:1"]);
-        assert_eq!(faults.len(), 1);
+        assert_eq!(errors.len(), 1);
         let many: String = (0..=SEEDS).map(|n| format!("h{n}\n")).collect();
         fs::write(&one, many).unwrap();
         fs::write(&two, "f:1").unwrap();
-        let (lists, faults) = lists.reread();
+        let (lists, errors) = lists.reread();
         assert_eq!(texts(&lists), ["c:1", "d:1", "e:1"]);
-        assert!(matches!(faults[..], [SeedError::TooMany(1027)]), "{faults:?}");
+        assert!(matches!(errors[..], [SeedError::TooMany(1027)]), "{errors:?}");
     }
 }

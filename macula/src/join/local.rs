@@ -33,12 +33,12 @@ use crate::identity::{FileError, NodeId};
 use crate::sync::Mutex;
 
 /// Maximum number of files read.
-const ENTRY_LIMIT: usize = 4096;
+const MAX_FILES: usize = 4096;
 /// The longest address, with a ten-digit IPv6 scope id, has 59 characters.
-const FILE_LIMIT: u64 = 64;
+const MAX_FILE_BYTES: u64 = 64;
 /// Maximum number of attempts to create a file. Creation races with readers, which may remove the
 /// file before it is locked.
-const ATTEMPTS: usize = 16;
+const MAX_CREATE_ATTEMPTS: usize = 16;
 
 /// The directory with the address files of one realm.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct RealmDir {
     published: Mutex<BTreeSet<NodeId>>,
     /// Cache of each file's node and address, by file name. Files are immutable, and names are
     /// never reused.
-    read: Mutex<BTreeMap<OsString, (NodeId, SocketAddr)>>,
+    cache: Mutex<BTreeMap<OsString, (NodeId, SocketAddr)>>,
 }
 
 /// A node's address file. Dropping this value removes the file and its sibling program file.
@@ -93,7 +93,7 @@ impl RealmDir {
         let path = base.path.join(realm);
         create_private_dir(&path)?;
         check_private(&path, uid)?;
-        Ok(Self { path, published: Mutex::default(), read: Mutex::default() })
+        Ok(Self { path, published: Mutex::default(), cache: Mutex::default() })
     }
 
     /// Opens the directory if it exists.
@@ -108,14 +108,14 @@ impl RealmDir {
             check_private(&base.path, uid)?;
         }
         check_private(&path, uid)?;
-        Ok(Some(Self { path, published: Mutex::default(), read: Mutex::default() }))
+        Ok(Some(Self { path, published: Mutex::default(), cache: Mutex::default() }))
     }
 
     /// Publishes that `id` can be dialled at `addr`, until the returned value is dropped or the
     /// process exits.
     pub(crate) fn publish(&self, id: NodeId, addr: SocketAddr) -> Result<AddressFile, LocalError> {
         self.published.lock().insert(id);
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_CREATE_ATTEMPTS {
             if let Some(published) = self.try_publish(id, addr)? {
                 return Ok(published);
             }
@@ -138,19 +138,19 @@ impl RealmDir {
     ) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
         let entries =
             fs::read_dir(&self.path).map_err(|error| failed("list", &self.path, error))?;
-        let own = self.published.lock().clone();
-        let mut read = self.read.lock();
-        let found = entries.take(ENTRY_LIMIT).flatten().filter_map(|entry| {
+        let published = self.published.lock().clone();
+        let mut cache = self.cache.lock();
+        let found = entries.take(MAX_FILES).flatten().filter_map(|entry| {
             let name = entry.file_name();
-            let known = read.get(&name).filter(|(id, addr)| is_member(id, *addr));
+            let known = cache.get(&name).filter(|(id, addr)| is_member(id, *addr));
             let found = known.copied().or_else(|| {
                 let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
                 is_file.then(|| read_or_remove(&entry.path())).flatten()
             });
             Some((name, found?))
         });
-        *read = found.collect();
-        let found: BTreeSet<_> = read.values().filter(|(id, _)| !own.contains(id)).collect();
+        *cache = found.collect();
+        let found: BTreeSet<_> = cache.values().filter(|(id, _)| !published.contains(id)).collect();
         Ok(found.into_iter().copied().collect())
     }
 
@@ -210,7 +210,7 @@ impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
         let _ = fs::remove_file(&self.path);
-        let _ = fs::remove_file(self.path.with_extension(program_file::KIND));
+        let _ = fs::remove_file(self.path.with_extension(program_file::EXTENSION));
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }
@@ -226,36 +226,36 @@ pub(crate) struct RuntimeDir {
 }
 
 impl RuntimeDir {
-    /// Returns the directory `given`, else `MACULA_RUNTIME_DIR`, else both `macula` in
+    /// Returns the directory `configured`, else `MACULA_RUNTIME_DIR`, else both `macula` in
     /// `XDG_RUNTIME_DIR` and `macula-<user id>` in the temporary directory. System services and
     /// jobs have no `XDG_RUNTIME_DIR`, and in a login session that directory is removed at logout.
     ///
     /// On Windows it is `macula\run` in `LOCALAPPDATA`, which is private to the user, because
     /// shells and remote sessions each have their own temporary directory.
-    pub(crate) fn all(given: Option<PathBuf>) -> Result<Vec<Self>, LocalError> {
+    pub(crate) fn all(configured: Option<PathBuf>) -> Result<Vec<Self>, LocalError> {
         let var = |name: &str| env::var_os(name);
-        Ok(Self::find(given, var, &env::temp_dir(), user_id()?, cfg!(windows)))
+        Ok(Self::find(configured, var, &env::temp_dir(), user_id()?, cfg!(windows)))
     }
 
     fn find(
-        given: Option<PathBuf>,
+        configured: Option<PathBuf>,
         var: impl Fn(&str) -> Option<OsString>,
         temporary: &Path,
         uid: u32,
         is_windows: bool,
     ) -> Vec<Self> {
         let var = |name| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        if let Some(path) = given.or_else(|| var("MACULA_RUNTIME_DIR")) {
+        if let Some(path) = configured.or_else(|| var("MACULA_RUNTIME_DIR")) {
             return vec![Self { path, is_automatic: false }];
         }
         if is_windows && let Some(data) = var("LOCALAPPDATA") {
             return vec![Self { path: data.join("macula").join("run"), is_automatic: true }];
         }
         // The XDG base directory specification requires that relative paths are ignored.
-        let of_login = var("XDG_RUNTIME_DIR").filter(|path| path.is_absolute());
-        let of_login = of_login.map(|directory| directory.join("macula"));
-        let among_temporary = temporary.join(format!("macula-{uid}"));
-        let paths = of_login.into_iter().chain([among_temporary]);
+        let session_dir = var("XDG_RUNTIME_DIR").filter(|path| path.is_absolute());
+        let session_dir = session_dir.map(|directory| directory.join("macula"));
+        let temp_dir = temporary.join(format!("macula-{uid}"));
+        let paths = session_dir.into_iter().chain([temp_dir]);
         paths.map(|path| Self { path, is_automatic: true }).collect()
     }
 }
@@ -298,14 +298,14 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     match file.try_lock_shared() {
         Ok(()) => {
             let _ = fs::remove_file(path);
-            let _ = fs::remove_file(path.with_extension(program_file::KIND));
+            let _ = fs::remove_file(path.with_extension(program_file::EXTENSION));
             return None;
         }
         Err(TryLockError::WouldBlock) if kind == "addr" => {}
         Err(_) => return None,
     }
     let mut text = Vec::new();
-    let content = file.take(FILE_LIMIT).read_to_end(&mut text).ok();
+    let content = file.take(MAX_FILE_BYTES).read_to_end(&mut text).ok();
     let in_name = || parts.nth(1)?.replace('_', ":").parse().ok();
     Some((id, content.and_then(|_| parse_address(&text)).or_else(in_name)?))
 }
@@ -351,12 +351,12 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    fn given(base: &Path) -> RuntimeDir {
+    fn configured(base: &Path) -> RuntimeDir {
         RuntimeDir::all(Some(base.to_owned())).unwrap().remove(0)
     }
 
     fn open(base: &Path) -> RealmDir {
-        RealmDir::open(&given(base), "r").unwrap()
+        RealmDir::open(&configured(base), "r").unwrap()
     }
 
     fn files(directory: &RealmDir) -> usize {
@@ -372,7 +372,7 @@ mod tests {
         let _published_b = b.publish(id(2), "[fe80::1%4294967295]:65535".parse().unwrap()).unwrap();
         assert_eq!(b.peers().unwrap(), [(id(1), addr(1))]);
         assert_eq!(a.peers().unwrap()[0].0, id(2));
-        let elsewhere = RealmDir::open(&given(&base), "other").unwrap();
+        let elsewhere = RealmDir::open(&configured(&base), "other").unwrap();
         assert_eq!(elsewhere.peers().unwrap(), []);
         assert_eq!(local_realms(Some(base.clone())), ["r"]);
 
@@ -452,7 +452,7 @@ mod tests {
     #[test]
     fn realm_directory_that_is_shared_linked_or_foreign_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
-        let open = || RealmDir::open(&given(temp.path()), "r");
+        let open = || RealmDir::open(&configured(temp.path()), "r");
         let path = open().unwrap().path;
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
@@ -478,17 +478,17 @@ mod tests {
             another,
             Err(LocalError::Unsafe { reason: "belongs to another user", .. })
         ));
-        let outside = RealmDir::open(&given(temp.path()), "../r");
+        let outside = RealmDir::open(&configured(temp.path()), "../r");
         assert!(matches!(outside, Err(LocalError::Realm(_))));
     }
 
     #[test]
     fn runtime_base_directory_comes_from_the_argument_or_else_the_environment() {
-        let base = |given: Option<&str>, vars: &[(&str, &str)]| {
+        let base = |configured: Option<&str>, vars: &[(&str, &str)]| {
             let value = |name: &str| vars.iter().find(|(n, _)| *n == name);
             let var = |name: &str| value(name).map(|(_, value)| OsString::from(value));
             let bases =
-                RuntimeDir::find(given.map(PathBuf::from), var, Path::new("/tmp"), 7, false);
+                RuntimeDir::find(configured.map(PathBuf::from), var, Path::new("/tmp"), 7, false);
             let shown = bases
                 .iter()
                 .map(|base| (base.path.to_str().unwrap().to_owned(), base.is_automatic));

@@ -19,7 +19,7 @@ use crate::sync::Mutex;
 use crate::text::Safe;
 
 /// Maximum attempts to create a directory that another node is concurrently removing.
-const ATTEMPTS: usize = 8;
+const MAX_CREATE_ATTEMPTS: usize = 8;
 
 /// The files of a node in the runtime directories, which are removed when it stops.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl OwnAddressFiles {
         self.published.lock().get(base).is_some_and(AddressFile::is_present)
     }
 
-    fn take(&self, base: RuntimeDir, published: AddressFile) {
+    fn insert(&self, base: RuntimeDir, published: AddressFile) {
         let mut files = self.published.lock();
         if !self.has_left.load(SeqCst) {
             files.insert(base, published);
@@ -53,28 +53,37 @@ impl OwnAddressFiles {
 #[derive(Debug)]
 pub(crate) struct LocalDiscovery {
     /// The configured directory, if there is one.
-    given: Option<PathBuf>,
+    configured_dir: Option<PathBuf>,
     realm: String,
     /// None if this node is hidden.
-    itself: Option<(NodeId, SocketAddr)>,
-    place: Arc<OwnAddressFiles>,
+    this_node: Option<(NodeId, SocketAddr)>,
+    address_files: Arc<OwnAddressFiles>,
     directories: BTreeMap<RuntimeDir, RealmDir>,
     /// The error that makes all directories unusable, set once it has been logged.
-    fault: Option<String>,
+    failure: Option<String>,
     /// True in the default realm until a node of another program is found.
     checks_programs: bool,
 }
 
 impl LocalDiscovery {
     pub(crate) fn new(
-        given: Option<PathBuf>,
+        configured_dir: Option<PathBuf>,
         realm: &str,
-        itself: Option<(NodeId, SocketAddr)>,
-        place: Arc<OwnAddressFiles>,
+        this_node: Option<(NodeId, SocketAddr)>,
+        address_files: Arc<OwnAddressFiles>,
     ) -> Self {
-        let (realm, directories) = (realm.to_owned(), BTreeMap::new());
-        let checks_programs = realm == DEFAULT_REALM && itself.is_some();
-        Self { given, realm, itself, place, directories, fault: None, checks_programs }
+        let realm = realm.to_owned();
+        let directories = BTreeMap::new();
+        let checks_programs = realm == DEFAULT_REALM && this_node.is_some();
+        Self {
+            configured_dir,
+            realm,
+            this_node,
+            address_files,
+            directories,
+            failure: None,
+            checks_programs,
+        }
     }
 
     /// Lists the live nodes by id, or none while no directory is usable. The files of members are
@@ -84,36 +93,40 @@ impl LocalDiscovery {
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Vec<(NodeId, SocketAddr)> {
         // After this node has stopped, its directory may be gone.
-        if self.place.has_left.load(SeqCst) {
+        if self.address_files.has_left.load(SeqCst) {
             return Vec::new();
         }
-        let (mut peers, mut fault, mut is_seen) = (BTreeMap::new(), None, false);
-        let bases = RuntimeDir::all(self.given.clone());
+        let mut peers = BTreeMap::new();
+        let mut failure = None;
+        let mut has_usable_dir = false;
+        let bases = RuntimeDir::all(self.configured_dir.clone());
         for base in bases.unwrap_or_else(|error| {
-            fault = Some(error);
+            failure = Some(error);
             Vec::new()
         }) {
             match self.peers(&base, &is_member) {
                 Ok(found) => {
-                    is_seen = true;
+                    has_usable_dir = true;
                     peers.extend(found);
                 }
                 Err(error) => {
                     self.directories.remove(&base);
-                    fault.get_or_insert(error);
+                    failure.get_or_insert(error);
                 }
             }
         }
-        let fault = fault.filter(|_| !is_seen).map(|fault| fault.to_string());
-        if let Some(fault) = fault.as_ref().filter(|fault| self.fault.as_ref() != Some(fault)) {
+        let failure = failure.filter(|_| !has_usable_dir).map(|failure| failure.to_string());
+        if let Some(failure) =
+            failure.as_ref().filter(|failure| self.failure.as_ref() != Some(failure))
+        {
             tracing::warn!(
                 target: "macula::join::local_peers",
-                "local discovery failed, so nodes on this machine need seeds: {fault}; set \
+                "local discovery failed, so nodes on this machine need seeds: {failure}; set \
                  MACULA_RUNTIME_DIR to a directory that this user can write to, or disable \
                  local discovery with `.local_discovery(false)`"
             );
         }
-        self.fault = fault;
+        self.failure = failure;
         if self.checks_programs && !peers.is_empty() {
             self.log_other_program();
         }
@@ -122,21 +135,24 @@ impl LocalDiscovery {
 
     /// Logs once that nodes of another program are in the default realm. Usually that is intended.
     fn log_other_program(&mut self) {
-        let Some(own) = own_program() else { return };
+        let Some(this_program) = own_program() else { return };
         let mut programs = self.directories.values().flat_map(|directory| directory.programs());
-        let Some((_, program)) = programs.find(|(_, program)| *program != own) else { return };
+        let Some((_, program)) = programs.find(|(_, program)| *program != this_program) else {
+            return;
+        };
         self.checks_programs = false;
         tracing::info!(
             target: "macula::join::local_peers",
             program = %Safe(&program),
             "nodes of another program share the realm `{DEFAULT_REALM}`, so the programs call \
-             each other; give unrelated programs separate realms, such as `.realm(\"{own}\")`"
+             each other; give unrelated programs separate realms, such as \
+             `.realm(\"{this_program}\")`"
         );
     }
 
     /// Returns the reason why no directory can be used.
-    pub(crate) fn fault(&self) -> Option<&str> {
-        self.fault.as_deref()
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
     }
 
     /// Returns the other nodes in this directory, and publishes the address of this node there.
@@ -145,36 +161,36 @@ impl LocalDiscovery {
         base: &RuntimeDir,
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
-        let Some(itself) = self.itself else {
+        let Some(this_node) = self.this_node else {
             let directory = RealmDir::existing(base, &self.realm)?;
             return directory.map_or(Ok(Vec::new()), |directory| directory.peers());
         };
-        if !self.place.is_in(base) {
-            let (directory, published) = self.enter(base, itself)?;
-            self.place.take(base.clone(), published);
+        if !self.address_files.is_in(base) {
+            let (directory, published) = self.publish_in(base, this_node)?;
+            self.address_files.insert(base.clone(), published);
             self.directories.insert(base.clone(), directory);
         }
         let directory = self.directories.get(base);
         directory.map_or(Ok(Vec::new()), |directory| directory.peers_skipping_members(is_member))
     }
 
-    fn enter(
+    fn publish_in(
         &self,
         base: &RuntimeDir,
         (id, addr): (NodeId, SocketAddr),
     ) -> Result<(RealmDir, AddressFile), LocalError> {
         let mut attempts = 1;
         loop {
-            let entered = RealmDir::open(base, &self.realm)
+            let published = RealmDir::open(base, &self.realm)
                 .and_then(|directory| directory.publish(id, addr).map(|file| (directory, file)));
-            match entered {
+            match published {
                 // The last node that left has removed the directory.
                 Err(LocalError::File(FileError::Access { source, .. }))
-                    if source.kind() == ErrorKind::NotFound && attempts < ATTEMPTS =>
+                    if source.kind() == ErrorKind::NotFound && attempts < MAX_CREATE_ATTEMPTS =>
                 {
                     attempts += 1;
                 }
-                entered => return entered,
+                published => return published,
             }
         }
     }
@@ -192,21 +208,25 @@ mod tests {
     }
 
     fn neighbours(base: &std::path::Path, n: u8) -> (LocalDiscovery, Arc<OwnAddressFiles>) {
-        let (place, id) = (Arc::new(OwnAddressFiles::default()), NodeId::from_bytes([n; 32]));
-        let itself = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
-        (LocalDiscovery::new(Some(base.to_owned()), "r", itself, Arc::clone(&place)), place)
+        let (address_files, id) =
+            (Arc::new(OwnAddressFiles::default()), NodeId::from_bytes([n; 32]));
+        let this_node = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
+        (
+            LocalDiscovery::new(Some(base.to_owned()), "r", this_node, Arc::clone(&address_files)),
+            address_files,
+        )
     }
 
     #[test]
     fn peers_find_each_other_again_when_the_directory_was_removed() {
         let temp = tempfile::tempdir().unwrap();
         let base = temp.path().join("run");
-        let ((mut a, _a), (mut b, place)) = (neighbours(&base, 1), neighbours(&base, 2));
+        let ((mut a, _a), (mut b, address_files)) = (neighbours(&base, 1), neighbours(&base, 2));
         assert_eq!((live(&mut a).len(), live(&mut b).len(), live(&mut a).len()), (0, 1, 1));
         fs::remove_dir_all(&base).unwrap();
         assert_eq!((live(&mut a).len(), live(&mut b).len(), live(&mut a).len()), (0, 1, 1));
-        assert_eq!(a.fault(), None);
-        place.leave();
+        assert_eq!(a.failure(), None);
+        address_files.leave();
         assert_eq!(
             (live(&mut b).len(), live(&mut a).len()),
             (0, 0),
@@ -221,7 +241,7 @@ mod tests {
         let base = temp.path().join("run");
         let mut hidden =
             LocalDiscovery::new(Some(base.clone()), "r", None, Arc::<OwnAddressFiles>::default());
-        assert_eq!((live(&mut hidden), hidden.fault(), base.exists()), (Vec::new(), None, false));
+        assert_eq!((live(&mut hidden), hidden.failure(), base.exists()), (Vec::new(), None, false));
         let (mut a, _a) = neighbours(&base, 1);
         live(&mut a);
         assert_eq!(live(&mut hidden).len(), 1);
@@ -234,9 +254,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let named_in = |realm: &str| {
             let peers = |n| {
-                let (place, id) = (Arc::default(), NodeId::from_bytes([n; 32]));
-                let itself = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
-                LocalDiscovery::new(Some(temp.path().to_owned()), realm, itself, place)
+                let (address_files, id) = (Arc::default(), NodeId::from_bytes([n; 32]));
+                let this_node = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
+                LocalDiscovery::new(Some(temp.path().to_owned()), realm, this_node, address_files)
             };
             let (mut a, mut b) = (peers(1), peers(2));
             assert_eq!((live(&mut a).len(), live(&mut b).len(), live(&mut a).len()), (0, 1, 1));
@@ -261,9 +281,9 @@ mod tests {
         fs::write(&base, "a file").unwrap();
         let (mut a, _place) = neighbours(&base, 1);
         assert_eq!(live(&mut a), []);
-        assert!(a.fault().is_some_and(|fault| fault.contains("run")), "{:?}", a.fault());
+        assert!(a.failure().is_some_and(|failure| failure.contains("run")), "{:?}", a.failure());
         fs::remove_file(&base).unwrap();
-        assert_eq!((live(&mut a).len(), a.fault()), (0, None));
+        assert_eq!((live(&mut a).len(), a.failure()), (0, None));
         assert_eq!(live(&mut neighbours(&base, 2).0).len(), 1);
     }
 }

@@ -43,9 +43,9 @@ struct HostLookup<T: Clone> {
 
 #[derive(Debug)]
 enum LookupStage {
-    Waiting,
+    Queued,
     Running,
-    Ended(Instant),
+    Finished(Instant),
 }
 
 impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
@@ -63,8 +63,8 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
     }
 
     /// Returns whether the host's lookup is queued behind the concurrency limit.
-    pub(crate) fn waits(&self, host: &str) -> bool {
-        self.hosts.lock().get(host).is_some_and(|known| matches!(known.stage, LookupStage::Waiting))
+    pub(crate) fn is_queued(&self, host: &str) -> bool {
+        self.hosts.lock().get(host).is_some_and(|known| matches!(known.stage, LookupStage::Queued))
     }
 
     fn begin(
@@ -84,7 +84,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         let answer = receiver.boxed().shared();
         hosts.insert(
             host.to_owned(),
-            HostLookup { stage: LookupStage::Waiting, answer: answer.clone() },
+            HostLookup { stage: LookupStage::Queued, answer: answer.clone() },
         );
         drop(hosts);
         let running = RunningLookup {
@@ -117,9 +117,9 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
     }
 
     /// Removes a result that a caller has received.
-    fn forget(&self, host: &str, heard: &Shared<BoxFuture<'static, LookupResult<T>>>) {
+    fn forget(&self, host: &str, received: &Shared<BoxFuture<'static, LookupResult<T>>>) {
         let mut hosts = self.hosts.lock();
-        let is_same = hosts.get(host).is_some_and(|known| known.answer.ptr_eq(heard));
+        let is_same = hosts.get(host).is_some_and(|known| known.answer.ptr_eq(received));
         let removed = if is_same { hosts.remove(host) } else { None };
         drop(hosts);
         drop(removed);
@@ -135,7 +135,7 @@ impl<T: Clone> Default for HostLookups<T> {
 
 impl<T: Clone> HostLookup<T> {
     fn is_expired(&self) -> bool {
-        matches!(self.stage, LookupStage::Ended(at) if at.elapsed() > RESULT_LIFETIME)
+        matches!(self.stage, LookupStage::Finished(at) if at.elapsed() > RESULT_LIFETIME)
     }
 }
 
@@ -163,7 +163,7 @@ impl<T: Clone> Drop for RunningLookup<T> {
         // Errors may be transient, so they are not cached.
         let is_kept = matches!(self.answer, Some(Ok(_))) && hosts.len() <= MAX_HOSTS;
         match hosts.get_mut(&self.host) {
-            Some(known) if is_kept => known.stage = LookupStage::Ended(Instant::now()),
+            Some(known) if is_kept => known.stage = LookupStage::Finished(Instant::now()),
             _ => removed = hosts.remove(&self.host),
         }
         drop(hosts);
@@ -258,10 +258,12 @@ mod tests {
             }));
         }
         assert!(timeout(SECOND, lookups.run("site", async { Ok(1) })).await.is_err());
-        assert!(lookups.waits("site") && !lookups.waits("0") && !lookups.waits("nobody"));
+        assert!(
+            lookups.is_queued("site") && !lookups.is_queued("0") && !lookups.is_queued("nobody")
+        );
         gate.add_permits(1);
         sleep(SECOND).await;
-        assert!(!lookups.waits("site"));
+        assert!(!lookups.is_queued("site"));
         assert_eq!(lookups.run("site", async { Ok(2) }).await.unwrap(), 1);
     }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use crate::identity::NodeId;
 
-pub(super) const KIND: &str = "program";
+pub(super) const EXTENSION: &str = "program";
 /// Maximum file name length on most systems.
 const MAX_NAME_BYTES: u64 = 255;
 /// Length of the hash that Cargo appends to the names of test binaries.
@@ -20,7 +20,7 @@ const HASH_DIGITS: usize = 16;
 /// Writes this program's name to a sibling of an address file. The name is only informational, so
 /// errors are ignored.
 pub(super) fn write_sibling(address: &Path) {
-    let _ = fs::write(address.with_extension(KIND), own_program().unwrap_or_default());
+    let _ = fs::write(address.with_extension(EXTENSION), own_program().unwrap_or_default());
 }
 
 /// Returns the name of this process's executable, without the build hash.
@@ -47,7 +47,7 @@ pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
 
 fn read_or_remove(path: &Path) -> Option<(NodeId, String)> {
     let (stem, _) =
-        path.file_name()?.to_str()?.rsplit_once('.').filter(|(_, kind)| *kind == KIND)?;
+        path.file_name()?.to_str()?.rsplit_once('.').filter(|(_, kind)| *kind == EXTENSION)?;
     let id = stem.split('.').next()?.parse().ok()?;
     if !path.with_extension("addr").exists() {
         let _ = fs::remove_file(path);

@@ -44,7 +44,7 @@ pub(crate) trait NameResolver: fmt::Debug + Send + Sync {
     fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>>;
 
     /// Returns whether this host's lookup is queued behind others.
-    fn waits(&self, _host: &str) -> bool {
+    fn is_queued(&self, _host: &str) -> bool {
         false
     }
 }
@@ -59,7 +59,7 @@ pub(crate) enum SeedLookupError {
     #[error("DNS reports that the host does not offer the service")]
     NoService,
     #[error("DNS lookup timed out")]
-    Slow,
+    TimedOut,
     #[error("DNS lookup is queued behind other lookups")]
     Queued,
 }
@@ -70,9 +70,9 @@ pub(crate) struct SystemResolver(HostLookups<Vec<SocketAddr>>);
 
 impl NameResolver for SystemResolver {
     fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>> {
-        let asked = host.to_owned();
+        let query = host.to_owned();
         // Seeds on several ports of a host share one lookup.
-        let lookup = async move { Ok(tokio::net::lookup_host((asked, 0)).await?.collect()) };
+        let lookup = async move { Ok(tokio::net::lookup_host((query, 0)).await?.collect()) };
         Box::pin(async move {
             let mut found: Vec<SocketAddr> = self.0.run(host, lookup).await?;
             found.iter_mut().for_each(|addr| addr.set_port(port));
@@ -80,8 +80,8 @@ impl NameResolver for SystemResolver {
         })
     }
 
-    fn waits(&self, host: &str) -> bool {
-        self.0.waits(host)
+    fn is_queued(&self, host: &str) -> bool {
+        self.0.is_queued(host)
     }
 
     #[cfg(feature = "dns")]
@@ -117,7 +117,7 @@ pub(crate) async fn look_up(
     rng: StdRng,
 ) -> Result<ResolvedSeed, SeedLookupError> {
     let found = async {
-        match &seed.place {
+        match &seed.location {
             SeedLocation::Address(addr) => Ok(ResolvedSeed::all(vec![*addr])),
             SeedLocation::Host { host, port } => {
                 addresses(resolver, host, *port).await.map(ResolvedSeed::all)
@@ -151,8 +151,8 @@ fn timeout_error<'h>(
     resolver: &dyn NameResolver,
     hosts: impl IntoIterator<Item = &'h str>,
 ) -> SeedLookupError {
-    let waits = hosts.into_iter().any(|host| resolver.waits(host));
-    if waits { SeedLookupError::Queued } else { SeedLookupError::Slow }
+    let is_queued = hosts.into_iter().any(|host| resolver.is_queued(host));
+    if is_queued { SeedLookupError::Queued } else { SeedLookupError::TimedOut }
 }
 
 /// Returns the hosts in the SRV records of the service. If there are no records, or the resolver
@@ -164,9 +164,9 @@ async fn hosts(
     mut rng: StdRng,
 ) -> Result<ResolvedSeed, SeedLookupError> {
     let name = format!("_{service}._udp.{host}");
-    let asked = timeout(SRV_TIMEOUT, resolver.services(&name)).await;
-    let asked = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let mut records = asked.unwrap_or_else(|error| {
+    let query = timeout(SRV_TIMEOUT, resolver.services(&name)).await;
+    let query = query.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let mut records = query.unwrap_or_else(|error| {
         let error = error.to_string();
         tracing::debug!(
             target: "macula::join::resolve",
@@ -185,29 +185,30 @@ async fn hosts(
     }
     let mut records = order_srv_records(records, &mut rng);
     records.truncate(MAX_SEED_ADDRS);
-    let lookup = |(at, record): (usize, SrvRecord)| async move {
-        (at, addresses(resolver, &record.target, record.port).await)
+    let lookup = |(index, record): (usize, SrvRecord)| async move {
+        (index, addresses(resolver, &record.target, record.port).await)
     };
     let targets: Vec<_> = records.iter().map(|record| record.target.clone()).collect();
     let lookups: Vec<_> = records.into_iter().enumerate().map(lookup).collect();
     let mut lookups = pin!(stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_HOSTS));
-    let (mut found, mut fault) = (BTreeMap::new(), SeedLookupError::NoAddress);
-    let until = Instant::now() + HOSTS_TIMEOUT;
+    let mut found = BTreeMap::new();
+    let mut last_error = SeedLookupError::NoAddress;
+    let deadline = Instant::now() + HOSTS_TIMEOUT;
     loop {
-        match timeout_at(until, lookups.next()).await {
-            Ok(Some((at, Ok(addrs)))) => drop(found.insert(at, addrs)),
-            Ok(Some((_, Err(error)))) => fault = error,
+        match timeout_at(deadline, lookups.next()).await {
+            Ok(Some((index, Ok(addrs)))) => drop(found.insert(index, addrs)),
+            Ok(Some((_, Err(error)))) => last_error = error,
             Ok(None) => break,
             // The other hosts are resolved, so one timeout does not fail the seed.
             Err(_) => {
-                fault = timeout_error(resolver, targets.iter().map(String::as_str));
+                last_error = timeout_error(resolver, targets.iter().map(String::as_str));
                 break;
             }
         }
     }
     let is_complete = found.len() == targets.len();
     let addrs: Vec<_> = found.into_values().flatten().collect();
-    if addrs.is_empty() { Err(fault) } else { Ok(ResolvedSeed { addrs, is_complete }) }
+    if addrs.is_empty() { Err(last_error) } else { Ok(ResolvedSeed { addrs, is_complete }) }
 }
 
 #[cfg(test)]
@@ -265,8 +266,8 @@ mod tests {
             Box::pin(async { Ok(all) })
         }
 
-        fn waits(&self, host: &str) -> bool {
-            self.0.waits(host)
+        fn is_queued(&self, host: &str) -> bool {
+            self.0.is_queued(host)
         }
     }
 

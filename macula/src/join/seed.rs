@@ -31,7 +31,7 @@ const MAX_SHOWN_CHARS: usize = 300;
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Seed {
     pub(crate) text: String,
-    pub(crate) place: SeedLocation,
+    pub(crate) location: SeedLocation,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -120,8 +120,8 @@ impl Seed {
     /// Parses `10.0.0.1:9443`, `[::1]:9443`, `host:port`, `host` or `name@host`, where a host may
     /// also be an address. `at` is the source of the text.
     pub(crate) fn parse(text: &str, at: &str) -> Result<Self, SeedError> {
-        match place(text) {
-            Some(place) => Ok(Self { text: text.into(), place }),
+        match parse_location(text) {
+            Some(location) => Ok(Self { text: text.into(), location }),
             None => {
                 let text = text.chars().take(MAX_SHOWN_CHARS).collect();
                 Err(SeedError::Form { at: at.into(), text })
@@ -131,7 +131,7 @@ impl Seed {
 
     /// The name of the host, unless the seed is an address.
     pub(crate) fn name(&self) -> Option<&str> {
-        match &self.place {
+        match &self.location {
             SeedLocation::Address(_) => None,
             SeedLocation::Host { host, .. } | SeedLocation::Service { host, .. } => Some(host),
         }
@@ -139,7 +139,7 @@ impl Seed {
 
     /// The port to dial, unless an SRV record overrides it.
     pub(crate) const fn port(&self) -> u16 {
-        match &self.place {
+        match &self.location {
             SeedLocation::Address(addr) => addr.port(),
             SeedLocation::Host { port, .. } => *port,
             SeedLocation::Service { .. } => DEFAULT_PORT,
@@ -148,7 +148,7 @@ impl Seed {
 
     /// Returns the address if the seed is an IP literal.
     pub(crate) fn literal(&self) -> Option<SocketAddr> {
-        match self.place {
+        match self.location {
             SeedLocation::Address(addr) => Some(addr),
             _ => None,
         }
@@ -156,7 +156,7 @@ impl Seed {
 
     /// Returns whether the seed is certainly on this machine.
     pub(crate) fn is_local(&self) -> bool {
-        match &self.place {
+        match &self.location {
             SeedLocation::Address(addr) => addr.ip().is_loopback(),
             SeedLocation::Host { host, .. } | SeedLocation::Service { host, .. } => {
                 host.trim_end_matches('.').eq_ignore_ascii_case("localhost")
@@ -165,7 +165,7 @@ impl Seed {
     }
 }
 
-fn place(text: &str) -> Option<SeedLocation> {
+fn parse_location(text: &str) -> Option<SeedLocation> {
     if let Ok(addr) = text.parse::<SocketAddr>() {
         let addr = match addr.ip().to_canonical() {
             IpAddr::V4(ip) => SocketAddr::from((ip, addr.port())),
@@ -200,8 +200,8 @@ fn place(text: &str) -> Option<SeedLocation> {
 /// Parses an address without a port. An IPv6 address must have brackets, because its last group
 /// could otherwise be meant as a port.
 fn parse_bare_ip(host: &str) -> Option<SocketAddr> {
-    let six = || host.strip_prefix('[')?.strip_suffix(']')?.parse::<Ipv6Addr>().ok();
-    let ip = host.parse::<Ipv4Addr>().map(Into::into).ok().or_else(|| Some(six()?.into()))?;
+    let ipv6 = || host.strip_prefix('[')?.strip_suffix(']')?.parse::<Ipv6Addr>().ok();
+    let ip = host.parse::<Ipv4Addr>().map(Into::into).ok().or_else(|| Some(ipv6()?.into()))?;
     Some(SocketAddr::new(ip, DEFAULT_PORT))
 }
 
@@ -215,8 +215,8 @@ pub(crate) fn parse_host_name(host: &str) -> Option<String> {
 }
 
 fn is_label(label: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    (1..=MAX_LABEL_BYTES).contains(&label.len()) && label.bytes().all(plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=MAX_LABEL_BYTES).contains(&label.len()) && label.bytes().all(is_allowed)
 }
 
 /// A string is not an IP address with a port. `Display` suggests a fix, and does not repeat the
@@ -269,12 +269,12 @@ fn parse(text: &str, remedy: fn(u16) -> String) -> Result<SocketAddr, AddrError>
         None => ("", text),
     };
     let port = port.parse().ok();
-    let fault = match host {
+    let problem = match host {
         "" if port.is_some() => "missing IP address",
         host if parse_host_name(host).is_some() => "host names are not resolved here",
         _ => "expected an IP address with a port",
     };
-    Err(AddrError(format!("{fault}; {}", remedy(port.unwrap_or(DEFAULT_PORT)))))
+    Err(AddrError(format!("{problem}; {}", remedy(port.unwrap_or(DEFAULT_PORT)))))
 }
 
 /// An SRV record (RFC 2782).
@@ -296,17 +296,17 @@ pub(crate) fn order_srv_records(mut records: Vec<SrvRecord>, rng: &mut impl Rng)
     let mut rest: Vec<_> = keyed.into_iter().map(|(_, record)| record).collect();
     let mut ordered = Vec::with_capacity(rest.len());
     while let Some(priority) = rest.first().map(|record| record.priority) {
-        let peers = || rest.iter().take_while(|record| record.priority == priority);
-        let total: u64 = peers().map(|record| u64::from(record.weight)).sum();
+        let same_priority = || rest.iter().take_while(|record| record.priority == priority);
+        let total: u64 = same_priority().map(|record| u64::from(record.weight)).sum();
         // If all records have a weight, a draw of 0 would only favour the first one.
-        let least = u64::from(peers().all(|record| record.weight > 0));
-        let drawn = rng.random_range(least..=total);
+        let min_draw = u64::from(same_priority().all(|record| record.weight > 0));
+        let drawn = rng.random_range(min_draw..=total);
         let mut sum = 0;
-        let place = peers().position(|record| {
+        let index = same_priority().position(|record| {
             sum += u64::from(record.weight);
             sum >= drawn
         });
-        ordered.push(rest.remove(place.unwrap_or(0)));
+        ordered.push(rest.remove(index.unwrap_or(0)));
     }
     ordered
 }
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> SeedLocation {
-        Seed::parse(text, "").unwrap().place
+        Seed::parse(text, "").unwrap().location
     }
 
     fn address(text: &str) -> SeedLocation {
@@ -432,7 +432,7 @@ mod tests {
 
     #[test]
     fn invalid_address_error_names_the_cause_and_suggests_its_port() {
-        for (text, fault, port) in [
+        for (text, problem, port) in [
             (":7100", "missing IP address", 7100),
             ("80", "missing IP address", 80),
             ("localhost:0", "host names are not resolved", 0),
@@ -445,10 +445,13 @@ mod tests {
             ("\u{1b}[2J", "expected an IP address", 9443),
         ] {
             let listen = parse_listen(text).unwrap_err().to_string();
-            assert!(listen.starts_with(fault), "{text}: {listen}");
+            assert!(listen.starts_with(problem), "{text}: {listen}");
             assert!(listen.contains(&format!("`0.0.0.0:{port}`")), "{text}: {listen}");
             let advertise = parse_advertise(text).unwrap_err().to_string();
-            assert!(advertise.starts_with(fault) && !advertise.contains("0.0.0.0"), "{advertise}");
+            assert!(
+                advertise.starts_with(problem) && !advertise.contains("0.0.0.0"),
+                "{advertise}"
+            );
         }
     }
 

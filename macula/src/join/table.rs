@@ -21,8 +21,8 @@ pub(crate) struct FakeResolver {
     never: bool,
     silent: Option<String>,
     /// The number of lookups in progress, and the highest number so far.
-    now: AtomicUsize,
-    most: AtomicUsize,
+    in_flight: AtomicUsize,
+    peak_in_flight: AtomicUsize,
 }
 
 impl FakeResolver {
@@ -73,30 +73,30 @@ impl FakeResolver {
 
     /// Returns the peak number of concurrent lookups.
     pub(crate) fn peak_concurrency(&self) -> usize {
-        self.most.load(SeqCst)
+        self.peak_in_flight.load(SeqCst)
     }
 
     /// Returns how often this name was looked up.
     pub(crate) fn asked(&self, name: &str) -> usize {
-        self.note().iter().filter(|asked| *asked == name).count()
+        self.queries().iter().filter(|asked| *asked == name).count()
     }
 
-    fn note(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
+    fn queries(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
         self.asked.lock()
     }
 }
 
 impl NameResolver for FakeResolver {
     fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>> {
-        self.note().push(host.into());
+        self.queries().push(host.into());
         if self.never || self.silent.as_deref() == Some(host) {
             return Box::pin(std::future::pending());
         }
         let addrs = self.hosts.lock().get(host).cloned();
         Box::pin(async move {
-            self.most.fetch_max(self.now.fetch_add(1, SeqCst) + 1, SeqCst);
+            self.peak_in_flight.fetch_max(self.in_flight.fetch_add(1, SeqCst) + 1, SeqCst);
             tokio::task::yield_now().await;
-            self.now.fetch_sub(1, SeqCst);
+            self.in_flight.fetch_sub(1, SeqCst);
             let none = || io::Error::other(format!("`{host}` is not in the table"));
             let addrs = addrs.ok_or_else(none)?;
             Ok(addrs.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
@@ -104,13 +104,14 @@ impl NameResolver for FakeResolver {
     }
 
     fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
-        self.note().push(name.into());
+        self.queries().push(name.into());
         if self.srv_never {
             return Box::pin(std::future::pending());
         }
-        let records = match self.srv_fails {
-            true => Err(io::Error::other("no name server responded")),
-            false => Ok(self.services.get(name).cloned().unwrap_or_default()),
+        let records = if self.srv_fails {
+            Err(io::Error::other("no name server responded"))
+        } else {
+            Ok(self.services.get(name).cloned().unwrap_or_default())
         };
         Box::pin(async move { records })
     }

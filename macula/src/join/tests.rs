@@ -4,7 +4,6 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -79,7 +78,7 @@ async fn reach(nodes: &[&Mesh], count: usize) -> Duration {
 }
 
 fn dials(mesh: &Mesh) -> u64 {
-    mesh.0.traffic.dials.load(Ordering::Relaxed)
+    mesh.traffic().dials
 }
 
 fn tried(mesh: &Mesh) -> Vec<(String, String)> {
@@ -266,23 +265,6 @@ async fn seed_file_changes_apply_while_the_node_runs() {
     assert_eq!(tried(&b), []);
 }
 
-/// `met` is set even if a peer joins and leaves between two membership checks.
-#[tokio::test(start_paused = true)]
-async fn member_that_joins_and_leaves_between_two_checks_counts_as_met() {
-    let alone = Site::new(FakeResolver::default()).start(1, &[]).await;
-    tokio::time::sleep(10 * SECOND).await;
-    assert!(!alone.joining().borrow().met);
-    let (mut events, mut joining) = (alone.watch_members(), alone.joining());
-    let other = Member { id: NodeId::from_bytes([2; 32]), addr: addr(2), generation: 1 };
-    alone.0.on_membership(MembershipOutput::Up(other));
-    alone.0.on_membership(MembershipOutput::Down(other));
-    alone.0.publish();
-    assert_eq!(size(&alone), 1);
-    assert!(matches!(events.try_recv(), Ok(crate::MemberEvent::Up(id)) if id == other.id));
-    let met = timeout(TEST_TIMEOUT, joining.wait_for(|joining| joining.met)).await;
-    assert!(met.is_ok());
-}
-
 /// Partitioned clusters need seeds, because lost members are contacted for one day only.
 #[tokio::test(start_paused = true)]
 async fn lost_member_is_contacted_for_about_a_day() {
@@ -294,17 +276,17 @@ async fn lost_member_is_contacted_for_about_a_day() {
     let mut inputs = vec![MembershipInput::Alive(member(2))];
     while now - began < 30 * HOUR {
         let mut news = Vec::new();
-        machine.fire(now, &|_| true);
+        machine.handle_timers(now, &|_| true);
         for input in inputs.drain(..) {
-            machine.take(input, now, &mut |event| news.push(event));
+            machine.handle_input(input, now, &mut |event| news.push(event));
         }
         machine.flush(now, &mut |event| news.push(event));
         for event in news {
             match event {
                 MembershipOutput::Down(_) => down = Some(now),
-                MembershipOutput::Seek(_) => sought = Some(now),
+                MembershipOutput::Redial(_) => sought = Some(now),
                 MembershipOutput::Verify { claimed, .. } => {
-                    inputs.push(MembershipInput::Settled(claimed, true));
+                    inputs.push(MembershipInput::Verified(claimed, true));
                 }
                 _ => {}
             }

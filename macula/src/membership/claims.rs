@@ -50,7 +50,7 @@ pub(crate) struct Packet<'p> {
     pub(super) from: Member,
     /// The recipient, if the packet notifies it that it was declared dead.
     pub(super) accused: Option<Member>,
-    counted: bool,
+    has_claim_count: bool,
     /// The claims of the sender about other nodes.
     pub(super) claims: Vec<MemberClaim>,
     tail: &'p [u8],
@@ -75,7 +75,7 @@ impl ClaimFilter {
 
     /// Evaluates a claim sent by `from`, or taken from a member table if `from` is `None`. `known`
     /// is the local state of the claim's subject, and `nodes` is the number of known nodes.
-    pub(super) fn judge(
+    pub(super) fn evaluate(
         &mut self,
         claim: &MemberClaim,
         from: Option<NodeId>,
@@ -112,10 +112,10 @@ impl ClaimFilter {
             return ClaimVerdict::Accept;
         };
         let later = claimed.generation > known.id().generation;
-        let dies = claimed.generation == known.id().generation
+        let declares_dead = claimed.generation == known.id().generation
             && claim.state() == State::Down
             && known.state() != State::Down;
-        if !later && !dies {
+        if !later && !declares_dead {
             return ClaimVerdict::Accept;
         }
         if self.pending.contains_key(&claimed.id) {
@@ -148,12 +148,12 @@ impl ClaimFilter {
     /// Rate-limits generation changes caused by claims that this node is dead. If it returns true,
     /// the caller must start a new generation.
     pub(super) fn may_renew(&mut self, now: Instant) -> bool {
-        let may =
+        let is_allowed =
             self.renewed_at.is_none_or(|at| now.saturating_duration_since(at) >= RENEWAL_INTERVAL);
-        if may {
+        if is_allowed {
             self.renewed_at = Some(now);
         }
-        may
+        is_allowed
     }
 }
 
@@ -214,10 +214,10 @@ impl<'p> Packet<'p> {
     pub(super) fn read(packet: &'p [u8]) -> Option<Self> {
         let mut rest = packet;
         let header: Header<Member> = PostcardCodec.decode_header(&mut rest).ok()?;
-        let whole = packet.len() - rest.len();
+        let header_len = packet.len() - rest.len();
         let mut claims = Vec::new();
-        let counted = header.message != Message::Broadcast && rest.len() >= 2;
-        if counted && let Some((count, mut members)) = rest.split_first_chunk() {
+        let has_claim_count = header.message != Message::Broadcast && rest.len() >= 2;
+        if has_claim_count && let Some((count, mut members)) = rest.split_first_chunk() {
             for _ in 0..u16::from_be_bytes(*count) {
                 claims.push(PostcardCodec.decode_member(&mut members).ok()?);
             }
@@ -225,10 +225,10 @@ impl<'p> Packet<'p> {
         }
         let accused = (header.message == Message::TurnUndead).then_some(header.dst);
         Some(Self {
-            header: packet.get(..whole)?,
+            header: packet.get(..header_len)?,
             from: header.src,
             accused,
-            counted,
+            has_claim_count,
             claims,
             tail: rest,
         })
@@ -237,7 +237,7 @@ impl<'p> Packet<'p> {
     /// Encodes the packet, with or without the custom broadcasts that follow the claims.
     pub(super) fn write(&self, with_tail: bool) -> Vec<u8> {
         let mut packet = self.header.to_vec();
-        if self.counted {
+        if self.has_claim_count {
             packet.extend(u16::try_from(self.claims.len()).unwrap_or(0).to_be_bytes());
         }
         for claim in &self.claims {
@@ -343,7 +343,13 @@ mod tests {
         let known = (n == 2).then_some(&known);
         let claim = MemberClaim::new(member_with_generation(n, generation), incarnation, state);
         let from = Some(member_with_generation(1, 1).id);
-        ClaimFilter::new(8).judge(&claim, from, &member_with_generation(9, 5), (known, 1), origin())
+        ClaimFilter::new(8).evaluate(
+            &claim,
+            from,
+            &member_with_generation(9, 5),
+            (known, 1),
+            origin(),
+        )
     }
 
     #[test]
@@ -384,14 +390,14 @@ mod tests {
         let mut filter = ClaimFilter::new(8);
         let (me, known) =
             (member_with_generation(9, 5), MemberClaim::alive(member_with_generation(2, 5)));
-        let judge = |filter: &mut ClaimFilter, generation| {
+        let evaluate = |filter: &mut ClaimFilter, generation| {
             let claim = MemberClaim::down(member_with_generation(2, generation));
-            filter.judge(&claim, None, &me, (Some(&known), 1), origin())
+            filter.evaluate(&claim, None, &me, (Some(&known), 1), origin())
         };
-        assert_eq!(judge(&mut filter, 5), ClaimVerdict::Verify);
-        assert_eq!(judge(&mut filter, 6), ClaimVerdict::Drop);
+        assert_eq!(evaluate(&mut filter, 5), ClaimVerdict::Verify);
+        assert_eq!(evaluate(&mut filter, 6), ClaimVerdict::Drop);
         assert_eq!(filter.settle(&member_with_generation(2, 5), false), None);
-        assert_eq!(judge(&mut filter, 6), ClaimVerdict::Verify);
+        assert_eq!(evaluate(&mut filter, 6), ClaimVerdict::Verify);
         assert_eq!(
             filter.settle(&member_with_generation(2, 5), true),
             None,
@@ -412,10 +418,10 @@ mod tests {
         assert!(filter.may_renew(now + RENEWAL_INTERVAL));
         for n in 20..30 {
             let claim = MemberClaim::alive(member_with_generation(n, 1));
-            let mut judge = |nodes| {
-                filter.judge(&claim, None, &member_with_generation(9, 5), (None, nodes), now)
+            let mut evaluate = |nodes| {
+                filter.evaluate(&claim, None, &member_with_generation(9, 5), (None, nodes), now)
             };
-            assert_eq!((judge(1), judge(2)), (ClaimVerdict::Accept, ClaimVerdict::Drop));
+            assert_eq!((evaluate(1), evaluate(2)), (ClaimVerdict::Accept, ClaimVerdict::Drop));
         }
         assert_eq!(filter.unconfirmed.len(), 2);
         let last = member_with_generation(29, 0).id;

@@ -60,20 +60,21 @@ impl MembershipHandle {
 /// Fuzzer entry point: passes `input` to a new state machine whose only known member is `known`.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn feed(known: super::Member, me: super::Member, input: MembershipInput) {
-    let (mut machine, now) = (MembershipMachine::new(me, 7, 64), Instant::now());
-    machine.take(MembershipInput::Alive(known), now, &mut |_| {});
-    machine.take(input, now, &mut |_| {});
+    let mut machine = MembershipMachine::new(me, 7, 64);
+    let now = Instant::now();
+    machine.handle_input(MembershipInput::Alive(known), now, &mut |_| {});
+    machine.handle_input(input, now, &mut |_| {});
     machine.flush(now, &mut |_| {});
 }
 
 impl MembershipMachine {
     /// Drives the state machine with inputs and timers. `is_preferred` is as in
-    /// [`fire`](Self::fire).
+    /// [`handle_timers`](Self::handle_timers).
     pub(crate) async fn run(
         mut self,
         mut inputs: mpsc::Receiver<MembershipInput>,
         is_preferred: impl Fn(&NodeId) -> bool,
-        mut news: impl FnMut(MembershipOutput),
+        mut emit: impl FnMut(MembershipOutput),
     ) {
         loop {
             let due = self.due();
@@ -87,21 +88,21 @@ impl MembershipMachine {
                 biased;
                 input = inputs.recv() => match input {
                     Some(input) => {
-                        self.take(input, Instant::now(), &mut news);
+                        self.handle_input(input, Instant::now(), &mut emit);
                         // Drain queued inputs first, so that a suspicion does not expire after it
                         // was refuted. The batch limit keeps packets from starving the timers.
                         for _ in 0..MAX_BATCH_INPUTS {
                             let Ok(input) = inputs.try_recv() else { break };
-                            self.take(input, Instant::now(), &mut news);
+                            self.handle_input(input, Instant::now(), &mut emit);
                         }
-                        self.fire(Instant::now(), &is_preferred);
+                        self.handle_timers(Instant::now(), &is_preferred);
                     }
                     None => return,
                 },
-                () = timer => self.fire(Instant::now(), &is_preferred),
+                () = timer => self.handle_timers(Instant::now(), &is_preferred),
             }
-            self.flush(Instant::now(), &mut news);
-            news(MembershipOutput::Idle);
+            self.flush(Instant::now(), &mut emit);
+            emit(MembershipOutput::Idle);
         }
     }
 }

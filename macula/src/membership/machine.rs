@@ -17,9 +17,9 @@ use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::claims::{ClaimFilter, HintForwarder, HintInbox};
-use super::{Member, MembershipInput, MembershipOutput, SEEK_INTERVAL, config_for};
+use super::{Member, MembershipInput, MembershipOutput, REDIAL_INTERVAL, config_for};
 use crate::identity::NodeId;
-use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
+use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};
 pub(crate) use belief::read_members;
 
 /// A timer this late indicates that the process was paused.
@@ -43,7 +43,7 @@ pub(crate) struct MembershipMachine {
     max_members: usize,
     claims: ClaimFilter,
     /// Expired suspicions. The suspected node is pinged before it is declared dead.
-    overdue: BTreeMap<NodeId, Timer<Member>>,
+    expired_suspicions: BTreeMap<NodeId, Timer<Member>>,
     /// Nodes that have left, with their last generation. Other nodes that are down are contacted
     /// again.
     departed: BTreeMap<NodeId, u64>,
@@ -56,7 +56,7 @@ pub(crate) struct MembershipMachine {
     /// Whether this node probes other members. It answers their probes regardless.
     sends_probes: bool,
     /// Rate-limits log lines about peers.
-    log: LogThrottle,
+    log: PeerLogThrottle,
     /// Events that are emitted after all others.
     deferred: Vec<MembershipOutput>,
     /// The nodes that this node suspects because of its own probes.
@@ -78,13 +78,13 @@ impl MembershipMachine {
             configured_size: 1,
             max_members,
             claims: ClaimFilter::new(max_members.saturating_mul(2)),
-            overdue: BTreeMap::new(),
+            expired_suspicions: BTreeMap::new(),
             departed: BTreeMap::new(),
             renewed: false,
             contact_attempts: 0,
             probes: 0,
             sends_probes: true,
-            log: LogThrottle::default(),
+            log: PeerLogThrottle::default(),
             deferred: Vec::new(),
             #[cfg(test)]
             accused: Vec::new(),
@@ -109,7 +109,7 @@ impl MembershipMachine {
     /// Handles expired timers. `is_preferred` returns whether a member is preferred as a probe
     /// target, because it is connected or should be. The caller must call [`flush`](Self::flush)
     /// afterwards.
-    pub(crate) fn fire(&mut self, now: Instant, is_preferred: &dyn Fn(&NodeId) -> bool) {
+    pub(crate) fn handle_timers(&mut self, now: Instant, is_preferred: &dyn Fn(&NodeId) -> bool) {
         self.extend_timers(now);
         while let Some(entry) = self.timers.first_entry() {
             if entry.key().0 > now {
@@ -122,22 +122,22 @@ impl MembershipMachine {
                 Timer::ProbeRandomMember(_) => self.probe(&timer, is_preferred),
                 Timer::PeriodicGossip(_) => self.gossip(timer),
                 Timer::PeriodicAnnounceDown(_) => {
-                    let sought = self.seek();
+                    let target = self.next_lost_member();
                     match self.foca.num_members() {
-                        0 => self.contact_when_alone(sought, timer, now),
-                        _ => self.elapse(timer),
+                        0 => self.contact_when_alone(target, timer, now),
+                        _ => self.forward_timer(timer),
                     }
                 }
-                _ => self.elapse(timer),
+                _ => self.forward_timer(timer),
             }
         }
     }
 
     /// Contacts a down member when no member is alive. In that state foca sends nothing, so other
     /// nodes would never learn that this node has since changed its identity.
-    fn contact_when_alone(&mut self, sought: Option<Member>, timer: Timer<Member>, now: Instant) {
-        if let Some(sought) = sought
-            && let Err(error) = self.foca.announce(sought, &mut self.outputs)
+    fn contact_when_alone(&mut self, target: Option<Member>, timer: Timer<Member>, now: Instant) {
+        if let Some(target) = target
+            && let Err(error) = self.foca.announce(target, &mut self.outputs)
         {
             tracing::debug!(
                 target: "macula::membership::machine",
@@ -145,14 +145,14 @@ impl MembershipMachine {
                 "cannot contact down member"
             );
         }
-        let seeks = |timer: &Timer<Member>| matches!(timer, Timer::PeriodicAnnounceDown(_));
-        if !self.timers.values().any(seeks) {
+        let is_redial = |timer: &Timer<Member>| matches!(timer, Timer::PeriodicAnnounceDown(_));
+        if !self.timers.values().any(is_redial) {
             self.timer_number += 1;
-            self.timers.insert((now + SEEK_INTERVAL, self.timer_number), timer);
+            self.timers.insert((now + REDIAL_INTERVAL, self.timer_number), timer);
         }
     }
 
-    fn elapse(&mut self, timer: Timer<Member>) {
+    fn forward_timer(&mut self, timer: Timer<Member>) {
         if let Err(error) = self.foca.handle_timer(timer, &mut self.outputs) {
             tracing::debug!(
                 target: "macula::membership::machine",
@@ -171,24 +171,25 @@ impl MembershipMachine {
         }
         tracing::debug!(target: "macula::membership::machine", ?late, "process stalled");
         for ((at, number), timer) in std::mem::take(&mut self.timers) {
-            let more = match timer {
+            let extension = match timer {
                 Timer::ChangeSuspectToDown { .. } => late + PAUSE_GRACE_PERIOD,
                 _ => late,
             };
-            self.timers.insert((at + more, number), timer);
+            self.timers.insert((at + extension, number), timer);
         }
     }
 
     /// Evicts down nodes if there are too many, so that they do not crowd out live nodes. They are
     /// evicted in order of expiry, so nodes that left are evicted first.
     fn evict_surplus(&mut self) {
-        let most = self.max_members.saturating_mul(2);
-        let mut surplus = (self.foca.iter_membership_state().len() + 1).saturating_sub(most);
+        let capacity = self.max_members.saturating_mul(2);
+        let mut surplus = (self.foca.iter_membership_state().len() + 1).saturating_sub(capacity);
         while surplus > 0 {
-            let forgets = |(_, timer): &(_, &Timer<Member>)| matches!(timer, Timer::RemoveDown(_));
-            let Some(at) = self.timers.iter().find(forgets).map(|(at, _)| *at) else { return };
+            let is_removal =
+                |(_, timer): &(_, &Timer<Member>)| matches!(timer, Timer::RemoveDown(_));
+            let Some(at) = self.timers.iter().find(is_removal).map(|(at, _)| *at) else { return };
             if let Some(timer) = self.timers.remove(&at) {
-                self.elapse(timer);
+                self.forward_timer(timer);
             }
             surplus -= 1;
         }
@@ -201,7 +202,7 @@ impl MembershipMachine {
     /// Selects a lost member to contact. Two nodes that declared each other dead normally reconnect
     /// through mutual peers, which is impossible if all those peers have restarted since. Nodes
     /// that left are not contacted.
-    fn seek(&mut self) -> Option<Member> {
+    fn next_lost_member(&mut self) -> Option<Member> {
         let known = self.foca.iter_membership_state();
         let down = known.filter(|known| known.state() == foca::State::Down);
         let left = |down: &Member| self.has_left(down);
@@ -209,33 +210,34 @@ impl MembershipMachine {
             down.map(|known| *known.id()).partition(left);
         self.departed = departed.iter().map(|member| (member.id, member.generation)).collect();
         self.contact_attempts = self.contact_attempts.wrapping_add(1);
-        let turn = self.contact_attempts.checked_rem(lost.len());
-        let sought = turn.and_then(|turn| lost.get(turn)).copied();
-        self.deferred.extend(sought.map(MembershipOutput::Seek));
-        sought
+        let index = self.contact_attempts.checked_rem(lost.len());
+        let target = index.and_then(|index| lost.get(index)).copied();
+        self.deferred.extend(target.map(MembershipOutput::Redial));
+        target
     }
 
     /// Processes an input. The caller must call [`flush`](Self::flush) afterwards.
-    pub(crate) fn take(
+    pub(crate) fn handle_input(
         &mut self,
         input: MembershipInput,
         now: Instant,
-        news: &mut impl FnMut(MembershipOutput),
+        emit: &mut impl FnMut(MembershipOutput),
     ) {
-        let done = match input {
+        let result = match input {
             MembershipInput::Datagram(packet) => {
-                let Some(packet) = self.screen(packet, now) else { return };
+                let Some(packet) = self.filter_packet(packet, now) else { return };
                 self.foca.handle_data(&packet, &mut self.outputs)
             }
             MembershipInput::Alive(member) => {
                 if !self.has_capacity_for(&member) {
-                    let who = LogSubject::Node(member.id);
-                    if let Some(left_out) = self.log.may_log(LogTopic::ClusterFull, who, now) {
-                        let most = self.max_members;
+                    let subject = LogSubject::Node(member.id);
+                    if let Some(suppressed) = self.log.may_log(LogTopic::ClusterFull, subject, now)
+                    {
+                        let max_members = self.max_members;
                         tracing::warn!(
                             target: "macula::membership::machine",
-                            left_out,
-                            "cluster has reached its limit of {most} nodes"
+                            left_out = suppressed,
+                            "cluster has reached its limit of {max_members} nodes"
                         );
                     }
                     return;
@@ -271,17 +273,17 @@ impl MembershipMachine {
                 let Some(table) = self.read_table(sender, &table, now) else { return };
                 self.foca.apply_many(table.into_iter(), false, &mut self.outputs)
             }
-            MembershipInput::Settled(claimed, is_true) => self.settle(&claimed, is_true, now),
+            MembershipInput::Verified(claimed, is_true) => self.settle(&claimed, is_true, now),
             MembershipInput::RaiseGeneration(generation) => {
                 let me = *self.foca.identity();
-                self.renew(Member { generation: generation.max(me.generation), ..me }, news)
+                self.renew(Member { generation: generation.max(me.generation), ..me }, emit)
             }
             MembershipInput::ChangeAddr(addr, done) => {
                 let me = *self.foca.identity();
                 // Increment the generation, or other nodes could not tell which of the two
                 // addresses is newer.
                 let generation = me.generation.saturating_add(1);
-                let moved = self.renew(Member { addr, generation, ..me }, news);
+                let moved = self.renew(Member { addr, generation, ..me }, emit);
                 // The caller may have dropped the receiver.
                 let _ = done.send(());
                 moved
@@ -296,12 +298,12 @@ impl MembershipMachine {
             MembershipInput::Announce(hint) => self.foca.add_broadcast(&hint.encode()).map(drop),
             MembershipInput::Leave(answer) => {
                 let left = self.foca.leave_cluster(&mut self.outputs);
-                self.flush(now, news);
+                self.flush(now, emit);
                 let _ = answer.send(());
                 left
             }
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::debug!(
                 target: "macula::membership::machine",
                 %error,
@@ -314,16 +316,16 @@ impl MembershipMachine {
     fn renew(
         &mut self,
         me: Member,
-        news: &mut impl FnMut(MembershipOutput),
+        emit: &mut impl FnMut(MembershipOutput),
     ) -> Result<(), foca::Error> {
-        news(MembershipOutput::Renewed(me));
+        emit(MembershipOutput::Renewed(me));
         self.renewed = true;
         self.foca.change_identity(me, &mut self.outputs)
     }
 
     /// Emits the results of all inputs and timers since the last call.
-    pub(crate) fn flush(&mut self, now: Instant, news: &mut impl FnMut(MembershipOutput)) {
-        self.emit(now, news);
+    pub(crate) fn flush(&mut self, now: Instant, emit: &mut impl FnMut(MembershipOutput)) {
+        self.drain_outputs(now, emit);
         if std::mem::take(&mut self.renewed) {
             // After a change of identity foca is idle until it receives an update, and other nodes
             // cannot send one before they know the new identity. So reactivate foca here.
@@ -334,14 +336,14 @@ impl MembershipMachine {
                     "cannot resume membership under the new identity"
                 );
             }
-            self.emit(now, news);
+            self.drain_outputs(now, emit);
         }
         self.resize();
     }
 
-    fn emit(&mut self, now: Instant, news: &mut impl FnMut(MembershipOutput)) {
+    fn drain_outputs(&mut self, now: Instant, emit: &mut impl FnMut(MembershipOutput)) {
         while let Some((to, packet)) = self.outputs.to_send() {
-            news(MembershipOutput::Send { to, packet });
+            emit(MembershipOutput::Send { to, packet });
         }
         while let Some((after, timer)) = self.outputs.to_schedule() {
             #[cfg(test)]
@@ -358,19 +360,19 @@ impl MembershipMachine {
         self.evict_surplus();
         while let Some(notification) = self.outputs.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(member) => news(MembershipOutput::Up(member)),
-                OwnedNotification::MemberDown(member) => news(MembershipOutput::Down(member)),
+                OwnedNotification::MemberUp(member) => emit(MembershipOutput::Up(member)),
+                OwnedNotification::MemberDown(member) => emit(MembershipOutput::Down(member)),
                 // A node's new generation may already be down when it replaces the old one.
                 OwnedNotification::Rename(_, after) => {
                     if self.foca.iter_members().any(|member| *member.id() == after) {
-                        news(MembershipOutput::Up(after));
+                        emit(MembershipOutput::Up(after));
                     } else {
-                        news(MembershipOutput::Down(after));
+                        emit(MembershipOutput::Down(after));
                     }
                 }
                 OwnedNotification::Rejoin(me) => {
                     self.renewed = true;
-                    news(MembershipOutput::Renewed(me));
+                    emit(MembershipOutput::Renewed(me));
                 }
                 OwnedNotification::Active
                 | OwnedNotification::Idle
@@ -382,9 +384,9 @@ impl MembershipMachine {
             std::mem::take(&mut *inbox)
         };
         for (hint, from) in hints {
-            news(MembershipOutput::Hint { hint, from });
+            emit(MembershipOutput::Hint { hint, from });
         }
-        self.deferred.drain(..).for_each(news);
+        self.deferred.drain(..).for_each(emit);
     }
 
     /// Adapts the configuration to the cluster size, rounded up to a power of two, because

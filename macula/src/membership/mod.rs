@@ -47,7 +47,7 @@ pub(crate) enum MembershipInput {
     Table(NodeId, Bytes),
     /// The result of [`Verify`](MembershipOutput::Verify) for this generation of a node: whether the
     /// claim was true.
-    Settled(Member, bool),
+    Verified(Member, bool),
     /// This node must continue in this generation or a higher one.
     RaiseGeneration(u64),
     /// This node has a new address, and changes its identity. Completion is signalled on the
@@ -73,7 +73,7 @@ pub(crate) enum MembershipOutput {
     Down(Member),
     /// This member has been down for a while and must be dialled, because there may be no other
     /// node that can report it alive.
-    Seek(Member),
+    Redial(Member),
     /// This node was declared dead, or has a new address, and continues under this identity.
     Renewed(Member),
     Hint {
@@ -82,7 +82,7 @@ pub(crate) enum MembershipOutput {
     },
     /// A member claims that this generation of a node is dead, or that a later one exists. If
     /// `from` is `None`, a local suspicion has instead expired unrefuted. Answer with
-    /// [`Settled`](MembershipInput::Settled).
+    /// [`Verified`](MembershipInput::Verified).
     Verify {
         claimed: Member,
         known: u64,
@@ -110,7 +110,7 @@ const PING_TIME: Duration = SUSPECT_TIMEOUT.saturating_add(CLAIM_TIMEOUT.saturat
 /// Interval between requests for a random node's member list.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
 /// Interval between attempts to contact a down member.
-const SEEK_INTERVAL: Duration = Duration::from_secs(15);
+const REDIAL_INTERVAL: Duration = Duration::from_secs(15);
 
 fn config_for(size: u32) -> Config {
     let mut config = Config::new_lan(NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN));
@@ -126,7 +126,7 @@ fn config_for(size: u32) -> Config {
         Some(PeriodicParams { frequency: ANNOUNCE_INTERVAL, num_members: NonZeroUsize::MIN });
     // These packets only reach connected nodes. Other nodes are dialled.
     config.periodic_announce_to_down_members =
-        Some(PeriodicParams { frequency: SEEK_INTERVAL, num_members: NonZeroUsize::MIN });
+        Some(PeriodicParams { frequency: REDIAL_INTERVAL, num_members: NonZeroUsize::MIN });
     config
 }
 

@@ -1,24 +1,22 @@
 //! Outgoing calls, metrics of incoming calls, and the state and path of peers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Mesh, MeshInner, PeerPath};
+use super::Mesh;
+use super::reach::PeerPath;
 use crate::identity::NodeId;
 use crate::reports::PeerState;
-use crate::rpc::channel::Channel;
 use crate::rpc::client::ChannelProvider;
-use crate::rpc::{CallCounts, Request, ResponseFuture, RpcError, StartInput, VectoredRequest};
+use crate::rpc::{CallCounts, Request, ResponseFuture, StartInput, VectoredRequest};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
@@ -99,8 +97,8 @@ impl Mesh {
     ) -> ResponseFuture {
         let request = VectoredRequest { request, tail };
         match now {
-            Some((now, waker)) => ResponseFuture::sent(&self.0, node, request, now, waker),
-            None => ResponseFuture::new(self.0.clone(), node, request),
+            Some((now, waker)) => ResponseFuture::sent(&self.0.dialler, node, request, now, waker),
+            None => ResponseFuture::new(self.0.dialler.clone(), node, request),
         }
     }
 
@@ -132,7 +130,12 @@ impl Mesh {
         tail: Vec<Bytes>,
         input: Option<StartInput>,
     ) -> ResponseFuture {
-        ResponseFuture::opening(self.0.clone(), node, VectoredRequest { request, tail }, input)
+        ResponseFuture::opening(
+            self.0.dialler.clone(),
+            node,
+            VectoredRequest { request, tail },
+            input,
+        )
     }
 
     /// Resolves when the node has received the requests that were [sent](ResponseFuture::is_sent)
@@ -143,7 +146,9 @@ impl Mesh {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn flush(&self, node: NodeId) {
-        if let Some(channel) = self.0.channel(&node).filter(|it| it.calls().len() > 0) {
+        if let Some(channel) =
+            self.0.core.connections.channel(&node).filter(|it| it.calls().len() > 0)
+        {
             super::refresh::answers_ping(&channel).await;
         }
     }
@@ -156,23 +161,25 @@ impl Mesh {
     /// This method is cancel safe.
     pub async fn answering(&self, nodes: &[NodeId], within: Duration) -> Vec<NodeId> {
         let answer = |node: &NodeId| {
-            let (inner, node) = (self.0.clone(), *node);
-            async move { inner.is_reachable(&node, within).await.then_some(node) }
+            let node = *node;
+            async move { self.0.verifier.is_reachable(&node, within).await.then_some(node) }
         };
         let me = self.id();
-        let is_connected = |node: &&NodeId| **node == me || self.0.channel(node).is_some();
+        let is_connected =
+            |node: &&NodeId| **node == me || self.0.core.connections.channel(node).is_some();
         let connected: Vec<_> = nodes.iter().filter(is_connected).collect();
-        let asked = if connected.is_empty() { nodes.iter().take(1).collect() } else { connected };
-        let mut answers: FuturesUnordered<_> = asked.iter().copied().map(answer).collect();
-        let (began, mut alive) = (Instant::now(), Vec::new());
-        let mut until = deadline_after(within);
-        while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
+        let targets = if connected.is_empty() { nodes.iter().take(1).collect() } else { connected };
+        let mut answers: FuturesUnordered<_> = targets.iter().copied().map(answer).collect();
+        let started = Instant::now();
+        let mut alive = Vec::new();
+        let mut deadline = deadline_after(within);
+        while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
             let Some(node) = answer else { continue };
             if alive.is_empty() {
-                until = until.min(Instant::now() + began.elapsed() + PING_GRACE_PERIOD);
+                deadline = deadline.min(Instant::now() + started.elapsed() + PING_GRACE_PERIOD);
             }
             alive.push(node);
-            if asked.first() == Some(&&node) {
+            if targets.first() == Some(&&node) {
                 break;
             }
         }
@@ -185,16 +192,16 @@ impl Mesh {
     ///
     /// This method is cancel safe.
     pub async fn probe(&self, node: NodeId) {
-        match self.0.channel(&node) {
+        match self.0.core.connections.channel(&node) {
             Some(channel) => channel.check_peer(),
             // A failed dial is also reflected in the peer state.
-            None => drop(self.0.clone().connect(node).await),
+            None => drop(self.0.dialler.clone().connect(node).await),
         }
     }
 
     /// Returns the number of running or queued calls from other nodes.
     pub fn serving(&self) -> usize {
-        self.0.server.serving()
+        self.0.core.local.server.serving()
     }
 
     /// Returns how many calls from other nodes this node has rejected, by reason: `overloaded`,
@@ -202,14 +209,14 @@ impl Mesh {
     /// None of these calls ran. The counts include in-process calls that were
     /// [reported](Self::note_overloaded).
     pub fn refused_calls(&self) -> BTreeMap<&'static str, u64> {
-        self.0.server.rejections.read()
+        self.0.core.local.server.rejections.read()
     }
 
     /// Returns per-method counts of the remote calls finished since the service was registered.
     /// Calls that were [rejected](Self::refused_calls) before their handler ran count as `refused`
     /// only.
     pub fn served_calls(&self) -> Vec<MethodCalls> {
-        let services = self.0.server.services.load();
+        let services = self.0.core.local.server.services.load();
         let methods = services.services().iter().flat_map(|service| {
             service.methods.iter().map(|method| MethodCalls {
                 service: service.name.clone(),
@@ -225,12 +232,12 @@ impl Mesh {
     /// summing [`served_calls`](Self::served_calls).
     pub fn all_served_calls(&self, is_counted: impl Fn(&str) -> bool) -> CallCounts {
         let mut counts = CallCounts::default();
-        let services = self.0.server.services.load();
+        let services = self.0.core.local.server.services.load();
         let counted = services.services().iter().filter(|service| is_counted(&service.name));
         for method in counted.flat_map(|service| &service.methods) {
             method.counters.add_to(&mut counts);
         }
-        counts.refused += self.0.server.refused.load(Ordering::Relaxed);
+        counts.refused += self.0.core.local.server.refused.load(Ordering::Relaxed);
         counts.ended += counts.refused;
         counts.failed += counts.refused;
         counts
@@ -239,47 +246,24 @@ impl Mesh {
     /// Counts an in-process call that was rejected as overloaded by a limit that also applies to
     /// remote calls.
     pub fn note_overloaded(&self) {
-        self.0.server.rejections.note(ReplyStatus::Overloaded { retry_after: Duration::ZERO });
-    }
-}
-
-impl ChannelProvider for MeshInner {
-    fn channel(&self, node: &NodeId) -> Option<Arc<Channel>> {
-        self.pool().channel_for_call(node).cloned()
-    }
-
-    fn connect(
-        self: Arc<Self>,
-        node: NodeId,
-    ) -> BoxFuture<'static, Result<Arc<Channel>, RpcError>> {
-        async move {
-            let addr = self.view.load().node(&node).map(|node| node.addr);
-            let Some(addr) = addr else {
-                return Err(RpcError::Unreachable("not a live member of this cluster".into()));
-            };
-            if node == self.me().id {
-                return Err(RpcError::Unreachable("the target is the local node".into()));
-            }
-            let channel = self.channel_to(node, addr).await;
-            channel.map_err(|error| RpcError::Unreachable(error.to_string()))
-        }
-        .boxed()
-    }
-
-    fn max_body(&self) -> usize {
-        self.limits.max_body
+        self.0
+            .core
+            .local
+            .server
+            .rejections
+            .note(ReplyStatus::Overloaded { retry_after: Duration::ZERO });
     }
 }
 
 impl Mesh {
     /// Returns the current path to a peer, or `None` without a connection.
     pub fn path(&self, node: &NodeId) -> Option<PeerPath> {
-        let channel = self.0.channel(node)?;
+        let channel = self.0.core.connections.channel(node)?;
         if !channel.link.is_relayed {
             let path = if channel.link.is_tunnelled { PeerPath::Tcp } else { PeerPath::Direct };
-            return Some(path(self.0.endpoint.origin(channel.link.remote_addr())));
+            return Some(path(self.0.core.local.endpoint.origin(channel.link.remote_addr())));
         }
-        let socket = self.0.endpoint.relays.as_ref();
+        let socket = self.0.core.local.endpoint.relays.as_ref();
         let relay =
             socket.and_then(|socket| socket.table.lock().relay_of(&NodeIdPrefix::new(node)));
         let view = self.view();
@@ -291,13 +275,19 @@ impl Mesh {
 
     /// Whether the current connection to a peer is relayed.
     pub fn is_relayed(&self, node: &NodeId) -> bool {
-        self.0.endpoint.relays.is_some()
-            && self.0.pool().channel(node).is_some_and(|channel| channel.link.is_relayed)
+        self.0.core.local.endpoint.relays.is_some()
+            && self
+                .0
+                .core
+                .connections
+                .pool()
+                .channel(node)
+                .is_some_and(|channel| channel.link.is_relayed)
     }
 
     /// Whether a node has a relayed path as a fallback if it does not respond directly.
     pub fn has_relayed_path(&self, node: &NodeId) -> bool {
-        self.0.has_relays(node)
+        self.0.dialler.has_relays(node)
     }
 
     /// The load that other nodes put on a peer, if it has replied in the last two seconds. Unlike
@@ -305,14 +295,14 @@ impl Mesh {
     /// report.
     #[doc(hidden)]
     pub fn reported_foreign_load(&self, node: &NodeId) -> Option<u16> {
-        let channel = self.0.pool().channel(node).cloned()?;
+        let channel = self.0.core.connections.pool().channel(node).cloned()?;
         channel.recent_load().map(|(_, foreign)| foreign)
     }
 
     /// Returns the state of a peer.
     pub fn peer(&self, node: &NodeId) -> PeerState {
         let (channel, failing) = {
-            let pool = self.0.pool();
+            let pool = self.0.core.connections.pool();
             (pool.channel(node).cloned(), pool.is_failing(node))
         };
         let Some(channel) = channel else {
@@ -322,7 +312,7 @@ impl Mesh {
         let (load, foreign_load) = channel.recent_load().unwrap_or_default();
         PeerState {
             connected: true,
-            suspect: channel.is_silent(),
+            suspect: channel.is_unresponsive(),
             in_flight,
             late_replies,
             load,

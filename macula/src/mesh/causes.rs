@@ -65,7 +65,7 @@ impl SeedLookupError {
     pub(super) fn incident_cause(&self) -> Cause {
         match self {
             Self::Failed(_) | Self::NoAddress | Self::NoService => Cause::UnresolvedName,
-            Self::Slow | Self::Queued => Cause::DnsTimeout,
+            Self::TimedOut | Self::Queued => Cause::DnsTimeout,
         }
     }
 }

@@ -1,366 +1,241 @@
-//! Accepts and dials connections, and applies membership events to them.
+//! The node's open connections: finds them, sends directory messages on them, and closes those that
+//! are unused or replaced, or whose peer has left.
 
-mod messages;
 pub(super) mod pool;
-mod upkeep;
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use quinn::Connection;
-use rand::RngExt;
-use tokio::sync::watch;
+use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
-use self::messages::PeerMessageHandler;
-use self::pool::{ConnectionPool, PeerRoute, PendingDial};
-use super::MeshInner;
-use super::reach::needs_relay;
+use self::pool::ConnectionPool;
+use super::cluster::Cluster;
+use super::local::LocalNode;
+use super::reach::{Reachability, relays_of};
+use crate::directory::NodeRecord;
 use crate::identity::NodeId;
-use crate::identity::tls::has_hidden_node;
-use crate::membership::{Member, MembershipInput, MembershipOutput};
-use crate::reports::MemberEvent;
-use crate::rpc::channel::Channel;
-use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
-use crate::transport::{CLOSE_GAVE_UP, CLOSE_REFUSED, DialError};
-use crate::util::log_throttle::{LogSubject, LogTopic};
-use crate::wire::{Introduction, Message};
+use crate::membership::Member;
+use crate::rpc::channel::{Channel, TICK};
+use crate::sync::{Mutex, MutexGuard};
+use crate::transport::LaneClosed;
+use crate::transport::link::PeerLink;
+use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::wire::Message;
 
-/// The first byte of a datagram with a membership packet.
-const MEMBERSHIP: u8 = 0;
+/// How long a replaced connection must be unused before it is closed.
+const RETIRED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Grace period for the last replies of a node that left.
+const LAST_REPLIES_TIME: Duration = Duration::from_secs(1);
+/// The per-message overhead on the lane: the length, the kind and the fields other than the body.
+const HEADER_BYTES: usize = 8;
+/// Maximum number of records pulled per request.
+pub(super) const MAX_PULL: usize = 1024;
 
-impl MeshInner {
-    /// Accepts incoming connections, and admits each peer that proves that it belongs to the realm.
-    pub(crate) async fn accept_peers(self: Arc<Self>) {
-        while let Some(incoming) = self.endpoint.accept().await {
-            let Ok(permit) = self.admissions.clone().try_acquire_owned() else {
-                self.reject_at_limit(
-                    incoming.remote_address(),
-                    "too many concurrent handshakes".into(),
-                );
-                incoming.refuse();
-                continue;
-            };
-            let is_loaded = self.admissions.available_permits() < self.limits.max_admissions / 2;
-            if is_loaded && !incoming.remote_address_validated() {
-                // Stateless retry: the peer comes back with a token that validates its address.
-                let _ = incoming.retry();
-                continue;
-            }
-            let inner = self.clone();
-            self.spawn(async move {
-                let addr = incoming.remote_address();
-                let time = inner.limits.admission_timeout;
-                let mut connection = None;
-                let admitted = timeout(time, inner.admit(incoming, &mut connection)).await;
-                drop(permit);
-                let is_tool = connection.as_ref().is_some_and(has_hidden_node);
-                let timed_out = match connection {
-                    Some(_) => AdmissionError::AuthenticationTimeout,
-                    None => AdmissionError::HandshakeTimeout,
-                };
-                let reason = match admitted.unwrap_or(Err(timed_out)) {
-                    Ok((connection, admitted)) if is_tool => {
-                        return inner.serve_hidden_node(inner.link(connection, admitted, false));
-                    }
-                    Ok((connection, admitted)) => {
-                        return drop(inner.open_channel(connection, admitted, false).await);
-                    }
-                    Err(reason) => reason,
-                };
-                connection.inspect(|connection| reason.close(connection));
-                match reason {
-                    AdmissionError::OwnKey(at) if at == inner.me().addr => {}
-                    AdmissionError::Leaving
-                    | AdmissionError::PeerTimedOut
-                    | AdmissionError::Ending
-                    | AdmissionError::StalePacket
-                    | AdmissionError::WantsOtherKey => {
-                        tracing::debug!(
-                            target: "macula::mesh::connections",
-                            %addr,
-                            %reason,
-                            "connection closed during admission"
-                        );
-                    }
-                    _ => inner.not_admitted(addr, &reason, is_tool),
-                }
-            });
-        }
+/// Owns the connection pool.
+pub(super) struct Connections {
+    local: Arc<LocalNode>,
+    reach: Arc<Reachability>,
+    cluster: Arc<Cluster>,
+    pool: Mutex<ConnectionPool>,
+}
+
+impl Connections {
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        reach: &Arc<Reachability>,
+        cluster: &Arc<Cluster>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            reach: reach.clone(),
+            cluster: cluster.clone(),
+            pool: Mutex::new(ConnectionPool::new(local.me().id)),
+        })
     }
 
-    /// `connection` is set as soon as it exists, so that the caller can close it after a failure.
-    async fn admit(
-        &self,
-        incoming: quinn::Incoming,
-        connection: &mut Option<Connection>,
-    ) -> Result<(Connection, AdmittedPeer), AdmissionError> {
-        let connecting =
-            self.endpoint.admit(incoming).map_err(AdmissionError::from_first_packet)?;
-        let connection = connection.insert(connecting.await?);
-        if !has_hidden_node(connection) {
-            self.settle_addr(connection.remote_address(), false).await;
-        }
-        let admitted = admission::listen(connection, &self.trust, &self.introduction()).await?;
-        Ok((connection.clone(), admitted))
+    pub(super) fn pool(&self) -> MutexGuard<'_, ConnectionPool> {
+        self.pool.lock()
     }
 
-    fn introduction(&self) -> Introduction {
-        let alone = self.state().alive.is_empty();
-        Introduction { member: self.me(), joining: alone || !*self.introduced.borrow() }
+    /// Returns the channel on which calls to a peer are sent, if there is one.
+    pub(super) fn channel(&self, peer: &NodeId) -> Option<Arc<Channel>> {
+        self.pool().channel(peer).cloned()
     }
 
-    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
-    /// that node is accepted. The address may be a node's virtual address, if a relay to that node
-    /// has been chosen.
-    pub(super) async fn connect(
-        self: &Arc<Self>,
-        addr: SocketAddr,
-        expected: Option<NodeId>,
-    ) -> Result<Arc<Channel>, DialError> {
-        let time = self.limits.dial_timeout;
-        self.traffic.dials.fetch_add(1, Ordering::Relaxed);
-        let own_addr = self.request_observed_addr(addr);
-        let needs_relay =
-            expected.is_some_and(|node| self.state().alive.get(&node).is_some_and(needs_relay));
-        let mut connection = None;
-        let dialled = async {
-            let connecting = self
-                .endpoint
-                .connect(addr, expected)
-                .map_err(|error| DialError::Address(error.to_string()))?;
-            let made = connection.insert(connecting.await.map_err(AdmissionError::from)?);
-            // A peer that is dialled without a known id is a seed.
-            self.settle_addr(addr, expected.is_none()).await;
-            self.settle_reach(addr, own_addr, (expected.is_none(), made.rtt())).await;
-            match admission::dial(made, &self.trust, &self.introduction()).await {
-                Err(AdmissionError::OwnKey(at)) if at == self.me().addr => {
-                    Err(DialError::OwnAddress)
-                }
-                admitted => Ok((made.clone(), admitted?)),
-            }
-        };
-        let dialled = async {
-            tokio::select! {
-                biased;
-                made = dialled => made,
-                // A NAT may reject some packets while forwarding others.
-                () = self.endpoint.refused_at(addr), if !needs_relay => {
-                    Err(DialError::NotListening)
-                }
-            }
-        };
-        let error = match timeout(time, dialled).await {
-            Ok(Ok((made, admitted))) => return Ok(self.open_channel(made, admitted, true).await),
-            Ok(Err(error)) => error,
-            Err(_) => DialError::Timeout(time),
-        };
-        match (connection, &error) {
-            (Some(connection), DialError::Refused(reason)) => reason.close(&connection),
-            (Some(connection), DialError::Timeout(_)) => connection.close(CLOSE_GAVE_UP, b""),
-            (Some(connection), _) => connection.close(CLOSE_REFUSED, b""),
-            (None, _) => {}
-        }
-        Err(error)
+    pub(super) fn channels(&self) -> Vec<Arc<Channel>> {
+        self.pool().channels().cloned().collect()
     }
 
-    /// Returns the channel to a peer, dialling if there is none.
-    pub(crate) async fn channel_to(
-        self: &Arc<Self>,
-        peer: NodeId,
-        addr: SocketAddr,
-    ) -> Result<Arc<Channel>, DialError> {
-        let dial = {
-            let mut pool = self.pool();
-            match pool.route(&peer, addr, Instant::now()) {
-                PeerRoute::Connected(channel) => return Ok(channel),
-                PeerRoute::Dialling(dial) => dial,
-                PeerRoute::Backoff => return Err(DialError::Backoff),
-                PeerRoute::None => self.begin_dial(&mut pool, peer, addr),
-            }
-        };
-        outcome_of(dial).await
-    }
-
-    /// Dials a peer in the background. Calls to the peer wait for the result, unless there is a
-    /// responsive connection to it.
-    pub(super) fn begin_dial(
-        self: &Arc<Self>,
-        pool: &mut ConnectionPool,
-        peer: NodeId,
-        addr: SocketAddr,
-    ) -> PendingDial {
-        let (done, dial) = watch::channel(None);
-        pool.begin_dial(peer, addr, dial.clone());
-        let (inner, own) = (self.clone(), dial.clone());
-        self.spawn(async move {
-            let outcome = inner.dial(addr, Some(peer)).await;
-            // The peer may have dialled this node in the meantime, even if this dial failed.
-            let other = inner.channel(&peer);
-            match &outcome {
-                Err(error) if other.as_ref().is_none_or(|other| other.is_silent()) => {
-                    tracing::debug!(
-                        target: "macula::mesh::connections",
-                        %peer,
-                        %addr,
-                        %error,
-                        "dial failed"
-                    );
-                    let jitter = rand::rng().random_range(0.0..1.0);
-                    inner.pool().dial_failed(peer, &own, Instant::now(), jitter);
-                }
-                _ => inner.pool().dial_done(peer, &own),
-            }
-            let outcome = outcome.or_else(|error| other.ok_or(error));
-            done.send_replace(Some(outcome));
-        });
-        dial
-    }
-
-    async fn open_channel(
-        self: &Arc<Self>,
-        connection: Connection,
-        admitted: AdmittedPeer,
-        dialled: bool,
-    ) -> Arc<Channel> {
-        let Introduction { member: peer, joining } = admitted.introduction;
-        let requested_members = admitted.requested_members;
-        let link = self.link(connection, admitted, dialled);
-        if self.is_hidden {
-            return self.meet_member(link);
-        }
-        // This node requested the member table of the peer.
-        let messages = PeerMessageHandler::new(self.clone(), requested_members);
-        let channel = Channel::start(link, self.server.clone(), messages);
-        if channel.link.is_relayed {
-            self.seek_direct_path(&channel);
-        }
-        tracing::debug!(
-            target: "macula::mesh::connections",
-            peer = %peer.id,
-            addr = %peer.addr,
-            dialled,
-            "linked"
-        );
-        self.pool_channel(&channel);
-        self.send_directory_state(&channel.link, joining);
-        self.membership.send(MembershipInput::Alive(peer)).await;
-        if joining && let Some(table) = self.membership.ask(MembershipInput::GetTable).await {
-            self.traffic.membership.add(table.len());
-            // If the peer has disconnected in the meantime, it rejoins on its own.
-            let _ = channel.link.send(Message::Members(table));
-        }
-        // The pool may have kept another connection to the same peer.
-        self.channel(&peer.id).unwrap_or(channel)
-    }
-
-    pub(crate) fn on_membership(self: &Arc<Self>, news: MembershipOutput) {
-        match news {
-            MembershipOutput::Send { to, packet } => self.send_packet(to, &packet),
-            MembershipOutput::Up(member) | MembershipOutput::Seek(member)
-                if member.id == self.me().id => {}
-            MembershipOutput::Up(member) => {
-                let mut state = self.state();
-                state.replica.readmit(&member.id);
-                let new = state.alive.insert(member.id, member).is_none();
-                state.stale.insert(member.id);
-                if new {
-                    state.events.push(MemberEvent::Up(member.id));
-                }
-                // If the node's record has not arrived yet, its name is logged on arrival.
-                let is_named = new && state.replica.get(&member.id).is_some();
-                drop(state);
-                // A node that has detected that it is behind a NAT changes its address and
-                // generation, but keeps its connections, which may be the only path to it. If it
-                // was restarted instead, it reconnects.
-                let stays = (needs_relay(&member) || self.is_partial())
-                    && self.channel(&member.id).is_some_and(|channel| !channel.is_silent());
-                let former = if stays { None } else { self.pool().renew(&member) };
-                if let Some(former) = former {
-                    self.retire(former, true);
-                }
-                if is_named {
-                    self.log_up(member.id);
-                }
-            }
-            MembershipOutput::Down(member) => {
-                let mut state = self.state();
-                let known = state.alive.get(&member.id);
-                if known.is_none_or(|known| known.generation > member.generation) {
-                    return;
-                }
-                state.alive.remove(&member.id);
-                state.stale.insert(member.id);
-                state.events.push(MemberEvent::Down(member.id));
-                drop(state);
-                let channels = self.pool().forget(&member);
-                channels.into_iter().for_each(|channel| self.close_after_replies(channel));
-                self.log_down(member.id);
-            }
-            // A node in a partial mesh redials only its neighbours.
-            MembershipOutput::Seek(_) if self.is_partial() => {}
-            MembershipOutput::Seek(member) => {
-                let inner = self.clone();
-                self.spawn(async move {
-                    // If the node is alive, which is rare, the new connection reports that to the
-                    // membership task.
-                    let _ = inner.channel_to(member.id, member.addr).await;
-                });
-            }
-            MembershipOutput::Renewed(me) => {
-                // If this node has raised its generation itself, its record already has it.
-                let is_raised = self.state().own.record().incarnation >= me.generation;
-                let was_declared_dead = !is_raised && self.me().addr == me.addr;
-                self.was_declared_dead.fetch_or(was_declared_dead, Ordering::Relaxed);
-                if was_declared_dead
-                    && let Some(left_out) = self.may_log(LogTopic::Renewed, LogSubject::ThisNode)
-                {
-                    let generation = me.generation;
-                    tracing::warn!(
-                        target: "macula::mesh::connections",
-                        generation,
-                        left_out,
-                        "declared dead by other nodes; rejoined"
-                    );
-                }
-                *self.me.lock() = me;
-                // The signed record proves the new generation to other nodes.
-                self.update_record(|record| {
-                    record.incarnation = record.incarnation.max(me.generation);
-                    record.addrs = self.reach.addrs(&me);
-                });
-            }
-            MembershipOutput::Verify { claimed, known, dead, from } => {
-                let inner = self.clone();
-                self.spawn(async move {
-                    let is_true = inner.verify(claimed, known, dead, from).await;
-                    inner.membership.send(MembershipInput::Settled(claimed, is_true)).await;
-                });
-            }
-            MembershipOutput::Hint { hint, from } => self.on_hint(&hint, from),
-            MembershipOutput::Introduced => {
-                // Tasks that wait for `introduced` read the view next, so it is published first.
-                self.publish();
-                self.introduced.send_replace(true);
-            }
-            MembershipOutput::Idle => self.publish(),
-        }
+    /// Returns the active and the draining channels.
+    pub(super) fn all_channels(&self) -> Vec<Arc<Channel>> {
+        self.pool().all().cloned().collect()
     }
 
     /// Returns the peer's current identity, unless another connection is now active for the peer.
     /// In that case, returns the identity that opened this connection.
-    fn member_behind(&self, channel: &Arc<Channel>) -> Member {
+    pub(super) fn peer_identity(&self, channel: &Arc<Channel>) -> Member {
         let peer = channel.link.peer;
-        let known = self.state().alive.get(&peer.id).copied();
-        let present = self.channel(&peer.id).is_none_or(|now| Arc::ptr_eq(&now, channel));
-        known.filter(|_| present).unwrap_or(peer)
+        let known = self.cluster.member(&peer.id);
+        let is_current = self.channel(&peer.id).is_none_or(|now| Arc::ptr_eq(&now, channel));
+        known.filter(|_| is_current).unwrap_or(peer)
     }
-}
 
-pub(super) async fn outcome_of(mut dial: PendingDial) -> Result<Arc<Channel>, DialError> {
-    let outcome = dial.wait_for(Option::is_some).await;
-    outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(Err(DialError::Closed))
+    /// Sends a message about the directory, and counts it.
+    pub(super) fn send_counted(
+        &self,
+        link: &Arc<PeerLink>,
+        message: Message,
+    ) -> Result<(), LaneClosed> {
+        self.local.traffic.directory.add(HEADER_BYTES + message.body_len());
+        link.send(message)
+    }
+
+    /// Sends records or revocations subject to the lane's backpressure, so that calls are not
+    /// delayed. The first are sent immediately, ahead of the reply to any ping that followed the
+    /// request.
+    pub(super) fn send_batch(
+        &self,
+        link: &Arc<PeerLink>,
+        records: Vec<Bytes>,
+        message: fn(Bytes) -> Message,
+    ) {
+        let mut records = records.into_iter();
+        while link.lane.has_capacity() {
+            let Some(record) = records.next() else { return };
+            // If the link closes in the meantime, the next round compares with another peer.
+            let _ = self.send_counted(link, message(record));
+        }
+        let records: Vec<_> = records.collect();
+        if records.is_empty() {
+            return;
+        }
+        // Ignore the request if the previous records are still being sent. The peer compares
+        // digests again later.
+        let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
+        let bytes = |record: &Bytes| self.local.traffic.directory.add(HEADER_BYTES + record.len());
+        records.iter().for_each(bytes);
+        let link = link.clone();
+        self.local.tasks.spawn(async move {
+            for record in records {
+                // If the link closes in the meantime, the next round compares with another peer.
+                if link.lane.ready().await.is_err() || link.send(message(record)).is_err() {
+                    return;
+                }
+            }
+            drop(transfer);
+        });
+    }
+
+    pub(super) fn pull(&self, link: &Arc<PeerLink>, wanted: Vec<NodeId>) {
+        for nodes in wanted.chunks(MAX_PULL) {
+            let _ = self.send_counted(link, Message::Pull(nodes.to_vec()));
+        }
+    }
+
+    /// Gracefully closes surplus connections that have had no calls for a while. Requests that the
+    /// peer sends on them in the meantime are rejected as not executed.
+    pub(super) fn close_unused(&self) {
+        let max_connections = self.local.limits.kept_connections;
+        let min_idle = self.local.limits.unused_connection_time;
+        let needed = self.needed_nodes();
+        let surplus = self.pool().surplus(max_connections, min_idle, &needed);
+        for channel in surplus {
+            tracing::debug!(
+                target: "macula::mesh::connections::upkeep",
+                peer = %channel.link.peer.id,
+                "closing idle connection"
+            );
+            self.local.traffic.closed_idle.fetch_add(1, Ordering::Relaxed);
+            channel.forget_unanswered();
+            self.local.tasks.spawn(async move { channel.end(false).await });
+        }
+    }
+
+    /// The nodes whose connections must stay open even without calls: the relays and, if this node
+    /// is a relay, its clients, because a relay cannot dial them. A partial mesh has no other
+    /// connections than needed ones.
+    fn needed_nodes(&self) -> BTreeSet<NodeId> {
+        if self.local.is_partial {
+            return self.pool().channels().map(|channel| channel.link.peer.id).collect();
+        }
+        let Some(socket) = &self.local.endpoint.relays else { return BTreeSet::new() };
+        let mut needed: Vec<_> = self.cluster.known_relays().into_keys().collect();
+        if self.reach.is_relay() {
+            let me = NodeIdPrefix::new(&self.local.me().id);
+            let users =
+                socket.table.lock().users(self.local.limits.unused_connection_time, Instant::now());
+            let view = self.cluster.view();
+            let is_served = |record: &NodeRecord| {
+                users.contains(&NodeIdPrefix::new(&record.node))
+                    || relays_of(record).any(|relay| relay == me)
+            };
+            let served =
+                view.nodes().iter().filter(|node| node.record.as_deref().is_some_and(is_served));
+            needed.extend(served.map(|node| node.id));
+            let tunnelled = self.channels().into_iter().filter(|it| it.link.is_tunnelled);
+            needed.extend(tunnelled.map(|channel| channel.link.peer.id));
+        }
+        BTreeSet::from_iter(needed)
+    }
+
+    /// Sends keep-alive pings to peers from which no packet has arrived for most of the QUIC idle
+    /// timeout. A request in flight at the timeout would be lost, and its caller could not know
+    /// whether it ran.
+    pub(super) fn send_keep_alives(&self) {
+        let keep_alive_interval = self.local.limits.idle_timeout * 2 / 3;
+        for channel in self.channels() {
+            if channel.link.time_since_received() >= keep_alive_interval {
+                channel.ping();
+            }
+        }
+    }
+
+    /// Closes a replaced connection once no call uses it and no packet has arrived on it for a
+    /// while. The peer may still be using it, and its packets would otherwise be lost. A connection
+    /// to a `is_earlier_generation` generation of the peer is also closed as soon as it is unresponsive: the peer
+    /// sends on another connection, so the former process has exited, and its calls are lost.
+    pub(super) fn retire(&self, channel: Arc<Channel>, is_earlier_generation: bool) {
+        if channel.link.is_closed() {
+            return;
+        }
+        self.pool().retire(channel.clone());
+        let since = Instant::now();
+        self.local.tasks.spawn(async move {
+            loop {
+                tokio::select! {
+                    () = tokio::time::sleep(TICK) => {}
+                    () = channel.link.closed.cancelled() => return,
+                }
+                if is_earlier_generation && channel.is_unresponsive() {
+                    return channel.link.close();
+                }
+                let unused =
+                    since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
+                if unused && channel.is_idle() {
+                    return channel.end(false).await;
+                }
+            }
+        });
+    }
+
+    /// Closes the connection to a node that has left or died, or is reported to have. The leave
+    /// message may overtake the node's last replies, so this waits for them. If the node is in fact
+    /// alive, it may just have sent a request, whose caller must receive an error. An unresponsive
+    /// connection is closed immediately.
+    pub(super) fn close_after_replies(&self, channel: Arc<Channel>) {
+        if channel.is_unresponsive() {
+            return channel.link.close();
+        }
+        self.pool().retire(channel.clone());
+        self.local.tasks.spawn(async move {
+            if timeout(LAST_REPLIES_TIME, channel.end(true)).await.is_err() {
+                channel.link.close();
+            }
+        });
+    }
 }
 
 #[cfg(test)]

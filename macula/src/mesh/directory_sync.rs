@@ -1,6 +1,10 @@
 //! Directory replication between a node and its peers: push, pull and anti-entropy.
 
+pub(super) mod fact_broadcast;
+mod missed_failures;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,17 +12,23 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
-use super::{ClusterState, MeshInner};
+use super::cluster::{Cluster, ClusterState};
+use super::components::Core;
+use super::connections::{Connections, MAX_PULL};
+use super::dial::Dialler;
+use super::join_status::JoinStatus;
+use super::local::LocalNode;
+use super::own_record::RecordPublisher;
+use super::partial::PartialMesh;
+use super::reach::Reachability;
+use super::reporter::Reporter;
+use super::trust::TrustEnforcer;
 use crate::directory::NodeStatus;
 use crate::directory::facts::{decode_batch, encode_batch};
 use crate::directory::record::SignedRecord;
-use crate::directory::replica::{
-    NodeRecordVersion, RecordInsertResult, decode_digest, encode_digest,
-};
+use crate::directory::replica::{RecordInsertResult, decode_digest, encode_digest};
 use crate::identity::NodeId;
 use crate::limits;
-use crate::membership::{Member, RecordVersionHint};
-use crate::transport::LaneClosed;
 use crate::transport::link::PeerLink;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
@@ -32,109 +42,128 @@ const FANOUT: usize = 2;
 /// A directory with up to this number of nodes is compared in each round, because its digest is
 /// short.
 const SMALL_DIRECTORY: usize = 32;
-/// A larger directory is compared in each round once no record has changed for this long, by which
-/// time all nodes have received the last change.
-pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// Until then, the directory is compared once per this many rounds.
+/// A larger directory is compared once per this many rounds, until its last change has settled.
 const UNSETTLED_ROUNDS: u32 = 8;
-/// The per-message overhead on the lane: the length, the kind and the fields other than the body.
-const HEADER_BYTES: usize = 8;
 /// Delay before dialling a missed node: its record has arrived, but membership gossip has not
 /// reported it alive. Gossip misses a few nodes if many start concurrently.
 const MISSED_NODE_DIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
 const MAX_MISSED: usize = 4;
-/// Maximum number of records pulled per request.
-const MAX_PULL: usize = 1024;
 
-impl MeshInner {
+/// Exchanges records and facts with peers.
+pub(super) struct DirectorySync {
+    local: Arc<LocalNode>,
+    reach: Arc<Reachability>,
+    cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    dialler: Arc<Dialler>,
+    publisher: Arc<RecordPublisher>,
+    partial_mesh: Arc<PartialMesh>,
+    enforcer: Arc<TrustEnforcer>,
+    /// The last digest of a peer differed, but had no record that this node accepts.
+    is_diverged: AtomicBool,
+}
+
+impl DirectorySync {
+    pub(super) fn new(
+        core: &Core,
+        dialler: &Arc<Dialler>,
+        publisher: &Arc<RecordPublisher>,
+        partial_mesh: &Arc<PartialMesh>,
+        enforcer: &Arc<TrustEnforcer>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            reach: core.reach.clone(),
+            cluster: core.cluster.clone(),
+            join_status: core.join_status.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            dialler: dialler.clone(),
+            publisher: publisher.clone(),
+            partial_mesh: partial_mesh.clone(),
+            enforcer: enforcer.clone(),
+            is_diverged: AtomicBool::default(),
+        })
+    }
+
     /// Sends a new peer the local record, and a summary that makes it compare directories. Both are
     /// skipped if the peer is certain to be up to date: neither side is `joining`, and no record
     /// has changed for a while.
-    pub(crate) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
-        let (own, summary) = {
-            let state = self.state();
-            let joined = !joining && *self.introduced.borrow() && !self.is_partial();
-            let knows = state.replica.get(&link.peer.id).is_some();
-            if joined && knows && state.replica.len() > SMALL_DIRECTORY && state.has_settled() {
+    pub(super) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
+        let (local_record, summary) = {
+            let state = self.cluster.state();
+            let joined = !joining && self.join_status.is_introduced() && !self.local.is_partial;
+            let has_peer_record = state.replica().get(&link.peer.id).is_some();
+            if joined
+                && has_peer_record
+                && state.replica().len() > SMALL_DIRECTORY
+                && state.has_settled()
+            {
                 return;
             }
-            (state.own.bytes().clone(), state.replica.summary())
+            (state.local_record().bytes().clone(), state.replica().summary())
         };
         // A link that closes in the meantime does not need these messages.
-        let _ = self.send_counted(link, Message::Record(own));
-        let _ = self.send_counted(link, Message::Summary(summary));
+        let _ = self.connections.send_counted(link, Message::Record(local_record));
+        let _ = self.connections.send_counted(link, Message::Summary(summary));
     }
 
-    /// Sends a message about the directory, and counts it.
-    pub(super) fn send_counted(
-        &self,
-        link: &Arc<PeerLink>,
-        message: Message,
-    ) -> Result<(), LaneClosed> {
-        self.traffic.directory.add(HEADER_BYTES + message.body_len());
-        link.send(message)
-    }
-
-    pub(crate) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
-        if self.state().replica.has(&bytes) {
+    pub(super) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
+        if self.cluster.state().replica().has(&bytes) {
             return;
         }
         // The bytes are copied, so that a small record does not keep the large receive buffer
         // alive.
         let bytes = Bytes::copy_from_slice(&bytes);
-        let sealed = match SignedRecord::open(bytes, self.realm_tag, NodeId::verify) {
+        let sealed = match SignedRecord::open(bytes, self.local.realm_tag, NodeId::verify) {
             Ok(sealed) => sealed,
             Err(error) => {
-                if let Some(left_out) =
-                    self.may_log(LogTopic::BadRecord, LogSubject::Node(link.peer.id))
+                if let Some(suppressed) =
+                    self.reporter.may_log(LogTopic::BadRecord, LogSubject::Node(link.peer.id))
                 {
                     tracing::warn!(
                         target: "macula::mesh::directory_sync",
-                        from = %self.name_of(&link.peer.id),
+                        from = %self.cluster.name_of(&link.peer.id),
                         %error,
-                        left_out,
+                        left_out = suppressed,
                         "directory record rejected"
                     );
                 }
                 return;
             }
         };
-        if sealed.record().node == self.me().id {
-            return self.raise_incarnation(sealed.record());
+        if sealed.record().node == self.local.me().id {
+            return self.publisher.raise_incarnation(sealed.record());
         }
-        let (node, record) = (sealed.record().node, Arc::clone(sealed.record()));
-        let certificate = match self.check_record(&record) {
+        let node = sealed.record().node;
+        let record = Arc::clone(sealed.record());
+        let certificate = match self.enforcer.check_record(&record) {
             Ok(certificate) => certificate,
-            Err(_) if !self.state().replica.wants(&record) => return,
-            Err(error) => return self.reject_record(&record, &error),
+            Err(_) if !self.cluster.state().replica().wants(&record) => return,
+            Err(error) => return self.enforcer.reject_record(&record, &error),
         };
         self.reach.note_record(sealed.record());
-        let mut state = self.state();
-        match state.replica.insert(sealed, Instant::now().into_std()) {
-            inserted @ (RecordInsertResult::New | RecordInsertResult::Updated) => {
-                match certificate {
-                    Some(certificate) => state.certificates.insert(node, certificate),
-                    None => state.certificates.remove(&node),
-                };
-                state.changed = Instant::now();
-                self.mark_changed(&mut state, node);
-                let came = inserted == RecordInsertResult::New && state.alive.contains_key(&node);
-                drop(state);
-                if came {
-                    self.log_up(node);
+        let (inserted, is_member) = self.cluster.insert_record(sealed, certificate);
+        match inserted {
+            RecordInsertResult::New | RecordInsertResult::Updated => {
+                if inserted == RecordInsertResult::New && is_member {
+                    self.reporter.log_up(node);
                 }
-                if self.is_partial() {
-                    self.admit_by_record(&record);
+                if self.local.is_partial {
+                    self.partial_mesh.admit_by_record(&record);
                 }
             }
             RecordInsertResult::Stale => {}
             RecordInsertResult::Full => {
-                if let Some(left_out) = self.may_log(LogTopic::DirectoryFull, LogSubject::ThisNode)
+                if let Some(suppressed) =
+                    self.reporter.may_log(LogTopic::DirectoryFull, LogSubject::ThisNode)
                 {
                     tracing::warn!(
                         target: "macula::mesh::directory_sync",
-                        left_out,
+                        left_out = suppressed,
                         "directory is full; record rejected"
                     );
                 }
@@ -142,17 +171,17 @@ impl MeshInner {
         }
     }
 
-    pub(crate) fn on_summary(&self, link: &Arc<PeerLink>, theirs: u64) {
+    pub(super) fn on_summary(&self, link: &Arc<PeerLink>, theirs: u64) {
         let digest = {
-            let state = self.state();
-            if state.replica.summary() == theirs {
+            let state = self.cluster.state();
+            if state.replica().summary() == theirs {
                 return;
             }
-            encode_digest(&state.replica.digest())
+            encode_digest(&state.replica().digest())
         };
         match digest {
             // If the link closes in the meantime, the next round compares with another peer.
-            Ok(digest) => drop(self.send_counted(link, Message::Digest(digest.into()))),
+            Ok(digest) => drop(self.connections.send_counted(link, Message::Digest(digest.into()))),
             Err(error) => tracing::error!(
                 target: "macula::mesh::directory_sync",
                 %error,
@@ -161,123 +190,64 @@ impl MeshInner {
         }
     }
 
-    pub(crate) fn on_digest(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: &[u8]) {
+    pub(super) fn on_digest(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: &[u8]) {
         let Ok(theirs) = decode_digest(bytes) else {
-            if let Some(left_out) =
-                self.may_log(LogTopic::BadDigest, LogSubject::Node(link.peer.id))
+            if let Some(suppressed) =
+                self.reporter.may_log(LogTopic::BadDigest, LogSubject::Node(link.peer.id))
             {
                 tracing::warn!(
                     target: "macula::mesh::directory_sync",
-                    from = %self.name_of(&link.peer.id),
-                    left_out,
+                    from = %self.cluster.name_of(&link.peer.id),
+                    left_out = suppressed,
                     "cannot decode directory digest"
                 );
             }
             return;
         };
         let (wanted, newer, has_settled) = {
-            let mut state = self.state();
-            let compared = state.replica.compare(&theirs);
-            let newer = compared.newer_here.iter();
+            let state = self.cluster.state();
+            let compared = state.replica().compare(&theirs);
+            let newer = compared.newer_locally.iter();
             let newer: Vec<_> = newer.filter_map(|it| self.record_to_send(&state, it)).collect();
-            state.is_diverged = compared.wanted.is_empty() && state.has_settled();
+            let is_diverged = compared.wanted.is_empty() && state.has_settled();
+            self.is_diverged.store(is_diverged, Ordering::Relaxed);
             (compared.wanted, newer, state.has_settled())
         };
         // A hidden node gets the member list from its contact node.
-        if has_settled && self.is_partial() {
-            self.remove_members_missing_in(link, &theirs);
-        } else if has_settled && !self.is_hidden {
+        if has_settled && self.local.is_partial {
+            self.partial_mesh.remove_members_missing_in(link, &theirs);
+        } else if has_settled && !self.local.is_hidden {
             self.check_members_missing_in(&theirs);
         }
-        self.send_batch(link, newer, Message::Record);
-        self.pull(link, wanted);
+        self.connections.send_batch(link, newer, Message::Record);
+        self.connections.pull(link, wanted);
     }
 
-    pub(crate) fn on_pull(&self, link: &Arc<PeerLink>, nodes: &[NodeId]) {
+    pub(super) fn on_pull(&self, link: &Arc<PeerLink>, nodes: &[NodeId]) {
         let records: Vec<_> = {
-            let state = self.state();
+            let state = self.cluster.state();
             let wanted = nodes.iter().take(MAX_PULL);
             wanted.filter_map(|node| self.record_to_send(&state, node)).collect()
         };
-        self.send_batch(link, records, Message::Record);
+        self.connections.send_batch(link, records, Message::Record);
     }
 
     /// In a partial mesh, the record of a dead node is withheld, because the receiver would take
     /// it for a sign of life.
     fn record_to_send(&self, state: &ClusterState, node: &NodeId) -> Option<Bytes> {
-        let sealed = state.replica.get(node)?;
-        let is_withheld = self.is_partial()
+        let sealed = state.replica().get(node)?;
+        let is_withheld = self.local.is_partial
             && sealed.record().status == NodeStatus::Serving
-            && !state.alive.contains_key(node)
-            && *node != state.own.record().node;
+            && !state.members().contains_key(node)
+            && *node != state.local_record().record().node;
         (!is_withheld).then(|| sealed.bytes().clone())
     }
 
-    /// Sends records or revocations subject to the lane's backpressure, so that calls are not
-    /// delayed. The first are sent immediately, ahead of the reply to any ping that followed the
-    /// request.
-    pub(super) fn send_batch(
-        &self,
-        link: &Arc<PeerLink>,
-        records: Vec<Bytes>,
-        message: fn(Bytes) -> Message,
-    ) {
-        let mut records = records.into_iter();
-        while link.lane.has_room() {
-            let Some(record) = records.next() else { return };
-            // If the link closes in the meantime, the next round compares with another peer.
-            let _ = self.send_counted(link, message(record));
-        }
-        let records: Vec<_> = records.collect();
-        if records.is_empty() {
-            return;
-        }
-        // Ignore the request if the previous records are still being sent. The peer compares
-        // digests again later.
-        let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
-        let bytes = |record: &Bytes| self.traffic.directory.add(HEADER_BYTES + record.len());
-        records.iter().for_each(bytes);
-        let link = link.clone();
-        self.spawn(async move {
-            for record in records {
-                // If the link closes in the meantime, the next round compares with another peer.
-                if link.lane.ready().await.is_err() || link.send(message(record)).is_err() {
-                    return;
-                }
-            }
-            drop(transfer);
-        });
-    }
-
-    /// Handles a hint that the record of a node has a new version, and pulls that version if it is
-    /// unknown here.
-    pub(crate) fn on_hint(&self, hint: &RecordVersionHint, from: Option<Member>) {
-        if hint.node == self.me().id {
-            return;
-        }
-        let entry = NodeRecordVersion {
-            node: hint.node,
-            incarnation: hint.incarnation,
-            version: hint.version,
-        };
-        if !self.state().replica.compare(&[entry]).wanted.is_empty() {
-            let from = from.map(|member| member.id);
-            let channel = self.channel(&hint.node).or_else(|| self.channel(&from?));
-            if let Some(channel) = channel {
-                self.pull(&channel.link, vec![hint.node]);
-            }
-        }
-    }
-
-    pub(crate) fn pull(&self, link: &Arc<PeerLink>, wanted: Vec<NodeId>) {
-        for nodes in wanted.chunks(MAX_PULL) {
-            let _ = self.send_counted(link, Message::Pull(nodes.to_vec()));
-        }
-    }
-
-    pub(crate) fn on_facts(&self, bytes: &[u8]) {
+    pub(super) fn on_facts(&self, bytes: &[u8]) {
         match decode_batch(bytes) {
-            Ok(entries) => self.state().facts.merge(entries, Instant::now().into_std()),
+            Ok(entries) => {
+                self.cluster.state().facts_mut().merge(entries, Instant::now().into_std())
+            }
             Err(error) => tracing::debug!(
                 target: "macula::mesh::directory_sync",
                 %error,
@@ -289,76 +259,67 @@ impl MeshInner {
     /// Runs once per round: removes departed nodes, closes surplus connections and sends
     /// keep-alives.
     pub(super) fn run_maintenance(&self) {
-        self.pool().sweep(Instant::now());
-        self.close_unused();
-        self.send_keep_alives();
-        let me = self.me().id;
-        let ClusterState { replica, facts, broadcasts, alive, .. } = &mut *self.state();
-        let lives = |node: &NodeId| *node == me || alive.contains_key(node);
-        replica.expire(lives, Instant::now().into_std());
-        facts.retain(lives);
-        broadcasts.retain(lives);
+        self.connections.pool().sweep(Instant::now());
+        self.connections.close_unused();
+        self.connections.send_keep_alives();
+        self.cluster.expire_departed();
     }
 
     /// Runs once per round: compares directories with one peer, sends facts, and removes dead
     /// nodes.
-    pub(crate) async fn run_directory_sync(self: Arc<Self>) {
+    pub(super) async fn run_directory_sync(self: Arc<Self>) {
         let mut rounds = tokio::time::interval(SYNC_INTERVAL);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // Peers are selected round-robin, starting at a different peer on each node.
-        let mut last = self.me().id;
+        let mut cursor = self.local.me().id;
         let mut skipped_rounds = 0;
         loop {
             rounds.tick().await;
             self.run_maintenance();
             let now = Instant::now().into_std();
-            let channels = self.pool().next_channels(&last, FANOUT);
+            let channels = self.connections.pool().next_channels(&cursor, FANOUT);
             let (summary, batch, missed) = {
-                let mut state = self.state();
-                let mut batch = state.facts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
-                if self.is_partial() {
-                    batch.retain(|entry| entry.node == state.own.record().node);
+                let mut state = self.cluster.state();
+                let mut batch =
+                    state.facts_mut().batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+                if self.local.is_partial {
+                    batch.retain(|entry| entry.node == state.local_record().record().node);
                     // Neighbours may disagree about a third node for long, and each comparison
                     // would then cost a whole digest.
-                    if std::mem::take(&mut state.is_diverged) {
+                    if self.is_diverged.swap(false, Ordering::Relaxed) {
                         skipped_rounds = UNSETTLED_ROUNDS;
                     }
                     skipped_rounds = skipped_rounds.saturating_sub(1);
                 }
-                let compares = skipped_rounds == 0
-                    && (state.replica.len() <= SMALL_DIRECTORY
+                let should_compare = skipped_rounds == 0
+                    && (state.replica().len() <= SMALL_DIRECTORY
                         || state.has_settled()
                         || rand::rng().random_ratio(1, UNSETTLED_ROUNDS));
-                let missed = state.replica.missed(MISSED_NODE_DIAL_DELAY, now);
-                let missed = missed.filter(|_| !self.is_partial());
+                let missed = state.replica().missed(MISSED_NODE_DIAL_DELAY, now);
+                let missed = missed.filter(|_| !self.local.is_partial);
                 let missed = missed.filter_map(|it| Some((it.node, *it.addrs.first()?)));
                 let missed = missed.sample(&mut rand::rng(), MAX_MISSED);
-                (compares.then(|| state.replica.summary()), batch, missed)
+                (should_compare.then(|| state.replica().summary()), batch, missed)
             };
             for (node, addr) in missed {
-                let inner = Arc::clone(&self);
+                let this = Arc::clone(&self);
                 // If the node answers, it becomes a member.
-                self.spawn(async move { drop(inner.channel_to(node, addr).await) });
+                self.local
+                    .tasks
+                    .spawn(async move { drop(this.dialler.channel_to(node, addr).await) });
             }
-            let Some(furthest) = channels.last() else { continue };
-            last = furthest.link.peer.id;
+            let Some(last_channel) = channels.last() else { continue };
+            cursor = last_channel.link.peer.id;
             if let (Some(channel), Some(summary)) = (channels.first(), summary) {
-                let _ = self.send_counted(&channel.link, Message::Summary(summary));
+                let _ = self.connections.send_counted(&channel.link, Message::Summary(summary));
             }
             let mut datagram = vec![FACTS];
             datagram.extend_from_slice(&encode_batch(&batch).unwrap_or_default());
             let datagram = Bytes::from(datagram);
             for channel in &channels {
-                self.traffic.facts.add(datagram.len());
+                self.local.traffic.facts.add(datagram.len());
                 channel.link.send_datagram(datagram.clone());
             }
         }
-    }
-}
-
-impl ClusterState {
-    /// Returns whether the last record change is old enough to have reached all nodes.
-    fn has_settled(&self) -> bool {
-        self.changed.elapsed() >= SETTLE_TIME
     }
 }

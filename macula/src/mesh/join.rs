@@ -15,8 +15,12 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::MeshInner;
-use super::seed_dial::{dial_local_node, dial_seed_addrs};
+use super::cluster::Cluster;
+use super::components::Core;
+use super::join_status::JoinStatus;
+use super::local::LocalNode;
+use super::reporter::Reporter;
+use super::seed_dial::SeedDialler;
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};
@@ -25,7 +29,7 @@ use crate::join::lan::LanDiscovery;
 use crate::join::list::SeedLists;
 use crate::join::local_peers::LocalDiscovery;
 use crate::join::resolve::NameResolver;
-use crate::join::{Joining, Seed, SeedError, Tried};
+use crate::join::{Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::text::Safe;
 
@@ -37,9 +41,9 @@ const LOG_AFTER: Duration = Duration::from_millis(500);
 const SEED_FILE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of seeds and local nodes that a starting node dials first. Their member table usually
 /// shows that the others are members, and need no dial.
-const FIRST_ATTEMPTS: usize = 16;
+const INITIAL_BATCH_SIZE: usize = 16;
 /// Delay before the rest are dialled if no member table has arrived.
-const FIRST_ATTEMPTS_TIME: Duration = Duration::from_millis(250);
+const INITIAL_BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum number of unresponsive seeds reported to operators.
 const MAX_REPORTED_SEEDS: usize = 8;
 
@@ -67,37 +71,52 @@ impl DiscoverySources {
 
 /// Starts the join task and waits up to `max_wait` for it to succeed. Attempts continue for as long
 /// as the node runs, so that a lost seed or local node is found again.
-pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_wait: Duration) {
+pub(super) async fn join(
+    core: &Core,
+    seed_dialler: Arc<SeedDialler>,
+    sources: DiscoverySources,
+    max_wait: Duration,
+) {
     let joiner = JoinTask {
-        inner: inner.clone(),
+        local: core.local.clone(),
+        cluster: core.cluster.clone(),
+        join_status: core.join_status.clone(),
+        reporter: core.reporter.clone(),
+        seed_dialler,
         seeds: sources.seeds.seeds(),
         sources,
-        read: Instant::now(),
+        files_read_at: Instant::now(),
         errors: Vec::new(),
         attempts: BTreeMap::new(),
         met: false,
     };
-    inner.spawn(joiner.run());
-    let mut joining = inner.joining.subscribe();
-    let soon = max_wait.min(LOG_AFTER);
-    if timeout(soon, joining.wait_for(|joining| joining.joined)).await.is_err() && soon < max_wait {
-        let left = max_wait - soon;
+    core.local.tasks.spawn(joiner.run());
+    let mut joining = core.join_status.watch_joining();
+    let log_delay = max_wait.min(LOG_AFTER);
+    if timeout(log_delay, joining.wait_for(|joining| joining.joined)).await.is_err()
+        && log_delay < max_wait
+    {
+        let left = max_wait - log_delay;
         tracing::info!(
             target: "macula::mesh::join",
             "looking for other nodes; startup continues in {left:?} if none responds"
         );
     }
-    let max_wait = max_wait - soon;
+    let max_wait = max_wait - log_delay;
     // A join timeout is not an error. Failed calls report the attempts.
     let _ = timeout(max_wait, joining.wait_for(|joining| joining.joined)).await;
 }
 
 struct JoinTask {
-    inner: Arc<MeshInner>,
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
+    reporter: Arc<Reporter>,
+    seed_dialler: Arc<SeedDialler>,
     sources: DiscoverySources,
     seeds: Vec<Seed>,
     /// The time at which the files were last read.
-    read: Instant,
+    files_read_at: Instant,
     /// The errors from the last read of the seed files.
     errors: Vec<String>,
     attempts: BTreeMap<JoinTarget, JoinRetries>,
@@ -113,12 +132,12 @@ enum JoinTarget {
 
 impl JoinTask {
     async fn run(mut self) {
-        let mut members = self.inner.events.subscribe();
-        let mut introduced: watch::Receiver<bool> = self.inner.introduced.subscribe();
-        let mut asking = FuturesUnordered::new();
+        let mut members = self.cluster.watch_members();
+        let mut introduced: watch::Receiver<bool> = self.join_status.watch_introduced();
+        let mut in_flight = FuturesUnordered::new();
         // Remaining attempts in the initial batch; `None` once the limit is lifted.
-        let mut first = Some(FIRST_ATTEMPTS);
-        let mut first_over = pin!(tokio::time::sleep(FIRST_ATTEMPTS_TIME));
+        let mut initial_budget = Some(INITIAL_BATCH_SIZE);
+        let mut initial_batch_timeout = pin!(tokio::time::sleep(INITIAL_BATCH_TIMEOUT));
         loop {
             self.read_files().await;
             self.update_targets();
@@ -127,29 +146,31 @@ impl JoinTask {
             let round = tokio::time::sleep(POLL_INTERVAL);
             tokio::pin!(round);
             loop {
-                if *self.inner.introduced.borrow() {
-                    first = None;
+                if self.join_status.is_introduced() {
+                    initial_budget = None;
                 }
-                let room = MAX_CONCURRENT_ATTEMPTS.saturating_sub(asking.len());
-                for target in self.begin(first.unwrap_or(room)) {
-                    first = first.map(|left| left - 1);
-                    asking.push(self.ask(target));
+                let capacity = MAX_CONCURRENT_ATTEMPTS.saturating_sub(in_flight.len());
+                for target in self.begin(initial_budget.unwrap_or(capacity)) {
+                    initial_budget = initial_budget.map(|left| left - 1);
+                    in_flight.push(self.attempt(target));
                 }
                 self.publish_progress();
                 // A membership change is handled immediately, everything else once per round.
                 tokio::select! {
-                    Some((target, result)) = asking.next() => {
+                    Some((target, result)) = in_flight.next() => {
                         self.finish(&target, result);
-                        while let Some(Some((target, result))) = asking.next().now_or_never() {
+                        while let Some(Some((target, result))) = in_flight.next().now_or_never() {
                             self.finish(&target, result);
                         }
                     }
-                    news = members.recv() => {
-                        self.met |= !matches!(news, Err(RecvError::Closed));
+                    event = members.recv() => {
+                        self.met |= !matches!(event, Err(RecvError::Closed));
                         break;
                     }
                     _ = introduced.changed() => break,
-                    () = &mut first_over, if first.is_some() => first = None,
+                    () = &mut initial_batch_timeout, if initial_budget.is_some() => {
+                        initial_budget = None;
+                    }
                     () = &mut round => break,
                 }
             }
@@ -163,15 +184,15 @@ impl JoinTask {
 
     /// Reads the seed files again, if that is due. Each error is logged once.
     async fn read_files(&mut self) {
-        if !self.sources.seeds.has_files() || self.read.elapsed() < SEED_FILE_INTERVAL {
+        if !self.sources.seeds.has_files() || self.files_read_at.elapsed() < SEED_FILE_INTERVAL {
             return;
         }
-        self.read = Instant::now();
+        self.files_read_at = Instant::now();
         let lists = self.sources.seeds.clone();
         let read = tokio::task::spawn_blocking(move || lists.reread()).await;
         let Ok((lists, errors)) = read else { return };
         let errors: Vec<String> = errors.iter().map(SeedError::to_string).collect();
-        for error in errors.iter().filter(|fault| !self.errors.contains(fault)) {
+        for error in errors.iter().filter(|error| !self.errors.contains(error)) {
             tracing::warn!(target: "macula::mesh::join", %error, "cannot reload seed file; keeping its previous seeds");
         }
         self.errors = errors;
@@ -188,7 +209,7 @@ impl JoinTask {
         let mut targets: BTreeMap<JoinTarget, Option<SocketAddr>> = seeds.collect();
         // A node that was restarted has another address, and a new file.
         let is_member = |node: &NodeId, addr| {
-            self.inner.state().alive.get(node).is_some_and(|member| member.addr == addr)
+            self.cluster.member(node).is_some_and(|member| member.addr == addr)
         };
         let local = self.sources.local_peers.as_mut();
         let peers = local.map(|local| local.live_peers(is_member)).unwrap_or_default();
@@ -208,16 +229,16 @@ impl JoinTask {
         }
     }
 
-    /// Starts and returns up to `most` due attempts, most overdue first.
-    fn begin(&mut self, most: usize) -> Vec<JoinTarget> {
+    /// Starts and returns up to `limit` due attempts, most overdue first.
+    fn begin(&mut self, limit: usize) -> Vec<JoinTarget> {
         let now = Instant::now();
-        let live_nodes = self.live_nodes();
+        let known_members = self.known_members();
         let due = self.attempts.iter().filter_map(|(target, attempts)| {
-            Some((attempts.due(&live_nodes, now)?, target.clone()))
+            Some((attempts.due(&known_members, now)?, target.clone()))
         });
         let mut due: Vec<_> = due.collect();
         due.sort();
-        let chosen: Vec<_> = due.into_iter().take(most).map(|(_, target)| target).collect();
+        let chosen: Vec<_> = due.into_iter().take(limit).map(|(_, target)| target).collect();
         for target in &chosen {
             if let Some(attempts) = self.attempts.get_mut(target) {
                 attempts.begin();
@@ -227,35 +248,37 @@ impl JoinTask {
     }
 
     /// Returns the future of an attempt, which uses the addresses that are known now.
-    fn ask(
+    fn attempt(
         &self,
         target: JoinTarget,
     ) -> impl Future<Output = (JoinTarget, JoinAttemptResult)> + use<> {
-        let (inner, resolver) = (self.inner.clone(), self.sources.resolver.clone());
+        let seed_dialler = self.seed_dialler.clone();
+        let resolver = self.sources.resolver.clone();
         let known_addrs = self.attempts.get(&target).map(|known| known.known_addrs().clone());
         let known_addrs: KnownAddrs = known_addrs.unwrap_or_default();
         async move {
             let result = match &target {
                 JoinTarget::Seed(seed) => {
                     let rng = StdRng::seed_from_u64(rand::random());
-                    dial_seed_addrs(&inner, seed, resolver.as_ref(), rng, known_addrs).await
+                    seed_dialler.dial_seed_addrs(seed, resolver.as_ref(), rng, known_addrs).await
                 }
-                JoinTarget::LocalNode(id) => dial_local_node(&inner, *id, known_addrs).await,
+                JoinTarget::LocalNode(id) => seed_dialler.dial_local_node(*id, known_addrs).await,
             };
             (target, result)
         }
     }
 
     fn finish(&mut self, target: &JoinTarget, result: JoinAttemptResult) {
-        let live_nodes = self.live_nodes();
-        let jitter = rand::rng().random_range(0.0..1.0);
+        let known_members = self.known_members();
+        let random = rand::rng().random_range(0.0..1.0);
         // The seed may have been removed from its file in the meantime.
         let Some(attempts) = self.attempts.get_mut(target) else { return };
-        if self.inner.joining.borrow().met {
+        if self.join_status.has_met_peer() {
             attempts.expect_member();
         }
-        if attempts.finish(result, &live_nodes, Instant::now(), jitter) {
-            let (target, reason) = (attempts.name(), attempts.outcome().unwrap_or_default());
+        if attempts.finish(result, &known_members, Instant::now(), random) {
+            let target = attempts.name();
+            let reason = attempts.outcome().unwrap_or_default();
             tracing::warn!(
                 target: "macula::mesh::join",
                 %target,
@@ -265,59 +288,59 @@ impl JoinTask {
         }
     }
 
-    fn live_nodes(&self) -> KnownMembers {
-        self.inner.live_nodes(self.attempts.values().flat_map(JoinRetries::known_addrs))
+    fn known_members(&self) -> KnownMembers {
+        self.seed_dialler.known_members(self.attempts.values().flat_map(JoinRetries::known_addrs))
     }
 
     fn record_unresponsive_seeds(&self) {
-        let (live_nodes, me) = (self.live_nodes(), self.inner.me().id);
+        let known_members = self.known_members();
+        let me = self.local.me().id;
         let attempts = |seed: &Seed| self.attempts.get(&JoinTarget::Seed(seed.clone()));
-        let others = self.seeds.iter().filter_map(attempts).filter(|seed| !seed.is_only(me));
-        let kind = match others.clone().all(|seed| seed.silence(&live_nodes).is_some()) {
-            true => IncidentKind::NoSeed,
-            false => IncidentKind::SilentSeed,
+        let others = self.seeds.iter().filter_map(attempts).filter(|seed| !seed.is_only_node(me));
+        let kind = if others.clone().all(|seed| seed.current_failure(&known_members).is_some()) {
+            IncidentKind::NoSeed
+        } else {
+            IncidentKind::SilentSeed
         };
-        let silent = others.filter_map(|seed| Some((seed.name(), seed.silence(&live_nodes)?)));
-        for (seed, (cause, reason)) in silent.take(MAX_REPORTED_SEEDS) {
-            self.inner.note_incident_with_cause(kind, *cause, seed, reason);
+        let unresponsive =
+            others.filter_map(|seed| Some((seed.name(), seed.current_failure(&known_members)?)));
+        for (seed, (cause, reason)) in unresponsive.take(MAX_REPORTED_SEEDS) {
+            self.reporter.note_incident_with_cause(kind, *cause, seed, reason);
         }
     }
 
     fn publish_progress(&self) {
         // The member table of the peer has been processed, and readers see it in the view.
-        let is_listed = usize::from(!self.inner.is_hidden);
-        let others = self.inner.view.load().nodes().len() > is_listed;
-        let met = *self.inner.introduced.borrow() && others;
-        let me = self.inner.me().id;
+        let is_listed = usize::from(!self.local.is_hidden);
+        let others = self.cluster.view().nodes().len() > is_listed;
+        let met = self.join_status.is_introduced() && others;
+        let me = self.local.me().id;
         let alone = self.attempts.iter().all(|(target, attempts)| match target {
             // A node whose only seed is itself bootstraps a new cluster.
-            JoinTarget::Seed(_) => attempts.is_only(me),
+            JoinTarget::Seed(_) => attempts.is_only_node(me),
             // A local node that does not answer is ignored.
             JoinTarget::LocalNode(_) => attempts.outcome().is_some(),
         });
         // Once the node has joined, list in-flight attempts as well as failed ones. The list
         // appears in the error of a call that finds no node.
-        let (was_joined, live_nodes) = (self.inner.joining.borrow().joined, self.live_nodes());
+        let was_joined = self.join_status.has_joined();
+        let known_members = self.known_members();
         let failed = self.attempts.values().filter_map(|attempts| {
-            let outcome = match was_joined {
-                true => attempts.progress(&live_nodes)?.to_owned(),
-                false => attempts.outcome()?.to_owned(),
+            let outcome = if was_joined {
+                attempts.progress(&known_members)?.to_owned()
+            } else {
+                attempts.outcome()?.to_owned()
             };
             Some(Tried { target: attempts.name().to_owned(), outcome })
         });
-        let unseen =
-            self.sources.local_peers.as_ref().and_then(LocalDiscovery::fault).map(|fault| Tried {
-                target: "other nodes on this machine".to_owned(),
-                outcome: fault.to_owned(),
+        let discovery_failure =
+            self.sources.local_peers.as_ref().and_then(LocalDiscovery::failure).map(|error| {
+                Tried {
+                    target: "other nodes on this machine".to_owned(),
+                    outcome: error.to_owned(),
+                }
             });
-        let tried: Vec<_> = failed.chain(unseen).collect();
-        self.inner.joining.send_if_modified(|joining| {
-            // A node that has lost all its peers stays joined, as a single-node cluster.
-            let joined = joining.joined || met || alone;
-            let now = Joining { joined, met: joining.met || self.met || others, tried };
-            let modified = *joining != now;
-            *joining = now;
-            modified
-        });
+        let tried: Vec<_> = failed.chain(discovery_failure).collect();
+        self.join_status.update_progress(met || alone, self.met || others, tried);
     }
 }

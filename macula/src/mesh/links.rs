@@ -7,10 +7,15 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Mesh, MeshInner};
+use super::Mesh;
+use super::cluster::Cluster;
+use super::components::Core;
+use super::local::LocalNode;
+use super::reporter::Reporter;
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::transport::link::PeerLink;
+use crate::transport::socket::handshake::SocketConfig;
 use crate::transport::socket::{Socket, Transport};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{LinkMessage, Message, SocketOffer};
@@ -33,20 +38,46 @@ impl Mesh {
     /// # }
     /// ```
     pub fn transport(&self, node: &NodeId) -> Option<Transport> {
-        Some(self.0.channel(node)?.link.socket.transport())
+        Some(self.0.core.connections.channel(node)?.link.socket.transport())
     }
 
     /// Returns the number of [connections](Self::connections) whose calls use this transport.
     pub fn connections_on(&self, transport: Transport) -> usize {
-        self.0.pool().all().filter(|channel| channel.link.socket.transport() == transport).count()
+        self.0
+            .core
+            .connections
+            .pool()
+            .all()
+            .filter(|channel| channel.link.socket.transport() == transport)
+            .count()
     }
 }
 
-impl MeshInner {
+/// Offers sockets to busy peers, and connects to the sockets that peers offer.
+pub(super) struct SocketNegotiator {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    reporter: Arc<Reporter>,
+    config: SocketConfig,
+    /// Locked during an offer of a socket, because all offers listen on the same TCP port.
+    socket_port: tokio::sync::Mutex<()>,
+}
+
+impl SocketNegotiator {
+    pub(super) fn new(core: &Core, config: SocketConfig) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            reporter: core.reporter.clone(),
+            config,
+            socket_port: tokio::sync::Mutex::default(),
+        })
+    }
+
     /// Offers a socket to a busy peer, and closes an idle socket. Must be called once per tick.
-    pub(super) fn tend_socket(self: &Arc<Self>, link: &Arc<PeerLink>) {
-        if let Some(reason) = link.socket.take_ended() {
-            self.traffic.link_failures.fetch_add(reason.is_failure().into(), Relaxed);
+    pub(super) fn maintain_socket(self: &Arc<Self>, link: &Arc<PeerLink>) {
+        if let Some(reason) = link.socket.take_close_reason() {
+            self.local.traffic.link_failures.fetch_add(reason.is_failure().into(), Relaxed);
             tracing::debug!(
                 target: "macula::mesh::links",
                 peer = %link.peer.id,
@@ -54,17 +85,18 @@ impl MeshInner {
                 "calls returned to QUIC"
             );
         }
-        if link.dialled || !link.socket.tick() || !link.suits_socket() {
+        if link.dialled || !link.socket.tick() || !link.is_eligible_for_socket() {
             return;
         }
-        let memory = self.sockets.memory.as_ref();
-        if memory.is_none_or(|network| network.is_flawless(self.sockets.bound, link.remote_addr()))
+        let memory = self.config.memory.as_ref();
+        if memory.is_none_or(|network| network.is_fault_free(self.config.bound, link.remote_addr()))
             && link.socket.begin_negotiation()
         {
-            let (inner, link) = (Arc::clone(self), Arc::clone(link));
-            self.spawn(async move {
-                let socket = link.closed.run_until_cancelled(inner.offer_socket(&link)).await;
-                inner.attach(&link, socket.flatten());
+            let this = Arc::clone(self);
+            let link = Arc::clone(link);
+            self.local.tasks.spawn(async move {
+                let socket = link.closed.run_until_cancelled(this.offer_socket(&link)).await;
+                this.attach(&link, socket.flatten());
             });
         }
     }
@@ -72,8 +104,9 @@ impl MeshInner {
     async fn offer_socket(&self, link: &PeerLink) -> Option<Socket> {
         let _port = self.socket_port.lock().await;
         let (number, declined) = link.socket.next_offer();
-        let mut listeners = self.sockets.listen(link, number);
-        let (offer, tcp_error) = (listeners.offer, listeners.tcp_error.take());
+        let mut listeners = self.config.listen(link, number);
+        let offer = listeners.offer;
+        let tcp_error = listeners.tcp_error.take();
         let mut socket = None;
         if offer.has_tcp || offer.has_unix {
             link.lane.push(&Message::Link(LinkMessage::Offer(offer))).ok()?;
@@ -98,26 +131,27 @@ impl MeshInner {
         if !link.dialled || !link.socket.begin_negotiation() {
             return;
         }
-        let (inner, link) = (Arc::clone(self), Arc::clone(link));
-        self.spawn(async move {
-            let socket = inner.connect_socket(&link, offer).await;
+        let this = Arc::clone(self);
+        let link = Arc::clone(link);
+        self.local.tasks.spawn(async move {
+            let socket = this.connect_socket(&link, offer).await;
             if socket.is_none() {
                 // If the connection has closed, so has the offer.
                 let decline = LinkMessage::Decline { socket: offer.socket };
                 let _ = link.lane.push(&Message::Link(decline));
             }
-            inner.attach(&link, socket);
+            this.attach(&link, socket);
         });
     }
 
     async fn connect_socket(&self, link: &PeerLink, offer: SocketOffer) -> Option<Socket> {
-        if !link.suits_socket() {
+        if !link.is_eligible_for_socket() {
             return None;
         }
-        let connected = timeout(CONNECT_TIMEOUT, self.sockets.connect(link, offer));
+        let connected = timeout(CONNECT_TIMEOUT, self.config.connect(link, offer));
         let connected = link.closed.run_until_cancelled(connected).await?;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).unwrap_or_else(|error| {
-            let addr = self.endpoint.origin(link.remote_addr());
+            let addr = self.local.endpoint.origin(link.remote_addr());
             self.report_no_link(link, &format!("cannot connect to {addr} over TCP: {error}"));
             None
         })
@@ -125,7 +159,7 @@ impl MeshInner {
 
     fn attach(&self, link: &PeerLink, socket: Option<Socket>) {
         if let Some(Socket { transport, .. }) = &socket {
-            self.traffic.links.fetch_add(1, Relaxed);
+            self.local.traffic.links.fetch_add(1, Relaxed);
             tracing::debug!(
                 target: "macula::mesh::links",
                 peer = %link.peer.id,
@@ -137,14 +171,14 @@ impl MeshInner {
     }
 
     fn report_no_link(&self, link: &PeerLink, reason: &str) {
-        let peer = self.name_of(&link.peer.id);
-        self.note_incident(IncidentKind::NoTcpLink, &peer, reason);
-        if let Some(left_out) = self.may_log(LogTopic::NoTcpLink, LogSubject::ThisNode) {
+        let peer = self.cluster.name_of(&link.peer.id);
+        self.reporter.note_incident(IncidentKind::NoTcpLink, &peer, reason);
+        if let Some(suppressed) = self.reporter.may_log(LogTopic::NoTcpLink, LogSubject::ThisNode) {
             tracing::info!(
                 target: "macula::mesh::links",
                 peer,
                 reason,
-                left_out,
+                left_out = suppressed,
                 "calls stay on QUIC, which is slower; allow TCP on the node's port number"
             );
         }

@@ -1,25 +1,55 @@
 //! Updates and publishes the local node's record, including its services.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tokio::time::Instant;
-
+use super::Mesh;
+use super::cluster::Cluster;
+use super::components::Core;
+use super::connections::Connections;
+use super::local::LocalNode;
+use super::reporter::Reporter;
 use super::shared_key::SharedKeyVerdict;
-use super::{Mesh, MeshInner};
 use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential};
 use crate::error::ServeError;
+use crate::identity::SecretKey;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
 use crate::rpc::logic::service_table::ServiceTable;
+use crate::sync::Mutex;
 use crate::wire::Message;
 
-impl MeshInner {
+/// Signs this node's record, and keeps it consistent with the service table.
+pub(super) struct RecordPublisher {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    key: SecretKey,
+    /// Held across each read-modify-write of the service table.
+    changing_services: Mutex<()>,
+    /// While nonzero, service changes are not published to other nodes.
+    service_holds: AtomicUsize,
+}
+
+impl RecordPublisher {
+    pub(super) fn new(core: &Core, key: SecretKey) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            key,
+            changing_services: Mutex::default(),
+            service_holds: AtomicUsize::default(),
+        })
+    }
+
     /// Changes the record of this node, and publishes it. If the new record is invalid, the old one
     /// is kept.
-    pub(crate) fn update_record(&self, change: impl FnOnce(&mut NodeRecord)) {
+    pub(super) fn update_record(&self, change: impl FnOnce(&mut NodeRecord)) {
         if let Err(error) = self.try_update_record(change) {
             tracing::error!(
                 target: "macula::mesh::own_record",
@@ -33,7 +63,7 @@ impl MeshInner {
     ///
     /// # Errors
     /// The record would exceed a limit. Nothing is changed.
-    pub(crate) fn try_update_record(
+    pub(super) fn try_update_record(
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), RecordError> {
@@ -41,68 +71,58 @@ impl MeshInner {
     }
 
     /// Like [`try_update_record`](Self::try_update_record), but also sets the `services`, and calls
-    /// `then` after the record has been accepted and before it is published. The state of the node
+    /// `before_publish` after the record has been accepted and before it is published. The state of the node
     /// is locked meanwhile.
     ///
-    /// Fails if the record would exceed a limit. In that case nothing is changed, and `then` is not
+    /// Fails if the record would exceed a limit. In that case nothing is changed, and `before_publish` is not
     /// called.
     fn try_update_record_then(
         &self,
         services: Option<Vec<ServiceRecord>>,
         change: impl FnOnce(&mut NodeRecord),
-        then: impl FnOnce(),
+        before_publish: impl FnOnce(),
     ) -> Result<(), RecordError> {
-        if self.is_hidden {
+        if self.local.is_hidden {
             // A hidden node publishes no record.
-            then();
+            before_publish();
             return Ok(());
         }
-        let own = {
-            let mut state = self.state();
-            let old = state.own.record();
+        let encoded = {
+            let mut state = self.cluster.state();
+            let old = state.local_record().record();
             let mut record = old.with_services(services.unwrap_or_else(|| old.services.clone()));
             change(&mut record);
-            credential::embed(&self.trust.policy.load().credential, &mut record.services);
+            credential::embed(&self.local.trust.policy.load().credential, &mut record.services);
             record.version += 1;
-            let sealed = SignedRecord::seal(record, self.realm_tag, |bytes| self.key.sign(bytes))?;
-            state.own = sealed.clone();
-            let own = sealed.bytes().clone();
-            state.replica.insert(sealed, Instant::now().into_std());
-            state.changed = Instant::now();
-            state.stale.insert(self.me().id);
-            then();
-            own
+            let sealed =
+                SignedRecord::seal(record, self.local.realm_tag, |bytes| self.key.sign(bytes))?;
+            let encoded = sealed.bytes().clone();
+            state.set_local_record(sealed);
+            before_publish();
+            encoded
         };
-        self.publish();
+        self.cluster.publish();
         self.announce();
-        for channel in self.channels() {
-            let _ = self.send_counted(&channel.link, Message::Record(own.clone()));
+        for channel in self.connections.channels() {
+            let _ = self.connections.send_counted(&channel.link, Message::Record(encoded.clone()));
         }
         Ok(())
     }
 
     /// Gossips a hint of this node's latest record version.
-    pub(crate) fn announce(&self) {
-        let (incarnation, version) = self.state().own.record().stamp();
-        let hint = RecordVersionHint { node: self.me().id, incarnation, version };
-        self.membership.send_detached(MembershipInput::Announce(hint));
+    pub(super) fn announce(&self) {
+        let (incarnation, version) = self.cluster.state().local_record().record().stamp();
+        let hint = RecordVersionHint { node: self.local.me().id, incarnation, version };
+        self.local.membership.send_detached(MembershipInput::Announce(hint));
     }
 
     /// Handles a received record of this node that appears newer than the current record, for
     /// example after the clock was set back. It may be from an earlier run, or be the final record
     /// of this run. The node continues with a higher incarnation.
     pub(super) fn raise_incarnation(&self, theirs: &NodeRecord) {
-        let ours = self.state().own.record().clone();
+        let ours = self.cluster.state().local_record().record().clone();
         if theirs.stamp() > ours.stamp() {
-            let verdict = {
-                let mut detector = self.shared_key.lock();
-                if !theirs.needs_relay() && theirs.addr() != ours.addr() {
-                    detector.suspect = theirs.addr();
-                }
-                detector.last_record = theirs.addrs.first().map(|at| (*at, theirs.name.clone()));
-                detector.judge(theirs.addrs != ours.addrs, Instant::now())
-            };
-            match verdict {
+            match self.reporter.classify_newer_record(theirs, &ours) {
                 SharedKeyVerdict::EarlierRun => {
                     tracing::warn!(
                         target: "macula::mesh::own_record",
@@ -111,7 +131,7 @@ impl MeshInner {
                 }
                 verdict => {
                     if let Some(addr) = theirs.addrs.first() {
-                        self.report_shared_key(*addr);
+                        self.reporter.report_shared_key(*addr);
                     }
                     if verdict == SharedKeyVerdict::Yield {
                         return;
@@ -121,7 +141,7 @@ impl MeshInner {
             let incarnation = theirs.incarnation.saturating_add(1);
             self.update_record(|record| record.incarnation = incarnation);
             // Other nodes rely on the record, so the membership generation must match it.
-            self.membership.send_detached(MembershipInput::RaiseGeneration(incarnation));
+            self.local.membership.send_detached(MembershipInput::RaiseGeneration(incarnation));
         }
     }
 }
@@ -138,7 +158,7 @@ impl Mesh {
     /// would exceed a limit if all services were advertised. Nothing is changed.
     pub fn serve(&self, mut service: Service) -> Result<(), ServeError> {
         set_start_time(&mut service);
-        self.0.change_services(|services| {
+        self.0.publisher.change_services(|services| {
             services.push(Arc::new(service));
             Ok(())
         })
@@ -147,7 +167,7 @@ impl Mesh {
     /// Batches service changes: defers publishing them until the returned guard is dropped.
     /// Otherwise each change costs a signature over all services, and a message to each peer.
     pub fn hold_services(&self) -> HeldServices {
-        self.0.service_holds.fetch_add(1, Ordering::SeqCst);
+        self.0.publisher.service_holds.fetch_add(1, Ordering::SeqCst);
         HeldServices(self.clone())
     }
 
@@ -156,9 +176,9 @@ impl Mesh {
     /// called within a Tokio runtime.
     pub fn remove_service(&self, name: &str) -> bool {
         // Removing a service cannot make the record exceed a limit.
-        let removed = self.0.change_services(|services| {
-            let at = position(services, name)?;
-            services.remove(at);
+        let removed = self.0.publisher.change_services(|services| {
+            let index = position(services, name)?;
+            services.remove(index);
             Ok(())
         });
         removed.is_ok()
@@ -171,9 +191,9 @@ impl Mesh {
     /// # Errors
     /// The node has no such service, or the record would exceed a limit. Nothing is changed.
     pub fn set_advertised(&self, name: &str, advertised: bool) -> Result<(), ServeError> {
-        self.0.change_services(|services| {
-            let at = position(services, name)?;
-            if let Some(service) = services.get_mut(at) {
+        self.0.publisher.change_services(|services| {
+            let index = position(services, name)?;
+            if let Some(service) = services.get_mut(index) {
                 *service = Arc::new(Service::clone(service).advertised(advertised));
             }
             Ok(())
@@ -181,7 +201,7 @@ impl Mesh {
     }
 }
 
-impl MeshInner {
+impl RecordPublisher {
     /// Atomically changes the service list and this node's record.
     fn change_services(
         &self,
@@ -190,27 +210,27 @@ impl MeshInner {
         // The handler of a removed service is application code, and may re-enter this function when
         // dropped. So values that contain handlers are dropped after the lock is released.
         let (mut services, old, next, mut before);
-        let _turn = self.changing_services.lock();
-        services = self.server.services.load().services().to_vec();
+        let _guard = self.changing_services.lock();
+        services = self.local.server.services.load().services().to_vec();
         change(&mut services)?;
-        old = self.server.services.load_full();
+        old = self.local.server.services.load_full();
         let grows = services.len() > old.services().len();
-        if grows && self.is_hidden {
+        if grows && self.local.is_hidden {
             return Err(ServeError::Hidden);
         }
         next = Arc::new(old.with(&services)?);
         if grows {
-            self.has_room(&next)?;
+            self.check_capacity(&next)?;
         }
         before = None;
-        let mut replace = || before = Some(self.server.services.swap(next.clone()));
+        let mut replace = || before = Some(self.local.server.services.swap(next.clone()));
         let is_same = advertised(&old).eq(advertised(&next));
         if is_same || self.service_holds.load(Ordering::SeqCst) > 0 {
             replace();
             return Ok(());
         }
         let records = next.records();
-        if self.lists(&records) {
+        if self.is_published(&records) {
             replace();
             return Ok(());
         }
@@ -220,14 +240,20 @@ impl MeshInner {
     }
 
     /// Whether the record has exactly these services, apart from the credential.
-    fn lists(&self, records: &[ServiceRecord]) -> bool {
-        let state = self.state();
-        state.own.record().services.iter().filter(|it| !credential::is_part(it)).eq(records)
+    fn is_published(&self, records: &[ServiceRecord]) -> bool {
+        let state = self.cluster.state();
+        state
+            .local_record()
+            .record()
+            .services
+            .iter()
+            .filter(|it| !credential::is_part(it))
+            .eq(records)
     }
 
     /// Checks that all these services fit into the record, advertised or not, so that each can be
     /// advertised later.
-    fn has_room(&self, table: &ServiceTable) -> Result<(), ServeError> {
+    fn check_capacity(&self, table: &ServiceTable) -> Result<(), ServeError> {
         let services = table.services();
         if services.len() <= MAX_SERVICES - credential::MAX_SERVICES
             && table.size() <= MAX_RECORD_BYTES - MAX_BYTES_WITHOUT_SERVICES - credential::MAX_BYTES
@@ -235,12 +261,25 @@ impl MeshInner {
             return Ok(());
         }
         let mut records = services.iter().map(|service| service.record()).collect();
-        credential::embed(&self.trust.policy.load().credential, &mut records);
-        let mut record = self.state().own.record().with_services(records);
+        credential::embed(&self.local.trust.policy.load().credential, &mut records);
+        let mut record = self.cluster.state().local_record().record().with_services(records);
         // Assume the worst case: the version with the longest encoding.
         record.version = u64::MAX;
         record.encode()?;
         Ok(())
+    }
+
+    /// Releases one hold. The last one publishes the deferred service changes.
+    fn release_hold(&self) {
+        let _guard = self.changing_services.lock();
+        let is_last = self.service_holds.fetch_sub(1, Ordering::SeqCst) == 1;
+        if !is_last || self.local.tasks.is_stopped() {
+            return;
+        }
+        let records = self.local.server.services.load().records();
+        if !self.is_published(&records) {
+            self.update_record(|record| record.services = records);
+        }
     }
 }
 
@@ -251,16 +290,7 @@ pub struct HeldServices(Mesh);
 
 impl Drop for HeldServices {
     fn drop(&mut self) {
-        let inner = &self.0.0;
-        let _turn = inner.changing_services.lock();
-        let is_last = inner.service_holds.fetch_sub(1, Ordering::SeqCst) == 1;
-        if !is_last || inner.stop.is_cancelled() {
-            return;
-        }
-        let records = inner.server.services.load().records();
-        if !inner.lists(&records) {
-            inner.update_record(|record| record.services = records);
-        }
+        self.0.0.publisher.release_hold();
     }
 }
 
@@ -270,8 +300,8 @@ fn advertised(table: &ServiceTable) -> impl Iterator<Item = *const Service> {
 }
 
 fn position(services: &[Arc<Service>], name: &str) -> Result<usize, ServeError> {
-    let at = services.iter().position(|service| service.name == name);
-    at.ok_or_else(|| ServeError::UnknownService(name.to_owned()))
+    let index = services.iter().position(|service| service.name == name);
+    index.ok_or_else(|| ServeError::UnknownService(name.to_owned()))
 }
 
 /// Sets the start time of a service to the current time, unless it is already set.

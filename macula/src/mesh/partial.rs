@@ -23,19 +23,23 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-pub(super) use self::neighbours::Neighbours;
-use self::neighbours::{Action, Contact};
-use super::directory_sync::SETTLE_TIME;
-use super::{Mesh, MeshInner};
+use self::neighbours::{Action, ConnectionState, Neighbours};
+use super::Mesh;
+use super::cluster::{Cluster, SETTLE_TIME};
+use super::components::Core;
+use super::connections::Connections;
+use super::dial::Dialler;
+use super::local::LocalNode;
 use crate::directory::replica::NodeRecordVersion;
 use crate::directory::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput};
+use crate::sync::Mutex;
 use crate::transport::link::PeerLink;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A neighbour is pinged when nothing has arrived from it for this long.
-const QUIET_TIME: Duration = Duration::from_secs(2);
+const PING_AFTER_IDLE: Duration = Duration::from_secs(2);
 
 impl Mesh {
     /// Sets the members to which a node in a [partial mesh](crate::MeshBuilder::partial_mesh)
@@ -55,39 +59,60 @@ impl Mesh {
         required: impl IntoIterator<Item = NodeId>,
         optional: impl IntoIterator<Item = NodeId>,
     ) {
-        let (required, optional) = (required.into_iter().collect(), optional.into_iter().collect());
-        if let Some(neighbours) = &self.0.neighbours {
+        let required = required.into_iter().collect();
+        let optional = optional.into_iter().collect();
+        if let Some(neighbours) = &self.0.partial_mesh.neighbours {
             neighbours.lock().set_wanted(required, optional);
         }
     }
 }
 
-impl MeshInner {
-    pub(super) fn is_partial(&self) -> bool {
-        self.neighbours.is_some()
+/// Monitors the neighbours of a node in a partial mesh.
+pub(super) struct PartialMesh {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
+    dialler: Arc<Dialler>,
+    /// `None` in a full mesh.
+    neighbours: Option<Mutex<Neighbours>>,
+}
+
+impl PartialMesh {
+    pub(super) fn new(core: &Core, dialler: &Arc<Dialler>) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            connections: core.connections.clone(),
+            dialler: dialler.clone(),
+            neighbours: core.local.is_partial.then(Mutex::default),
+        })
     }
 
     /// Monitors and redials the neighbours while the node runs.
-    pub(super) async fn keep_neighbours(self: Arc<Self>) {
+    pub(super) async fn monitor_neighbours(self: Arc<Self>) {
         let Some(neighbours) = &self.neighbours else { return };
         let mut rounds = interval(HEARTBEAT_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut generation = self.me().generation;
+        let mut generation = self.local.me().generation;
         loop {
             rounds.tick().await;
-            for channel in self.channels() {
-                if channel.link.time_since_received() >= QUIET_TIME {
+            for channel in self.connections.channels() {
+                if channel.link.time_since_received() >= PING_AFTER_IDLE {
                     channel.check_peer();
                 }
             }
-            if std::mem::replace(&mut generation, self.me().generation) != generation {
+            if std::mem::replace(&mut generation, self.local.me().generation) != generation {
                 self.redial_outgoing();
             }
-            let members = Vec::from_iter(self.state().alive.values().copied());
-            let members = Vec::from_iter(members.into_iter().map(|it| (it, self.contact(&it))));
+            let members = Vec::from_iter(self.cluster.state().members().values().copied());
+            let members =
+                Vec::from_iter(members.into_iter().map(|it| (it, self.connection_state(&it))));
             let has_left = |node: &NodeId| {
-                let state = self.state();
-                state.replica.get(node).is_some_and(|it| it.record().status != NodeStatus::Serving)
+                let state = self.cluster.state();
+                state
+                    .replica()
+                    .get(node)
+                    .is_some_and(|it| it.record().status != NodeStatus::Serving)
             };
             let actions = neighbours.lock().round(&members, has_left, Instant::now());
             for action in actions {
@@ -96,15 +121,17 @@ impl MeshInner {
         }
     }
 
-    fn contact(&self, member: &Member) -> Contact {
-        let pool = self.pool();
+    fn connection_state(&self, member: &Member) -> ConnectionState {
+        let pool = self.connections.pool();
         match pool.channel(&member.id) {
-            Some(channel) if !channel.is_silent() => Contact::Responsive,
+            Some(channel) if !channel.is_unresponsive() => ConnectionState::Responsive,
             // The member has restarted, so this connection will never recover.
-            Some(channel) if channel.link.peer.generation < member.generation => Contact::Failed,
-            Some(_) => Contact::Unresponsive,
-            None if pool.is_failing(&member.id) => Contact::Failed,
-            None => Contact::None,
+            Some(channel) if channel.link.peer.generation < member.generation => {
+                ConnectionState::Failed
+            }
+            Some(_) => ConnectionState::Unresponsive,
+            None if pool.is_failing(&member.id) => ConnectionState::Failed,
+            None => ConnectionState::None,
         }
     }
 
@@ -112,10 +139,10 @@ impl MeshInner {
         match action {
             Action::Dial(member) => self.redial(member),
             Action::TryDial(member) => {
-                let inner = Arc::clone(self);
+                let this = Arc::clone(self);
                 // Bypasses the pool, where a failure would count against the member.
-                self.spawn(async move {
-                    if let Err(error) = inner.dial(member.addr, Some(member.id)).await {
+                self.local.tasks.spawn(async move {
+                    if let Err(error) = this.dialler.dial(member.addr, Some(member.id)).await {
                         tracing::debug!(
                             target: "macula::mesh::connections",
                             peer = %member.id,
@@ -125,25 +152,25 @@ impl MeshInner {
                     }
                 });
             }
-            Action::Lost(member) => self.membership.send(MembershipInput::Lost(member)).await,
+            Action::Lost(member) => self.local.membership.send(MembershipInput::Lost(member)).await,
             Action::Unreachable(member) => {
-                self.membership.send(MembershipInput::Dead(member)).await;
+                self.local.membership.send(MembershipInput::Dead(member)).await;
             }
         }
     }
 
     fn redial(self: &Arc<Self>, member: Member) {
-        let mut pool = self.pool();
+        let mut pool = self.connections.pool();
         if pool.may_dial(&member.id, Instant::now()) {
-            self.begin_dial(&mut pool, member.id, member.addr);
+            self.dialler.begin_dial(&mut pool, member.id, member.addr);
         }
     }
 
     /// Replaces the connections that this node dialled in an earlier generation. A peer in a full
     /// mesh stops using them, and cannot dial back through a NAT.
     fn redial_outgoing(self: &Arc<Self>) {
-        for channel in self.channels().iter().filter(|channel| channel.link.dialled) {
-            let member = self.state().alive.get(&channel.link.peer.id).copied();
+        for channel in self.connections.channels().iter().filter(|channel| channel.link.dialled) {
+            let member = self.cluster.member(&channel.link.peer.id);
             member.into_iter().for_each(|member| self.redial(member));
         }
     }
@@ -152,7 +179,7 @@ impl MeshInner {
     pub(super) fn admit_by_record(&self, record: &NodeRecord) {
         if let (NodeStatus::Serving, Some(&addr)) = (record.status, record.addrs.first()) {
             let member = Member { id: record.node, addr, generation: record.incarnation };
-            self.membership.send_detached(MembershipInput::Listed(member));
+            self.local.membership.send_detached(MembershipInput::Listed(member));
         }
     }
 
@@ -164,14 +191,14 @@ impl MeshInner {
             return;
         }
         let listed = BTreeSet::from_iter(theirs.iter().map(|entry| entry.node));
-        let mut missing = Vec::from_iter(self.state().alive.values().copied());
+        let mut missing = Vec::from_iter(self.cluster.state().members().values().copied());
         missing.retain(|member| {
             !listed.contains(&member.id)
-                && self.channel(&member.id).is_none()
+                && self.connections.channel(&member.id).is_none()
                 && !neighbours.lock().is_monitored(&member.id)
         });
         for member in missing {
-            self.membership.send_detached(MembershipInput::Dead(member));
+            self.local.membership.send_detached(MembershipInput::Dead(member));
         }
     }
 }

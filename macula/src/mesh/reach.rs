@@ -1,12 +1,15 @@
 //! Reachability of a node: its listen and advertised addresses, and its relays.
 
+mod advertise;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-use super::MeshInner;
+use super::local::LocalNode;
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::join::Seed;
@@ -14,7 +17,7 @@ use crate::join::list::SeedLists;
 use crate::membership::Member;
 use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::transport::tunnel::{TCP_PORT_MARK, TunnelTarget, is_tunnel};
+use crate::transport::tunnel::{TCP_PORT_MARK, is_tunnel};
 
 /// Whether a node uses relays to reach others and to be reached.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -59,47 +62,82 @@ pub enum PeerPath {
 }
 
 /// A node's relays, and its own addresses as far as it knows them.
-#[derive(Debug, Default)]
-pub(crate) struct Reachability {
-    pub(super) may_need_relay: bool,
-    pub(super) is_relay: bool,
+pub(super) struct Reachability {
+    local: Arc<LocalNode>,
+    /// The node listens on the wildcard address, and did not know at startup which of its addresses
+    /// peers can reach.
+    is_addr_guess: AtomicBool,
+    /// Locked while the advertised address is being determined.
+    changing_addr: tokio::sync::Mutex<()>,
+    may_need_relay: bool,
+    is_relay: bool,
     /// The port at which this relay accepts tunnels.
     tcp_port: Option<u16>,
     /// This node reaches a relay through a tunnel.
-    pub(super) uses_tcp: watch::Sender<bool>,
+    uses_tcp: watch::Sender<bool>,
     /// Whether any relay has ever advertised a TCP port.
-    pub(super) has_tcp_relays: AtomicBool,
-    /// An acknowledgement check is in progress. One at a time is enough.
-    pub(super) expects_acknowledgement: AtomicBool,
-    /// The target of the last tunnel to each relay.
-    pub(super) tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
+    has_tcp_relays: AtomicBool,
     /// Whether any node advertises relays. Read on every call.
     has_relayed_nodes: AtomicBool,
     /// The connected relays, and this node's address as each observes it.
     relays: Mutex<BTreeMap<NodeId, ObservedAddr>>,
     /// This node's last known local-network addresses.
-    own: Mutex<BTreeSet<SocketAddr>>,
+    lan_addrs: Mutex<BTreeSet<SocketAddr>>,
 }
 
 /// A node's address as a relay observes it, and its local address.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct ObservedAddr {
     pub(super) seen: SocketAddr,
-    pub(super) own: Option<SocketAddr>,
+    pub(super) local_addr: Option<SocketAddr>,
 }
 
 impl ObservedAddr {
     /// Whether a NAT has translated the address.
     pub(super) fn is_behind_nat(self) -> bool {
-        self.own != Some(self.seen)
+        self.local_addr != Some(self.seen)
     }
 }
 
 impl Reachability {
     /// `may_need_relay` is false if the node's address was configured, or if it does not use
     /// relays.
-    pub(super) fn new(may_need_relay: bool, is_relay: bool, tcp_port: Option<u16>) -> Self {
-        Self { may_need_relay: may_need_relay && !is_relay, is_relay, tcp_port, ..Self::default() }
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        is_addr_guess: bool,
+        may_need_relay: bool,
+        is_relay: bool,
+        tcp_port: Option<u16>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            is_addr_guess: is_addr_guess.into(),
+            changing_addr: Default::default(),
+            may_need_relay: may_need_relay && !is_relay,
+            is_relay,
+            tcp_port,
+            uses_tcp: Default::default(),
+            has_tcp_relays: false.into(),
+            has_relayed_nodes: false.into(),
+            relays: Mutex::default(),
+            lan_addrs: Mutex::default(),
+        })
+    }
+
+    pub(super) fn may_need_relay(&self) -> bool {
+        self.may_need_relay
+    }
+
+    pub(super) fn is_relay(&self) -> bool {
+        self.is_relay
+    }
+
+    pub(super) fn has_tcp_relays(&self) -> bool {
+        self.has_tcp_relays.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn watch_uses_tcp(&self) -> watch::Receiver<bool> {
+        self.uses_tcp.subscribe()
     }
 
     pub(super) fn uses_tcp(&self) -> bool {
@@ -107,9 +145,9 @@ impl Reachability {
     }
 
     /// Returns whether the value changed.
-    pub(super) fn set_uses_tcp(&self, now: bool) -> bool {
-        self.has_relayed_nodes.fetch_or(now, Ordering::Relaxed);
-        self.uses_tcp.send_if_modified(|before| std::mem::replace(before, now) != now)
+    pub(super) fn set_uses_tcp(&self, uses_tcp: bool) -> bool {
+        self.has_relayed_nodes.fetch_or(uses_tcp, Ordering::Relaxed);
+        self.uses_tcp.send_if_modified(|before| std::mem::replace(before, uses_tcp) != uses_tcp)
     }
 
     /// Updates the relay flags from a received record.
@@ -131,9 +169,9 @@ impl Reachability {
 
     /// Returns whether the set of connected relays changed.
     pub(super) fn set_relays(&self, new: BTreeMap<NodeId, ObservedAddr>) -> bool {
-        let own: BTreeSet<_> = new.values().filter_map(|addr| addr.own).collect();
-        if !own.is_empty() {
-            *self.own.lock() = own;
+        let lan_addrs: BTreeSet<_> = new.values().filter_map(|addr| addr.local_addr).collect();
+        if !lan_addrs.is_empty() {
+            *self.lan_addrs.lock() = lan_addrs;
         }
         let old = std::mem::replace(&mut *self.relays.lock(), new.clone());
         !old.keys().eq(new.keys())
@@ -143,17 +181,19 @@ impl Reachability {
     /// if they differ, and pseudo-addresses that encode its relays and its TCP port.
     pub(crate) fn addrs(&self, me: &Member) -> Vec<SocketAddr> {
         let relays = self.relays();
-        let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
-        let itself = self.is_relay.then_some(&me.id);
-        let named = relays.keys().chain(itself).map(|relay| NodeIdPrefix::new(relay).relay_addr());
+        let lan_addrs = self.lan_addrs.lock().clone().into_iter().filter(|_| needs_relay(me));
+        let this_node = self.is_relay.then_some(&me.id);
+        let relay_addrs =
+            relays.keys().chain(this_node).map(|relay| NodeIdPrefix::new(relay).relay_addr());
         let tcp = self.tcp_port.map(|port| SocketAddr::new(TCP_PORT_MARK, port));
-        [me.addr].into_iter().chain(own).chain(named).chain(tcp).collect()
+        [me.addr].into_iter().chain(lan_addrs).chain(relay_addrs).chain(tcp).collect()
     }
 
     /// Returns the candidate addresses at which a peer may reach this node directly.
     pub(super) fn candidates(&self, me: &Member) -> BTreeSet<SocketAddr> {
         let relays = self.relays();
-        let observed = relays.values().flat_map(|addr| [Some(addr.seen), addr.own]).flatten();
+        let observed =
+            relays.values().flat_map(|addr| [Some(addr.seen), addr.local_addr]).flatten();
         let observed = observed.filter(|addr| !is_tunnel(addr));
         observed.chain((!needs_relay(me)).then_some(me.addr)).collect()
     }
@@ -161,13 +201,17 @@ impl Reachability {
 
 /// Whether a node can only be dialled through relays.
 pub(super) fn needs_relay(node: &Member) -> bool {
-    NodeIdPrefix::at(&node.addr).is_some()
+    NodeIdPrefix::from_addr(&node.addr).is_some()
 }
 
 /// Returns the relays that a record lists.
 pub(super) fn relays_of(record: &NodeRecord) -> impl Iterator<Item = NodeIdPrefix> {
-    let itself = NodeIdPrefix::new(&record.node);
-    record.addrs.iter().filter_map(NodeIdPrefix::relay_at).filter(move |relay| *relay != itself)
+    let this_node = NodeIdPrefix::new(&record.node);
+    record
+        .addrs
+        .iter()
+        .filter_map(NodeIdPrefix::from_relay_addr)
+        .filter(move |relay| *relay != this_node)
 }
 
 impl NodeRecord {
@@ -175,14 +219,14 @@ impl NodeRecord {
     /// address, or `None` until a relay has responded.
     pub fn addr(&self) -> Option<SocketAddr> {
         let is_real = |addr: &SocketAddr| {
-            NodeIdPrefix::at(addr).is_none() && NodeIdPrefix::relay_at(addr).is_none()
+            NodeIdPrefix::from_addr(addr).is_none() && NodeIdPrefix::from_relay_addr(addr).is_none()
         };
         self.addrs.iter().copied().find(is_real)
     }
 
     /// Whether the node is behind a NAT, so that others reach it through a relay at first.
     pub fn needs_relay(&self) -> bool {
-        self.addrs.first().is_some_and(|addr| NodeIdPrefix::at(addr).is_some())
+        self.addrs.first().is_some_and(|addr| NodeIdPrefix::from_addr(addr).is_some())
     }
 
     /// Whether the node is a relay.
@@ -196,45 +240,15 @@ impl NodeRecord {
     }
 }
 
-impl MeshInner {
-    /// Updates the advertised address before the handshake with a peer on another machine. If the
-    /// advertised address is only a guess and the peer is a seed, the node switches to the local
-    /// address of its connection to that peer. Any other peer may be on a network that the other
-    /// nodes cannot reach, so it triggers a switch only if the current address is host-local.
-    pub(super) async fn settle_addr(&self, peer: SocketAddr, is_seed: bool) {
-        let is_far = !peer.ip().to_canonical().is_loopback() && !is_tunnel(&peer);
-        if !is_far || !self.is_addr_guess.load(Ordering::Acquire) {
-            return;
-        }
-        let _turn = self.settling_addr.lock().await;
-        let known = self.me().addr;
-        let is_settled = !self.is_addr_guess.load(Ordering::Acquire) || needs_relay(&self.me());
-        if is_settled || !is_seed && !known.ip().is_loopback() {
-            return;
-        }
-        let Some(ip) = source_towards(peer).filter(|ip| is_global(*ip)) else { return };
-        let addr = SocketAddr::new(ip, known.port());
-        if addr != known {
-            self.change_addr(addr).await;
-            tracing::debug!(
-                target: "macula::mesh::reach",
-                %addr,
-                former = %known,
-                "advertised address changed"
-            );
-        }
-        self.is_addr_guess.store(false, Ordering::Release);
-    }
-}
-
 /// Returns the default listen address. This is loopback unless a seed is remote, a remote seed may
-/// be added later (as with a seed file), or `looks_further` says that the node has remote peers
+/// be added later (as with a seed file), or `has_remote_peers` says that the node has remote peers
 /// other than its seeds.
-pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {
+pub(super) fn default_listen(lists: &SeedLists, has_remote_peers: bool) -> SocketAddr {
     let any = |ip: IpAddr| SocketAddr::new(ip, 0);
-    let (seeds, may_change) = (lists.seeds(), lists.has_files() || looks_further);
-    let all = |six: bool| {
-        let family = |addr: SocketAddr| addr.is_ipv6() == six;
+    let seeds = lists.seeds();
+    let may_change = lists.has_files() || has_remote_peers;
+    let all = |ipv6: bool| {
+        let family = |addr: SocketAddr| addr.is_ipv6() == ipv6;
         !seeds.is_empty() && seeds.iter().all(|seed| seed.literal().is_some_and(family))
     };
     if !may_change && seeds.iter().all(Seed::is_local) {
@@ -242,16 +256,17 @@ pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAd
         return any(local);
     }
     // A name may have addresses of either family.
-    match !may_change && all(false) {
-        true => any(Ipv4Addr::UNSPECIFIED.into()),
-        false => any(Ipv6Addr::UNSPECIFIED.into()),
+    if !may_change && all(false) {
+        any(Ipv4Addr::UNSPECIFIED.into())
+    } else {
+        any(Ipv6Addr::UNSPECIFIED.into())
     }
 }
 
 /// Returns the IPv4 wildcard address in place of the dual-stack one, if this system has no IPv6.
 pub(super) fn without_ipv6(listen: SocketAddr) -> Option<SocketAddr> {
-    let has_none = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err();
-    (listen.ip() == Ipv6Addr::UNSPECIFIED && has_none())
+    let lacks_ipv6 = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err();
+    (listen.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6())
         .then(|| (Ipv4Addr::UNSPECIFIED, listen.port()).into())
 }
 
@@ -259,7 +274,11 @@ pub(super) fn without_ipv6(listen: SocketAddr) -> Option<SocketAddr> {
 /// address of the route to its seeds, or else to the internet. This lookup sends no packets. Unless
 /// the listen address is configured, the node has or may later get a remote seed, so a loopback
 /// address is only a last resort.
-pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> SocketAddr {
+pub(super) fn default_advertise(
+    bound: SocketAddr,
+    seeds: &[Seed],
+    is_listen_configured: bool,
+) -> SocketAddr {
     if !bound.ip().is_unspecified() {
         return bound;
     }
@@ -267,29 +286,29 @@ pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> Socket
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
     // These are TEST-NET-1 of RFC 5737 and the corresponding address of RFC 3849. They are routed
     // like any other address, and belong to no host.
-    let world: [IpAddr; 2] =
+    let internet: [IpAddr; 2] =
         [Ipv4Addr::new(192, 0, 2, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    let world = world.map(|ip| SocketAddr::new(ip, 9));
-    let towards = seeds.iter().filter_map(Seed::literal).chain(world);
+    let internet = internet.map(|ip| SocketAddr::new(ip, 9));
+    let towards = seeds.iter().filter_map(Seed::literal).chain(internet);
     // A socket that listens on all IPv6 addresses also receives IPv4 packets.
     let source = towards
         .filter(|target| bound.is_ipv6() || target.is_ipv4())
         .filter_map(source_towards)
-        .find(|ip| is_global(*ip) || said && ip.is_loopback());
+        .find(|ip| is_global(*ip) || is_listen_configured && ip.is_loopback());
     SocketAddr::new(source.unwrap_or(loopback), bound.port())
 }
 
-/// Whether the [`reachable`] address is only a guess: the node listens on all addresses, and no
+/// Whether the [`default_advertise`] address is only a guess: the node listens on all addresses, and no
 /// remote seed is an IP literal.
 pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
-    let is_elsewhere = |addr: SocketAddr| !addr.ip().to_canonical().is_loopback();
-    bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_elsewhere)
+    let is_remote = |addr: SocketAddr| !addr.ip().to_canonical().is_loopback();
+    bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_remote)
 }
 
 /// Returns whether an address is usable from other hosts.
 fn is_global(ip: IpAddr) -> bool {
-    let is_of_one_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    !ip.is_loopback() && !ip.is_unspecified() && !is_of_one_link
+    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    !ip.is_loopback() && !ip.is_unspecified() && !is_link_local
 }
 
 pub(super) fn source_towards(target: SocketAddr) -> Option<IpAddr> {
@@ -346,16 +365,22 @@ mod tests {
     #[test]
     fn advertised_address_has_an_ip_family_that_the_socket_supports() {
         let bound: SocketAddr = "127.0.0.1:7".parse().unwrap();
-        assert_eq!(reachable(bound, &[], true), bound);
-        let far = |text: &str| Seed::parse(text, "").unwrap();
-        let four =
-            reachable("0.0.0.0:7".parse().unwrap(), &[far("[::1]:9"), far("127.0.0.1:9")], true);
-        assert_eq!(four, bound);
-        let six = reachable("[::]:7".parse().unwrap(), &[far("127.0.0.1:9")], true);
-        assert_eq!(six, bound);
+        assert_eq!(default_advertise(bound, &[], true), bound);
+        let seed = |text: &str| Seed::parse(text, "").unwrap();
+        let ipv4 = default_advertise(
+            "0.0.0.0:7".parse().unwrap(),
+            &[seed("[::1]:9"), seed("127.0.0.1:9")],
+            true,
+        );
+        assert_eq!(ipv4, bound);
+        let ipv6 = default_advertise("[::]:7".parse().unwrap(), &[seed("127.0.0.1:9")], true);
+        assert_eq!(ipv6, bound);
         // Local seeds are ignored if there is a remote seed.
         let all = "0.0.0.0:7".parse().unwrap();
-        assert_eq!(reachable(all, &[far("127.0.0.1:9")], false), reachable(all, &[], false));
+        assert_eq!(
+            default_advertise(all, &[seed("127.0.0.1:9")], false),
+            default_advertise(all, &[], false)
+        );
         assert!(!is_global("fe80::1".parse().unwrap()));
         assert!(is_global("fd00::1".parse().unwrap()));
     }

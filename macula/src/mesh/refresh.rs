@@ -16,7 +16,12 @@ use rand::RngExt;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Mesh, MeshInner};
+use super::Mesh;
+use super::cluster::Cluster;
+use super::components::Core;
+use super::dial::Dialler;
+use super::join_status::JoinStatus;
+use super::local::LocalNode;
 use crate::identity::NodeId;
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::rpc::channel::Channel;
@@ -29,15 +34,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(100);
 const NEW_CONNECTION_TIME: Duration = Duration::from_secs(5);
 /// Time for peers to learn that a node has left, after it closes its connections.
 const LEAVE_TIME: Duration = Duration::from_millis(50);
-
-/// Coalesces concurrent refreshes.
-#[derive(Debug, Default)]
-pub(crate) struct RefreshRounds {
-    begun: AtomicU64,
-    /// The members that did not answer in the last round, or `None` if that round did not finish.
-    /// Locked during a round.
-    last: Mutex<Option<Vec<NodeId>>>,
-}
 
 impl Mesh {
     /// Fetches the current record of each live member. Afterwards the [`view`](Self::view) contains
@@ -55,44 +51,67 @@ impl Mesh {
     ///
     /// This method is cancel safe.
     pub async fn refresh(&self, within: Duration) -> Vec<NodeId> {
-        self.refresh_boxed(within).await
+        self.0.refresher.refresh_boxed(within).await
+    }
+}
+
+/// Runs refreshes, and coalesces concurrent ones.
+pub(super) struct Refresher {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
+    dialler: Arc<Dialler>,
+    started_rounds: AtomicU64,
+    /// The members that did not answer in the last round, or `None` if that round did not finish.
+    /// Locked during a round.
+    last_missing: Mutex<Option<Vec<NodeId>>>,
+}
+
+impl Refresher {
+    pub(super) fn new(core: &Core, dialler: &Arc<Dialler>) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            join_status: core.join_status.clone(),
+            dialler: dialler.clone(),
+            started_rounds: AtomicU64::default(),
+            last_missing: Mutex::default(),
+        })
     }
 
     fn refresh_boxed(&self, within: Duration) -> BoxFuture<'_, Vec<NodeId>> {
         Box::pin(async move {
-            let (inner, rounds) = (&self.0, &self.0.refreshes);
-            let begun = rounds.begun.load(Ordering::SeqCst);
+            let rounds_before = self.started_rounds.load(Ordering::SeqCst);
             let deadline = deadline_after(within);
-            let Ok(mut last) = timeout_at(deadline, rounds.last.lock()).await else {
-                return inner.state().alive.keys().copied().collect();
+            let Ok(mut last) = timeout_at(deadline, self.last_missing.lock()).await else {
+                return self.cluster.state().members().keys().copied().collect();
             };
-            if rounds.begun.load(Ordering::SeqCst) > begun
+            if self.started_rounds.load(Ordering::SeqCst) > rounds_before
                 && let Some(missing) = &*last
             {
                 return missing.clone();
             }
-            rounds.begun.fetch_add(1, Ordering::SeqCst);
+            self.started_rounds.fetch_add(1, Ordering::SeqCst);
             *last = None;
-            let (missing, has_ended) = inner.refresh_all(deadline).await;
-            *last = has_ended.then(|| missing.clone());
+            let (missing, is_complete) = self.refresh_all(deadline).await;
+            *last = is_complete.then(|| missing.clone());
             missing
         })
     }
-}
 
-impl MeshInner {
     /// Returns the members that did not answer, and whether all members were pinged before the
     /// deadline.
-    async fn refresh_all(self: &Arc<Self>, deadline: Instant) -> (Vec<NodeId>, bool) {
-        let mut joining = self.joining.subscribe();
+    async fn refresh_all(&self, deadline: Instant) -> (Vec<NodeId>, bool) {
+        let mut joining = self.join_status.watch_joining();
         let joined = joining.wait_for(|joining| joining.joined);
         if timeout_at(deadline, joined).await.is_err() {
-            return (vec![self.me().id], false);
+            return (vec![self.local.me().id], false);
         }
-        let members: Vec<_> = self.state().alive.keys().copied().collect();
+        let members: Vec<_> = self.cluster.state().members().keys().copied().collect();
         let mut missing: BTreeSet<_> = members.iter().copied().collect();
-        let ask = |node| async move { (node, self.refresh_one(node).await) };
-        let mut answers = stream::iter(members).map(ask).buffer_unordered(MAX_CONCURRENT_ATTEMPTS);
+        let refresh = |node| async move { (node, self.refresh_one(node).await) };
+        let mut answers =
+            stream::iter(members).map(refresh).buffer_unordered(MAX_CONCURRENT_ATTEMPTS);
         let all = async {
             while let Some((node, is_current)) = answers.next().await {
                 if is_current {
@@ -100,26 +119,26 @@ impl MeshInner {
                 }
             }
         };
-        let has_ended = timeout_at(deadline, all).await.is_ok();
+        let is_complete = timeout_at(deadline, all).await.is_ok();
         drop(answers);
-        let state = self.state();
-        missing.retain(|node| state.alive.contains_key(node));
+        let state = self.cluster.state();
+        missing.retain(|node| state.members().contains_key(node));
         drop(state);
         // The records have arrived, but are not in the view yet.
-        self.publish();
-        (missing.into_iter().collect(), has_ended)
+        self.cluster.publish();
+        (missing.into_iter().collect(), is_complete)
     }
 
     /// Fetches a member's current record. Returns false if the member does not answer.
-    async fn refresh_one(self: &Arc<Self>, node: NodeId) -> bool {
+    async fn refresh_one(&self, node: NodeId) -> bool {
         loop {
-            let Some(addr) = self.state().alive.get(&node).map(|member| member.addr) else {
+            let Some(addr) = self.cluster.member(&node).map(|member| member.addr) else {
                 return true;
             };
-            let Ok(channel) = self.channel_to(node, addr).await else { break };
+            let Ok(channel) = self.dialler.channel_to(node, addr).await else { break };
             let is_new = channel.link.since.elapsed() < NEW_CONNECTION_TIME;
-            let has_record = self.state().replica.get(&node).is_some();
-            if is_new || !has_record || self.is_hidden {
+            let has_record = self.cluster.state().replica().get(&node).is_some();
+            if is_new || !has_record || self.local.is_hidden {
                 let _ = channel.link.lane.push(&Message::Pull(vec![node]));
                 // Older releases send the record shortly after their next ping response.
                 if !answers_ping(&channel).await {
@@ -135,23 +154,23 @@ impl MeshInner {
             }
         }
         sleep(LEAVE_TIME).await;
-        !self.state().alive.contains_key(&node)
+        !self.cluster.is_member(&node)
     }
 }
 
 /// Whether the peer answers a new ping before it is found unresponsive.
 pub(super) async fn answers_ping(channel: &Channel) -> bool {
     // A unique nonce for this ping.
-    let number = rand::rng().random_range(1..=u64::MAX);
-    let ping = channel.link.pings.open(number);
+    let nonce = rand::rng().random_range(1..=u64::MAX);
+    let ping = channel.link.pings.open(nonce);
     loop {
-        if channel.link.lane.push(&Message::Ping(number)).is_err() {
+        if channel.link.lane.push(&Message::Ping(nonce)).is_err() {
             return channel.is_done();
         }
         tokio::select! {
             answered = timeout(PING_INTERVAL, ping.answered()) => match answered {
                 Ok(()) => return true,
-                Err(_) if channel.is_silent() => return false,
+                Err(_) if channel.is_unresponsive() => return false,
                 Err(_) => channel.check_peer(),
             },
             () = channel.link.closed.cancelled() => return channel.is_done(),

@@ -24,9 +24,9 @@ const MAX_EARLIER_RUNS: u32 = 3;
 /// Counts newer records that are signed with this node's key.
 #[derive(Debug, Default)]
 pub(super) struct SharedKeyDetector {
-    /// The start of the counting period. `seen` counts the records since then.
+    /// The start of the counting period. `newer_records` counts the records since then.
     since: Option<Instant>,
-    seen: u32,
+    newer_records: u32,
     /// Whether a duplicate has been detected before.
     has_detected: bool,
     /// The address of a suspected duplicate.
@@ -47,16 +47,17 @@ pub(super) enum SharedKeyVerdict {
 }
 
 impl SharedKeyDetector {
-    /// Classifies a newer record signed with this node's key. `is_elsewhere` means that the record
+    /// Classifies a newer record signed with this node's key. `has_other_addr` means that the record
     /// contains a different address.
-    pub(super) fn judge(&mut self, is_elsewhere: bool, now: Instant) -> SharedKeyVerdict {
+    pub(super) fn classify(&mut self, has_other_addr: bool, now: Instant) -> SharedKeyVerdict {
         let is_recent =
             self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);
-        let is_shared = self.seen > 0 && (is_elsewhere || self.seen >= MAX_EARLIER_RUNS);
+        let is_shared =
+            self.newer_records > 0 && (has_other_addr || self.newer_records >= MAX_EARLIER_RUNS);
         if !is_recent {
             self.since = Some(now);
         }
-        self.seen = self.seen.saturating_add(1);
+        self.newer_records = self.newer_records.saturating_add(1);
         let must_wait = is_recent && self.has_detected;
         self.has_detected |= is_shared;
         match (is_shared, must_wait) {
@@ -81,15 +82,15 @@ mod tests {
     fn repeated_newer_records_mean_that_another_node_has_the_same_key() {
         let (mut key, now) = (SharedKeyDetector::default(), Instant::now());
         let second = Duration::from_secs(1);
-        assert_eq!(key.judge(true, now), SharedKeyVerdict::EarlierRun);
-        assert_eq!(key.judge(false, now + second), SharedKeyVerdict::EarlierRun);
-        assert_eq!(key.judge(true, now + second), SharedKeyVerdict::Claim);
-        assert_eq!(key.judge(true, now + second), SharedKeyVerdict::Yield);
-        assert_eq!(key.judge(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Claim);
-        assert_eq!(key.judge(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Yield);
+        assert_eq!(key.classify(true, now), SharedKeyVerdict::EarlierRun);
+        assert_eq!(key.classify(false, now + second), SharedKeyVerdict::EarlierRun);
+        assert_eq!(key.classify(true, now + second), SharedKeyVerdict::Claim);
+        assert_eq!(key.classify(true, now + second), SharedKeyVerdict::Yield);
+        assert_eq!(key.classify(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Claim);
+        assert_eq!(key.classify(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Yield);
         // Two containers may have the same address.
         let mut key = SharedKeyDetector::default();
-        let verdicts = [0, 1, 2, 3, 4].map(|n| key.judge(false, now + second * n));
+        let verdicts = [0, 1, 2, 3, 4].map(|n| key.classify(false, now + second * n));
         assert_eq!(verdicts[..3], [SharedKeyVerdict::EarlierRun; 3]);
         assert_eq!(verdicts[3..], [SharedKeyVerdict::Claim, SharedKeyVerdict::Yield]);
     }
@@ -98,11 +99,12 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn both_nodes_detect_the_shared_key_before_one_yields() {
         let now = Instant::now();
-        for is_elsewhere in [true, false] {
+        for has_other_addr in [true, false] {
             let mut nodes = [SharedKeyDetector::default(), SharedKeyDetector::default()];
             // Each verdict except `Yield` sends a newer record to the other node.
-            let yields = (0..20)
-                .any(|turn| nodes[turn % 2].judge(is_elsewhere, now) == SharedKeyVerdict::Yield);
+            let yields = (0..20).any(|turn| {
+                nodes[turn % 2].classify(has_other_addr, now) == SharedKeyVerdict::Yield
+            });
             assert!(yields && nodes.iter().all(|node| node.has_detected), "{nodes:?}");
         }
     }

@@ -1,15 +1,23 @@
 //! Stops a node, either immediately or gracefully. A graceful shutdown rejects new calls and
 //! finishes those in flight.
 
+use std::fs::File;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use nebula_util::cancel::SpawnOnDrop;
 use tokio::runtime::Handle;
 
-use super::{Mesh, MeshInner};
+use super::Mesh;
+use super::components::Core;
+use super::connections::Connections;
+use super::local::LocalNode;
+use super::tasks::LAST_PACKETS_TIMEOUT;
 use crate::directory::NodeStatus;
+use crate::join::local_peers::OwnAddressFiles;
 use crate::membership::MembershipInput;
+use crate::sync::Mutex;
 use crate::wire::Message;
 
 /// Minimum and maximum time for which a leaving node keeps rejecting calls. Within these bounds,
@@ -18,20 +26,18 @@ const REJECTION_PERIOD: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
 /// Timeout for peers to receive the goodbye message during shutdown.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for flushing the last packets of closed connections.
-pub(super) const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Mesh {
     /// Returns whether the node has begun to shut down.
     pub fn is_draining(&self) -> bool {
-        self.0.server.is_draining()
+        self.0.core.local.server.is_draining()
     }
 
     /// Withdraws the node's services and rejects new and queued calls as not executed. Running
     /// calls continue. This is the first half of [`shutdown`](Self::shutdown).
     pub fn drain(&self) {
-        if self.0.server.drain() {
-            self.0.update_record(|record| record.status = NodeStatus::Draining);
+        if self.0.core.local.server.drain() {
+            self.0.publisher.update_record(|record| record.status = NodeStatus::Draining);
         }
     }
 
@@ -50,25 +56,34 @@ impl Mesh {
         Box::pin(async move {
             self.drain();
             let idle = async {
-                self.0.server.idle().await;
+                self.0.core.local.server.idle().await;
                 // Reject calls that were sent before their caller learned of the drain, so that the
                 // caller knows they did not run. A closed connection would leave that unknown.
-                let trip = self.0.channels().iter().map(|channel| channel.link.round_trip()).max();
-                if let Some(trip) = trip {
-                    tokio::time::sleep((2 * trip).clamp(REJECTION_PERIOD.0, REJECTION_PERIOD.1))
-                        .await;
+                let round_trip = self
+                    .0
+                    .core
+                    .connections
+                    .channels()
+                    .iter()
+                    .map(|channel| channel.link.round_trip())
+                    .max();
+                if let Some(round_trip) = round_trip {
+                    tokio::time::sleep(
+                        (2 * round_trip).clamp(REJECTION_PERIOD.0, REJECTION_PERIOD.1),
+                    )
+                    .await;
                 }
-                self.0.server.idle().await;
+                self.0.core.local.server.idle().await;
             };
-            let ended = tokio::time::timeout(grace, idle).await;
-            if ended.is_err() && self.serving() > 0 {
+            let drained = tokio::time::timeout(grace, idle).await;
+            if drained.is_err() && self.serving() > 0 {
                 tracing::warn!(
                     target: "macula::mesh::shutdown",
                     calls = self.serving(),
                     "calls still running after the shutdown grace period"
                 );
             }
-            self.0.leave(GOODBYE_TIMEOUT).await;
+            self.0.shutdown.leave(GOODBYE_TIMEOUT).await;
         })
     }
 
@@ -79,21 +94,43 @@ impl Mesh {
     /// test, call [`MemoryNetwork::unplug`](crate::MemoryNetwork::unplug) with the node's address,
     /// then abort.
     pub fn abort(&self) {
-        self.0.abort();
+        self.0.shutdown.abort();
     }
 }
 
-impl MeshInner {
+/// Stops the node, and releases the files that it holds while it runs.
+pub(super) struct Shutdown {
+    local: Arc<LocalNode>,
+    connections: Arc<Connections>,
+    /// The lock on the key file.
+    key_lock: Mutex<Option<File>>,
+    /// The entries of this node in the runtime directories.
+    address_files: Arc<OwnAddressFiles>,
+}
+
+impl Shutdown {
+    pub(super) fn new(
+        core: &Core,
+        key_lock: Option<File>,
+        address_files: Arc<OwnAddressFiles>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            connections: core.connections.clone(),
+            key_lock: Mutex::new(key_lock),
+            address_files,
+        })
+    }
+
     /// Stops all tasks without notifying the cluster.
-    pub(crate) fn abort(&self) {
-        self.published.leave();
+    pub(super) fn abort(&self) {
+        self.address_files.leave();
         *self.key_lock.lock() = None;
-        self.server.drain();
-        self.stop.cancel();
-        self.tasks.close();
-        self.endpoint.close();
-        if let Some(thread) = &self.io {
-            let endpoint = self.endpoint.clone();
+        self.local.server.drain();
+        self.local.tasks.stop();
+        self.local.endpoint.close();
+        if let Some(thread) = self.local.tasks.io_thread() {
+            let endpoint = self.local.endpoint.clone();
             thread.quit_after(async move {
                 let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, endpoint.drained()).await;
             });
@@ -101,11 +138,11 @@ impl MeshInner {
     }
 
     /// Sends a goodbye message to the peers, and stops all tasks.
-    pub(crate) async fn leave(&self, max_wait: Duration) {
-        self.published.leave();
+    async fn leave(&self, max_wait: Duration) {
+        self.address_files.leave();
         // If the membership task has stopped, this node has already left.
-        self.membership.ask(MembershipInput::Leave).await;
-        let channels = self.all_channels();
+        self.local.membership.ask(MembershipInput::Leave).await;
+        let channels = self.connections.all_channels();
         for channel in &channels {
             // The peers close the connections after their last calls have been answered.
             let _ = channel.link.lane.push(&Message::Goodbye);
@@ -116,14 +153,13 @@ impl MeshInner {
             }
         };
         let _ = tokio::time::timeout(max_wait, closed).await;
-        self.stop.cancel();
-        self.tasks.close();
-        self.endpoint.close();
+        self.local.tasks.stop();
+        self.local.endpoint.close();
         // The peers have received the goodbye message. This waits for connections that were still
         // being established.
-        let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.endpoint.drained()).await;
-        let _ = tokio::time::timeout(max_wait, self.tasks.wait()).await;
-        if let Some(thread) = &self.io {
+        let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.local.endpoint.drained()).await;
+        let _ = tokio::time::timeout(max_wait, self.local.tasks.wait()).await;
+        if let Some(thread) = self.local.tasks.io_thread() {
             thread.end(max_wait).await;
         }
         *self.key_lock.lock() = None;

@@ -3,49 +3,47 @@
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use arc_swap::ArcSwap;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rand::Rng as _;
-use tokio::sync::{Notify, Semaphore, broadcast, mpsc, watch};
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio::sync::mpsc;
 
+use super::accept::Acceptor;
 use super::builder::{KeySource, MeshBuilder};
-use super::connections::pool::ConnectionPool;
+use super::components::{Core, MeshInner};
 use super::join::{DiscoverySources, join};
+use super::local::{CurrentIdentity, LocalNode};
+use super::monitor::IncidentMonitor;
 use super::own_record::{now_ms, set_start_time};
-use super::reach::{Reach, Reachability, default_listen, is_guess, reachable, without_ipv6};
+use super::own_relays::RelayKeeper;
+use super::reach::{
+    Reach, Reachability, default_advertise, default_listen, is_guess, without_ipv6,
+};
+use super::seed_dial::SeedDialler;
+use super::tasks::Tasks;
 use super::trust::LoadedTrust;
-use super::{ClusterState, MeshInner};
 use crate::directory::record::{NodeRecord, SignedRecord};
 use crate::directory::{NodeStatus, credential};
 use crate::error::{ServeError, StartError};
 use crate::identity::tls::TlsIdentity;
-use crate::identity::{SecretKey, lock_key_file, next_generation};
+use crate::identity::{NodeId, SecretKey, lock_key_file, next_generation};
 use crate::io::{CallSpawner, Io, IoThread};
-use crate::join::Joining;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
-use crate::join::local_peers::LocalDiscovery;
-use crate::limits::{HIDDEN_PEERS, LEAF_PEERS};
+use crate::join::local_peers::{LocalDiscovery, OwnAddressFiles};
 use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipMachine};
 use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::server::RpcServer;
-use crate::sync::Mutex;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::socket::handshake::SocketConfig;
 use crate::transport::tunnel::TunnelListener;
-use crate::util::log_throttle::LogThrottle;
+use crate::util::log_throttle::PeerLogThrottle;
 use crate::util::on_drop::OnDrop;
 
 // Each crate that awaits an `async fn` compiles its body again. A boxed future is compiled once.
-pub(crate) fn start(
+pub(super) fn start(
     mut builder: MeshBuilder,
 ) -> BoxFuture<'static, Result<Arc<MeshInner>, StartError>> {
     Box::pin(async move {
@@ -74,15 +72,15 @@ pub(crate) fn start(
 
         let tls =
             TlsIdentity::new(&key).hidden(builder.hidden).with_credential(policy.certs.is_some());
-        let local = builder.memory.is_none() && builder.local_discovery;
+        let uses_local_discovery = builder.memory.is_none() && builder.local_discovery;
         #[cfg(feature = "lan")]
         let is_in_lan = builder.lan;
         #[cfg(not(feature = "lan"))]
         let is_in_lan = false;
         // A hidden node accepts no connections, and the local peer that it joins through may list
         // members on any machine.
-        let looks_further = is_in_lan || builder.hidden;
-        let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, looks_further));
+        let has_remote_peers = is_in_lan || builder.hidden;
+        let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, has_remote_peers));
         let has_thread = builder.memory.is_none() && builder.io == Io::Thread;
         let io = has_thread.then(IoThread::start).transpose();
         let io = io.map_err(|source| StartError::Thread { source })?;
@@ -115,101 +113,75 @@ pub(crate) fn start(
         });
         let listener = listener.transpose().inspect_err(|_| endpoint.close())?;
         let tcp_port = listener.as_ref().map(|listener| listener.port);
-        let reach = Reachability::new(uses_relays && is_dialled, is_relay, tcp_port);
         let is_addr_guess = is_dialled && is_guess(bound, &seeds);
-        let addr =
-            builder.advertise.unwrap_or_else(|| reachable(bound, &seeds, builder.listen.is_some()));
+        let addr = builder
+            .advertise
+            .unwrap_or_else(|| default_advertise(bound, &seeds, builder.listen.is_some()));
         let me = Member { id: key.id(), addr, generation };
+        let service_records = services.records();
+        let log = Arc::<PeerLogThrottle>::default();
+        let executor = CallSpawner::new(io.as_ref());
+        let server = RpcServer::new(builder.limits.clone(), services, executor, log.clone());
+        let (membership, inputs) = MembershipHandle::new();
+        let local = Arc::new(LocalNode {
+            name: builder.name.clone(),
+            is_hidden: builder.hidden,
+            is_partial: builder.partial_mesh && !builder.hidden,
+            realm_tag: policy.tag,
+            limits: builder.limits,
+            identity: CurrentIdentity::new(me),
+            trust: Arc::new(trust),
+            tasks: Tasks::new(io),
+            endpoint,
+            membership,
+            server: Arc::new(server),
+            traffic: Default::default(),
+        });
+        let may_need_relay = uses_relays && is_dialled;
+        let reach = Reachability::new(&local, is_addr_guess, may_need_relay, is_relay, tcp_port);
         let mut record = NodeRecord {
             node: me.id,
             incarnation: generation,
             version: 1,
-            name: builder.name.clone(),
+            name: builder.name,
             tags: builder.tags.into_iter().collect(),
             addrs: reach.addrs(&me),
             status: NodeStatus::Serving,
-            services: services.records(),
+            services: service_records,
             topology: builder.topology,
         };
         credential::embed(&policy.credential, &mut record.services);
-        let own = SignedRecord::seal(record, policy.tag, |bytes| key.sign(bytes))?;
-        let log = Arc::<LogThrottle>::default();
-        let executor = CallSpawner::new(io.as_ref());
-        let server = RpcServer::new(builder.limits.clone(), services, executor, log.clone());
-        let (membership, inputs) = MembershipHandle::new();
-        let inner = Arc::new(MeshInner {
-            name: builder.name,
-            key,
-            is_hidden: builder.hidden,
-            neighbours: (builder.partial_mesh && !builder.hidden).then(Mutex::default),
-            hidden_peers: Arc::new(Semaphore::new(HIDDEN_PEERS)),
-            leaf_peers: Arc::new(Semaphore::new(LEAF_PEERS)),
-            hidden_links: Mutex::default(),
-            key_lock: Mutex::new(key_lock),
-            realm_tag: policy.tag,
-            trust: Arc::new(trust),
-            admissions: Arc::new(Semaphore::new(builder.limits.max_admissions)),
-            limits: builder.limits,
-            io,
-            endpoint,
-            sockets: SocketConfig {
-                identity: tls,
-                bound,
-                memory: builder.memory,
-                allows_tcp: builder.tcp_links,
-                allows_unix: builder.unix_links,
-            },
-            socket_port: tokio::sync::Mutex::default(),
-            is_addr_guess: AtomicBool::new(is_addr_guess),
-            settling_addr: tokio::sync::Mutex::default(),
-            reach,
-            shared_key: Mutex::default(),
-            was_declared_dead: AtomicBool::new(false),
-            membership,
-            server: Arc::new(server),
-            changing_services: Mutex::default(),
-            service_holds: AtomicUsize::new(0),
-            me: Mutex::new(me),
-            pool: Mutex::new(ConnectionPool::new(me.id)),
-            state: Mutex::new(ClusterState::new(own, builder.hidden)),
-            view: ArcSwap::default(),
-            publishing: Mutex::default(),
-            stale: Notify::new(),
-            changed: watch::Sender::new(0),
-            changed_at: Mutex::new(Instant::now()),
-            events: broadcast::Sender::new(1024),
-            joining: watch::Sender::new(Joining::default()),
-            joined: AtomicBool::new(false),
-            introduced: watch::Sender::new(false),
-            refreshes: Default::default(),
-            stop: CancellationToken::new(),
-            tasks: TaskTracker::new(),
-            refusals: Mutex::default(),
-            incidents: Mutex::default(),
-            log,
-            traffic: Default::default(),
-            published: Arc::default(),
-        });
+        let local_record = SignedRecord::seal(record, policy.tag, |bytes| key.sign(bytes))?;
+        let sockets = SocketConfig {
+            identity: tls,
+            bound,
+            memory: builder.memory,
+            allows_tcp: builder.tcp_links,
+            allows_unix: builder.unix_links,
+        };
+        let address_files = Arc::<OwnAddressFiles>::default();
+        let core = Core::new(local.clone(), reach, local_record, log);
+        let inner = MeshInner::new(core, key, key_lock, sockets, address_files.clone());
         launch(&inner, inputs);
-        inner.start_trust_tasks(trust_files);
+        inner.enforcer.start_trust_tasks(trust_files);
         if let Some(listener) = listener {
-            inner.spawn(inner.clone().accept_tunnels(listener));
+            local.tasks.spawn(inner.dialler.clone().accept_tunnels(listener));
         }
         // Abort the node if this future is dropped.
-        let abort = OnDrop::new(|| inner.abort());
-        let local_peers = local.then(|| {
-            let place = Arc::clone(&inner.published);
-            let itself = (!builder.hidden).then_some((me.id, me.addr));
-            LocalDiscovery::new(builder.runtime_dir, &policy.realm, itself, place)
+        let abort = OnDrop::new(|| inner.shutdown.abort());
+        let local_peers = uses_local_discovery.then(|| {
+            let this_node = (!builder.hidden).then_some((me.id, me.addr));
+            LocalDiscovery::new(builder.runtime_dir, &policy.realm, this_node, address_files)
         });
         let sources = DiscoverySources {
             seeds: lists,
             resolver: builder.resolver,
             local_peers,
             #[cfg(feature = "lan")]
-            lan: builder.lan.then(|| start_lan_discovery(&inner, bound.port())).flatten(),
+            lan: builder.lan.then(|| start_lan_discovery(&local, bound.port())).flatten(),
         };
-        join(&inner, sources, builder.join_timeout).await;
+        let seed_dialler = SeedDialler::new(&inner.core, &inner.dialler, &inner.members);
+        join(&inner.core, seed_dialler, sources, builder.join_timeout).await;
         abort.disarm();
         Ok(inner)
     })
@@ -223,8 +195,8 @@ fn can_be_reached(addr: SocketAddr) -> bool {
 
 /// Starts LAN discovery. The node still starts if this fails.
 #[cfg(feature = "lan")]
-fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
-    let started = LanDiscovery::start(Arc::clone(&inner.trust), port);
+fn start_lan_discovery(local: &LocalNode, port: u16) -> Option<LanDiscovery> {
+    let started = LanDiscovery::start(Arc::clone(&local.trust), port);
     started
         .inspect_err(|error| {
             tracing::warn!(
@@ -238,67 +210,50 @@ fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
 
 /// Spawns the tasks that run as long as the node.
 fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
-    if let Some(thread) = &inner.io {
-        // The node stops with the caller's runtime, as it would without the I/O thread.
-        let node = Arc::downgrade(inner);
-        thread.on_caller_runtime_shutdown(inner.stop.clone(), move || {
-            if let Some(node) = node.upgrade() {
-                node.abort();
-            }
-        });
-    }
-    inner.publish();
-    let machine =
-        MembershipMachine::new(inner.me(), rand::rng().next_u64(), inner.limits.max_members)
-            .with_probes(!inner.is_partial());
-    let node = Arc::clone(inner);
-    inner.spawn(async move {
-        machine.run(inputs, |peer| node.is_preferred(peer), |news| node.on_membership(news)).await;
+    let Core { local, reach, cluster, .. } = &inner.core;
+    // The node stops with the caller's runtime, as it would without the I/O thread.
+    let node = Arc::downgrade(inner);
+    local.tasks.on_caller_runtime_shutdown(move || {
+        if let Some(node) = node.upgrade() {
+            node.shutdown.abort();
+        }
     });
-    if inner.is_hidden {
-        inner.spawn(inner.clone().reject_peers());
-        inner.spawn(inner.clone().follow_cluster());
+    cluster.publish();
+    let machine =
+        MembershipMachine::new(local.me(), rand::rng().next_u64(), local.limits.max_members)
+            .with_probes(!local.is_partial);
+    // This task keeps all components alive until the node stops, even if no `Mesh` handle is left.
+    let node = Arc::clone(inner);
+    local.tasks.spawn(async move {
+        let is_preferred = |peer: &NodeId| node.members.is_preferred(peer);
+        machine.run(inputs, is_preferred, |output| node.members.on_membership(output)).await;
+    });
+    if local.is_hidden {
+        local.tasks.spawn(inner.follower.clone().reject_peers());
+        local.tasks.spawn(inner.follower.clone().follow_cluster());
     } else {
-        inner.announce();
-        inner.spawn(inner.clone().accept_peers());
-        inner.spawn(inner.clone().run_directory_sync());
-        inner.spawn(inner.clone().record_ongoing_incidents());
+        inner.publisher.announce();
+        let acceptor =
+            Acceptor::new(&inner.core, &inner.upkeep, &inner.hidden_peers, &inner.dispatcher);
+        local.tasks.spawn(acceptor.accept_peers());
+        local.tasks.spawn(inner.directory.clone().run_directory_sync());
+        let monitor = IncidentMonitor::new(&inner.core, &inner.dialler, &inner.members);
+        local.tasks.spawn(monitor.record_ongoing_incidents());
     }
-    inner.spawn(inner.clone().keep_published());
-    inner.spawn(inner.clone().watch_health());
-    if inner.endpoint.tunnels.is_some() {
-        inner.spawn(inner.clone().report_proxy_failures());
+    local.tasks.spawn(cluster.clone().publish_changes());
+    local.tasks.spawn(inner.upkeep.clone().watch_health());
+    if local.endpoint.tunnels.is_some() {
+        local.tasks.spawn(inner.dialler.clone().report_proxy_failures());
     }
-    if inner.is_partial() {
-        inner.spawn(inner.clone().keep_neighbours());
+    if local.is_partial {
+        local.tasks.spawn(inner.partial_mesh.clone().monitor_neighbours());
     }
-    if inner.reach.may_need_relay {
-        inner.spawn(inner.clone().keep_relays());
+    let relay_keeper = RelayKeeper::new(&inner.core, &inner.dialler, &inner.publisher);
+    if reach.may_need_relay() {
+        local.tasks.spawn(relay_keeper.clone().maintain_relays());
     }
-    if inner.reach.is_relay {
-        inner.spawn(inner.clone().follow_relayed_nodes());
-    }
-}
-
-impl MeshInner {
-    /// Runs a task until it completes or the node has stopped.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_until(task.boxed(), self.stop.clone().cancelled_owned().boxed());
-    }
-
-    /// Runs a task until it or `end` completes.
-    pub(super) fn spawn_until(&self, task: BoxFuture<'static, ()>, end: BoxFuture<'static, ()>) {
-        let task = async move {
-            tokio::select! {
-                () = task => {}
-                () = end => {}
-            }
-        }
-        .boxed();
-        match &self.io {
-            Some(thread) => drop(self.tasks.spawn_on(task, thread.handle())),
-            None => drop(self.tasks.spawn(task)),
-        }
+    if reach.is_relay() {
+        local.tasks.spawn(relay_keeper.follow_relayed_nodes());
     }
 }
 

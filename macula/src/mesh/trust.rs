@@ -9,10 +9,18 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use nebula_util::log_throttle::LogThrottle;
 use tokio::time::{Instant, timeout};
 
 pub(super) use self::reload::LoadedTrust;
-use super::{Mesh, MeshInner};
+use super::Mesh;
+use super::cluster::Cluster;
+use super::components::Core;
+use super::connections::Connections;
+use super::local::LocalNode;
+use super::members::MemberTracker;
+use super::own_record::RecordPublisher;
+use super::reporter::Reporter;
 use crate::directory::{NodeRecord, NodeStatus, credential};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
@@ -38,13 +46,13 @@ impl Mesh {
     /// # }
     /// ```
     pub fn trust_status(&self) -> TrustStatus {
-        self.0.trust.status()
+        self.0.core.local.trust.status()
     }
 
     /// Whether this node accepts only certificates, so that all names and tags that it knows are
     /// proved.
     pub fn requires_certificates(&self) -> bool {
-        self.0.trust.policy.load().requires_certificates()
+        self.0.core.local.trust.policy.load().requires_certificates()
     }
 
     /// Returns the verified certificate of this node, of a member, or of a hidden node that is
@@ -57,38 +65,64 @@ impl Mesh {
     /// ```
     pub fn certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
         if *node == self.id() {
-            return Some(Arc::clone(&self.0.trust.policy.load().certs.as_ref()?.certificate));
+            return Some(Arc::clone(
+                &self.0.core.local.trust.policy.load().certs.as_ref()?.certificate,
+            ));
         }
-        let member = self.0.state().certificates.get(node).cloned();
+        let member = self.0.core.cluster.state().certificate(node);
         member.or_else(|| self.hidden_peer_certificate(node))
     }
 
     /// Returns the verified certificate of a hidden node that is connected to this node.
     #[doc(hidden)]
     pub fn hidden_peer_certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
-        let link = self.0.hidden_links.lock().get(node)?.last()?.upgrade()?;
-        link.trust.lock().proofs.certificate.clone()
+        self.0.hidden_peers.peer_certificate(node)
     }
 }
 
-impl MeshInner {
+/// Keeps the trust store current, and evicts the peers and records that it no longer accepts.
+pub(super) struct TrustEnforcer {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    publisher: Arc<RecordPublisher>,
+    members: Arc<MemberTracker>,
+}
+
+impl TrustEnforcer {
+    pub(super) fn new(
+        core: &Core,
+        publisher: &Arc<RecordPublisher>,
+        members: &Arc<MemberTracker>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            publisher: publisher.clone(),
+            members: members.clone(),
+        })
+    }
+
     /// Sweeps after each change of the policy or the revocations, and periodically.
-    pub(super) async fn enforce_trust(self: Arc<Self>) {
-        let mut changed = self.trust.changed.subscribe();
-        let mut warned_at = None;
+    async fn enforce_trust(self: Arc<Self>) {
+        let mut changed = self.local.trust.changed.subscribe();
+        let mut expiry_warnings = None;
         loop {
-            for channel in self.all_channels() {
-                let policy = self.trust.policy.load_full();
+            for channel in self.connections.all_channels() {
+                let policy = self.local.trust.policy.load_full();
                 let is_slow = policy.must_verify(&channel.link.trust.lock().proofs);
                 self.check_link(&policy, &channel.link);
                 if is_slow {
                     tokio::task::yield_now().await;
                 }
             }
-            let policy = self.trust.policy.load_full();
+            let policy = self.local.trust.policy.load_full();
             if let Some(certs) = &policy.certs {
                 self.sweep_records(&policy);
-                self.warn_of_expiry(&certs.certificate, &mut warned_at);
+                self.warn_of_expiry(&certs.certificate, &mut expiry_warnings);
             }
             let _ = timeout(SWEEP_INTERVAL, changed.changed()).await;
         }
@@ -98,7 +132,7 @@ impl MeshInner {
     fn check_link(&self, policy: &TrustPolicy, link: &Arc<PeerLink>) {
         let checked = {
             let proofs = &mut link.trust.lock().proofs;
-            self.trust.check_peer(policy, proofs).and_then(|()| match &proofs.certificate {
+            self.local.trust.check_peer(policy, proofs).and_then(|()| match &proofs.certificate {
                 Some(it) if it.is_leaf() != link.is_leaf => {
                     let action = "replace the role of an open connection";
                     Err(CertificateError::Role { role: it.id.role, action }.into())
@@ -110,7 +144,11 @@ impl MeshInner {
             Ok(()) => self.send_trust_changes(policy, link),
             Err(reason) => {
                 link.close_distrusted(&reason.to_string());
-                self.not_admitted(link.remote_addr(), &reason.into(), link.has_hidden_node);
+                self.reporter.report_admission_failure(
+                    link.remote_addr(),
+                    &reason.into(),
+                    link.has_hidden_node,
+                );
             }
         }
     }
@@ -129,7 +167,7 @@ impl MeshInner {
             let cookies = cookies.map(|cookie| proofs.session.prove(cookie)).collect();
             messages.push(TrustMessage::Proofs { cookies, credential: policy.credential.clone() });
         }
-        let summary = self.trust.revocations.lock().summary();
+        let summary = self.local.trust.revocations.lock().summary();
         if std::mem::replace(&mut trust.sent_summary, summary) != summary {
             messages.push(TrustMessage::RevocationSummary(summary));
         }
@@ -149,7 +187,7 @@ impl MeshInner {
             TrustMessage::Proofs { cookies, credential } => {
                 link.trust.lock().proofs.replace(cookies, Bytes::copy_from_slice(&credential));
             }
-            _ if self.trust.policy.load().certs.is_none() => {}
+            _ if self.local.trust.policy.load().certs.is_none() => {}
             TrustMessage::RevocationSummary(theirs) => self.on_revocation_summary(link, theirs),
             TrustMessage::RevocationDigest(digest) => self.on_revocation_digest(link, &digest),
             TrustMessage::Revocation(_) if link.is_leaf => {}
@@ -160,11 +198,12 @@ impl MeshInner {
     /// Reports that a peer has closed its connection because it no longer trusts this node.
     pub(super) fn report_distrust(&self, link: &PeerLink) {
         let Some(reason) = link.distrust.get() else { return };
-        let peer = self.name_of(&link.peer.id);
-        self.note_incident(IncidentKind::Distrusted, &peer, reason);
-        if let Some(left_out) = self.may_log(LogTopic::Distrusted, LogSubject::ThisNode) {
+        let peer = self.cluster.name_of(&link.peer.id);
+        self.reporter.note_incident(IncidentKind::Distrusted, &peer, reason);
+        if let Some(suppressed) = self.reporter.may_log(LogTopic::Distrusted, LogSubject::ThisNode)
+        {
             let reason = Safe(reason);
-            tracing::error!(target: "macula::trust", %peer, %reason, left_out, "peer rejected this node");
+            tracing::error!(target: "macula::trust", %peer, %reason, left_out = suppressed, "peer rejected this node");
         }
     }
 
@@ -174,22 +213,22 @@ impl MeshInner {
         &self,
         record: &NodeRecord,
     ) -> Result<Option<Arc<Certificate>>, CertificateError> {
-        let policy = self.trust.policy.load();
+        let policy = self.local.trust.policy.load();
         if policy.certs.is_none() {
             return Ok(None);
         }
-        let now = self.trust.now();
+        let now = self.local.trust.now();
         let presented = credential::extract(record);
         // Most new records have an unchanged credential, which need not be verified again.
         let known = {
-            let state = self.state();
-            let previous = state.replica.get(&record.node);
+            let state = self.cluster.state();
+            let previous = state.replica().get(&record.node);
             let same = previous.filter(|it| credential::extract(it.record()) == presented);
-            same.and_then(|_| state.certificates.get(&record.node).cloned())
+            same.and_then(|_| state.certificate(&record.node))
         };
         let verify = || policy.verify_credential(&presented, record.node, now);
         let checked = known.map_or_else(verify, Ok).and_then(|certificate| {
-            policy.recheck(&certificate, &self.trust.revocations.lock(), now)?;
+            policy.recheck(&certificate, &self.local.trust.revocations.lock(), now)?;
             certificate.check_member(&record.name, &record.tags)?;
             Ok(certificate)
         });
@@ -202,83 +241,82 @@ impl MeshInner {
 
     /// Rejects a record, so that it is not pulled again. An earlier record of the node stays.
     pub(super) fn reject_record(self: &Arc<Self>, record: &NodeRecord, error: &CertificateError) {
-        let has_earlier = {
-            let mut state = self.state();
-            state.replica.reject(record, Instant::now().into_std());
-            state.replica.get(&record.node).is_some()
-        };
+        let has_earlier = self.cluster.mark_rejected(record);
         if !has_earlier {
             self.expel(record.node, error);
         }
         // The last records of nodes without certificates outlast a migration by half a minute.
         if record.status == NodeStatus::Serving
-            && let Some(left_out) = self.may_log(LogTopic::BadRecord, LogSubject::Node(record.node))
+            && let Some(suppressed) =
+                self.reporter.may_log(LogTopic::BadRecord, LogSubject::Node(record.node))
         {
             let node = Safe(&record.name);
-            tracing::warn!(target: "macula::trust", %node, %error, left_out, "unproved record rejected");
+            tracing::warn!(target: "macula::trust", %node, %error, left_out = suppressed, "unproved record rejected");
         }
     }
 
     /// Removes the nodes whose certificates have expired, were revoked or have lost their CA.
     fn sweep_records(self: &Arc<Self>, policy: &TrustPolicy) {
-        let now = self.trust.now();
+        let now = self.local.trust.now();
         let mut distrusted = Vec::new();
         {
-            let state = &mut *self.state();
-            let revocations = self.trust.revocations.lock();
-            state.certificates.retain(|node, certificate| {
-                let Some(record) = state.replica.get(node) else { return false };
+            let mut state = self.cluster.state();
+            let revocations = self.local.trust.revocations.lock();
+            state.retain_certificates(|record, certificate| {
                 let Err(error) = policy.recheck(certificate, &revocations, now) else {
                     return true;
                 };
                 if !policy.tolerates(&error) {
-                    distrusted.push((Arc::clone(record.record()), error));
+                    distrusted.push((Arc::clone(record), error));
                 }
                 false
             });
         }
         for (record, error) in distrusted {
             self.expel(record.node, &error);
-            let mut state = self.state();
-            // A record with a renewed certificate may have arrived in the meantime.
-            if !state.certificates.contains_key(&record.node) {
-                let now = Instant::now().into_std();
-                state.replica.remove(&record.node, now);
-                state.replica.reject(&record, now);
-                self.mark_changed(&mut state, record.node);
-            }
+            self.cluster.remove_uncertified(&record);
         }
     }
 
     /// Declares a member dead without waiting for the failure detector.
     fn expel(self: &Arc<Self>, node: NodeId, error: &CertificateError) {
-        let Some(member) = self.state().alive.get(&node).copied() else { return };
-        self.on_membership(MembershipOutput::Down(member));
-        self.publish();
-        if !self.is_hidden {
+        let Some(member) = self.cluster.member(&node) else { return };
+        self.members.on_membership(MembershipOutput::Down(member));
+        self.cluster.publish();
+        if !self.local.is_hidden {
             // Nodes keep dialling a dead member, but not one that has left.
-            self.membership.send_detached(match error {
+            self.local.membership.send_detached(match error {
                 CertificateError::Revoked { .. } => MembershipInput::Left(member),
                 _ => MembershipInput::Dead(member),
             });
         }
     }
 
-    fn warn_of_expiry(&self, own: &Certificate, warned_at: &mut Option<(SystemTime, Instant)>) {
+    fn warn_of_expiry(
+        &self,
+        certificate: &Certificate,
+        expiry_warnings: &mut Option<(SystemTime, LogThrottle)>,
+    ) {
         // An admin renews by hand, and uses the certificate only for the CLI.
-        if !own.is_due_for_renewal(self.trust.time())
-            || (self.is_hidden && own.id.role == Role::Admin)
+        if !certificate.is_due_for_renewal(self.local.trust.time())
+            || (self.local.is_hidden && certificate.id.role == Role::Admin)
         {
             return;
         }
-        let expires = Utc(own.expires);
-        self.note_incident(IncidentKind::CertificateExpiring, &own.id.name, &expires.to_string());
-        if warned_at.is_none_or(|(of, at)| of != own.expires || at.elapsed() >= EXPIRY_LOG_INTERVAL)
-        {
-            *warned_at = Some((own.expires, Instant::now()));
+        let expires = Utc(certificate.expires);
+        self.reporter.note_incident(
+            IncidentKind::CertificateExpiring,
+            &certificate.id.name,
+            &expires.to_string(),
+        );
+        // A renewed certificate gets its own warning.
+        expiry_warnings.take_if(|(expires, _)| *expires != certificate.expires);
+        let (_, throttle) = expiry_warnings
+            .get_or_insert((certificate.expires, LogThrottle::new(1, EXPIRY_LOG_INTERVAL)));
+        if throttle.may_log(Instant::now()).is_some() {
             tracing::warn!(
                 target: "macula::trust",
-                name = %Safe(&own.id.name),
+                name = %Safe(&certificate.id.name),
                 %expires,
                 "certificate is in the last quarter of its validity; renew it, or other nodes will \
                  disconnect this node when it expires"

@@ -10,11 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{sleep, timeout};
 
+use super::cluster::Cluster;
+use super::components::Core;
+use super::connections::Connections;
+use super::dial::Dialler;
+use super::local::LocalNode;
 use crate::identity::NodeId;
 use crate::membership::{CLAIM_TIMEOUT, Member, SUSPECT_TIMEOUT};
-use crate::mesh::MeshInner;
 use crate::rpc::client::ChannelProvider;
 use crate::wire::Message;
 
@@ -22,16 +26,34 @@ use crate::wire::Message;
 /// packet immediately, and the acknowledgement of that packet triggers retransmission of the lost
 /// ones.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval at which the ping is checked for a response.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The ping's timeout elapses in steps of this length. A pause of this process costs only one step,
+/// so it does not make the peer look unresponsive.
+const TIMEOUT_STEP: Duration = Duration::from_millis(50);
 /// Timeout for the record of a claimed generation to arrive.
 pub(crate) const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl MeshInner {
+/// Checks claims about members with pings and signed records.
+pub(super) struct ClaimVerifier {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
+    dialler: Arc<Dialler>,
+}
+
+impl ClaimVerifier {
+    pub(super) fn new(core: &Core, dialler: &Arc<Dialler>) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            connections: core.connections.clone(),
+            dialler: dialler.clone(),
+        })
+    }
+
     /// Returns whether the claim about `claimed` is true. A generation later than `known` requires
     /// a signed record. If the claim is that the node is `dead`, the node must also fail to answer
     /// a ping. `from` is the member that sent the claim, or `None` for a local suspicion.
-    pub(crate) async fn verify(
+    pub(super) async fn verify(
         &self,
         claimed: Member,
         known: u64,
@@ -42,14 +64,13 @@ impl MeshInner {
         let is_true = (!later || self.has_signed_generation(&claimed, from).await)
             && !(dead
                 && self
-                    .answers(&claimed.id, from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT))
+                    .responds_to_ping(&claimed.id, from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT))
                     .await);
         if !is_true {
-            let teller = from.map(tracing::field::debug);
             tracing::debug!(
                 target: "macula::mesh::verify",
                 node = %claimed.id,
-                teller,
+                teller = from.map(tracing::field::debug),
                 later,
                 dead,
                 "membership claim rejected after verification"
@@ -62,17 +83,17 @@ impl MeshInner {
     /// necessary.
     async fn has_signed_generation(&self, claimed: &Member, from: Option<NodeId>) -> bool {
         let signed = || {
-            let state = self.state();
-            let sealed = state.replica.get(&claimed.id);
+            let state = self.cluster.state();
+            let sealed = state.replica().get(&claimed.id);
             sealed.is_some_and(|sealed| sealed.record().incarnation >= claimed.generation)
         };
-        let mut changed = self.changed.subscribe();
+        let mut changed = self.cluster.watch_view();
         if signed() {
             return true;
         }
-        let teller = from.and_then(|from| self.channel(&from));
-        if let Some(channel) = teller.or_else(|| self.channel(&claimed.id)) {
-            self.pull(&channel.link, vec![claimed.id]);
+        let source = from.and_then(|from| self.connections.channel(&from));
+        if let Some(channel) = source.or_else(|| self.connections.channel(&claimed.id)) {
+            self.connections.pull(&channel.link, vec![claimed.id]);
         }
         let arrived = async {
             while !signed() {
@@ -87,38 +108,37 @@ impl MeshInner {
 
     /// Returns whether the node is reachable now: by a ping, or by a dial if there is no
     /// connection.
-    pub(crate) async fn is_reachable(self: &Arc<Self>, node: &NodeId, within: Duration) -> bool {
-        if *node == self.me().id || self.channel(node).is_some() {
-            return *node == self.me().id || self.answers(node, within).await;
+    pub(super) async fn is_reachable(&self, node: &NodeId, within: Duration) -> bool {
+        if *node == self.local.me().id || self.connections.channel(node).is_some() {
+            return *node == self.local.me().id || self.responds_to_ping(node, within).await;
         }
-        self.clone().connect(*node).await.is_ok()
+        self.dialler.clone().connect(*node).await.is_ok()
     }
 
     /// Returns whether the node answers a new ping on the existing connection. A graceful close by
     /// the peer in the meantime also counts as an answer.
-    async fn answers(&self, node: &NodeId, within: Duration) -> bool {
-        let Some(channel) = self.channel(node) else { return false };
+    async fn responds_to_ping(&self, node: &NodeId, within: Duration) -> bool {
+        let Some(channel) = self.connections.channel(node) else { return false };
         let link = &channel.link;
         // A random number distinguishes this ping from all others.
-        let number = rand::rng().random_range(1..=u64::MAX);
-        let ping = link.pings.open(number);
+        let nonce = rand::rng().random_range(1..=u64::MAX);
+        let ping = link.pings.open(nonce);
         let within = within.max(6 * link.round_trip());
-        let mut polls = interval(POLL_INTERVAL);
-        // Count time in ticks, so that a pause of this process does not make the node look
-        // unresponsive.
-        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for poll in 0..=within.div_duration_f64(POLL_INTERVAL) as u64 {
+        let mut waited = Duration::ZERO;
+        let mut next_ping = Duration::ZERO;
+        while waited < within {
+            if waited >= next_ping {
+                next_ping += PING_INTERVAL;
+                if link.lane.push(&Message::Ping(nonce)).is_err() {
+                    return channel.is_done();
+                }
+            }
+            let step = TIMEOUT_STEP.min(within - waited);
             tokio::select! {
-                _ = polls.tick() => {}
+                biased;
+                () = ping.answered() => return true,
                 () = link.closed.cancelled() => return channel.is_done(),
-            }
-            if ping.is_answered() {
-                return true;
-            }
-            let asks =
-                poll.is_multiple_of((PING_INTERVAL.as_millis() / POLL_INTERVAL.as_millis()) as u64);
-            if asks && link.lane.push(&Message::Ping(number)).is_err() {
-                return channel.is_done();
+                () = sleep(step) => waited += step,
             }
         }
         false

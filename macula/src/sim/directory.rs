@@ -43,15 +43,15 @@ enum Event {
     Arrives {
         from: usize,
         to: usize,
-        life: u64,
+        run_id: u64,
         message: Message,
     },
     Round {
         node: usize,
-        life: u64,
+        run_id: u64,
     },
     /// `observer` learns whether `subject` is up or down.
-    News {
+    MembershipUpdate {
         observer: usize,
         subject: usize,
     },
@@ -59,9 +59,9 @@ enum Event {
 
 struct Node {
     key: SecretKey,
-    life: u64,
+    run_id: u64,
     up: bool,
-    own: SignedRecord,
+    local_record: SignedRecord,
     replica: DirectoryReplica,
     alive: BTreeSet<NodeId>,
     stamps: Stamps,
@@ -73,7 +73,7 @@ struct Directory {
     nodes: Vec<Node>,
     by_id: BTreeMap<NodeId, usize>,
     genuine: SignedRecords,
-    broken: Option<String>,
+    violation: Option<String>,
     forged: u64,
     refused: u64,
 }
@@ -87,13 +87,13 @@ impl Directory {
             let mut bytes = [0; 32];
             world.rng.fill_bytes(&mut bytes);
             let key = SecretKey::from_bytes(bytes);
-            let own = sealed(&key, 1000, 1, NodeStatus::Serving);
-            genuine.signed(&own);
+            let local_record = sealed(&key, 1000, 1, NodeStatus::Serving);
+            genuine.signed(&local_record);
             nodes.push(Node {
                 key,
-                life: 1,
+                run_id: 1,
                 up: false,
-                own,
+                local_record,
                 replica: DirectoryReplica::default(),
                 alive: BTreeSet::new(),
                 stamps: Stamps::default(),
@@ -103,7 +103,7 @@ impl Directory {
         let network = Network::new(conditions);
         let (forged, refused) = (0, 0);
         let mut directory =
-            Self { world, network, nodes, by_id, genuine, broken: None, forged, refused };
+            Self { world, network, nodes, by_id, genuine, violation: None, forged, refused };
         (0..count).for_each(|index| directory.start(index, 1000));
         directory
     }
@@ -112,38 +112,38 @@ impl Directory {
         let end = self.world.now() + time;
         while let Some(event) = self.world.next(end) {
             match event {
-                Event::Arrives { from, to, life, message } if self.runs(to, life) => {
+                Event::Arrives { from, to, run_id, message } if self.runs(to, run_id) => {
                     self.arrives(from, to, message);
                 }
-                Event::Round { node, life } if self.runs(node, life) => self.round(node),
-                Event::News { observer, subject } if self.nodes[observer].up => {
+                Event::Round { node, run_id } if self.runs(node, run_id) => self.round(node),
+                Event::MembershipUpdate { observer, subject } if self.nodes[observer].up => {
                     self.learn(observer, subject);
                 }
                 _ => {}
             }
-            if let Some(reason) = self.broken.take() {
+            if let Some(reason) = self.violation.take() {
                 return Err(format!("at {} ms: {reason}", self.world.now() / MS));
             }
         }
         Ok(())
     }
 
-    fn runs(&self, index: usize, life: u64) -> bool {
-        self.nodes[index].up && self.nodes[index].life == life
+    fn runs(&self, index: usize, run_id: u64) -> bool {
+        self.nodes[index].up && self.nodes[index].run_id == run_id
     }
 
     /// Starts a process with an empty replica.
     fn start(&mut self, index: usize, incarnation: u64) {
         let node = &mut self.nodes[index];
-        (node.up, node.life) = (true, node.life + 1);
-        node.own = sealed(&node.key, incarnation, 1, NodeStatus::Serving);
+        (node.up, node.run_id) = (true, node.run_id + 1);
+        node.local_record = sealed(&node.key, incarnation, 1, NodeStatus::Serving);
         node.replica = DirectoryReplica::default();
         node.stamps = Stamps::default();
         node.alive.clear();
-        let life = node.life;
-        self.keep_own(index);
+        let run_id = node.run_id;
+        self.store_local_record(index);
         let first = self.world.now() + self.world.rng.random_range(0..SECOND);
-        self.world.plan(first, Event::Round { node: index, life });
+        self.world.plan(first, Event::Round { node: index, run_id });
         for other in 0..self.nodes.len() {
             self.schedule_membership_update(other, index);
             self.schedule_membership_update(index, other);
@@ -166,7 +166,7 @@ impl Directory {
         if observer != subject {
             let at = self.world.now()
                 + self.world.rng.random_range(MEMBERSHIP_DELAY.0..MEMBERSHIP_DELAY.1);
-            self.world.plan(at, Event::News { observer, subject });
+            self.world.plan(at, Event::MembershipUpdate { observer, subject });
         }
     }
 
@@ -181,35 +181,37 @@ impl Directory {
         } else if node.alive.insert(id) {
             node.replica.readmit(&id);
             node.stamps.readmit(&id);
-            let (own, summary) = (node.own.bytes().clone(), node.replica.summary());
-            self.send(observer, subject, Message::Record(own));
+            let (local_record, summary) =
+                (node.local_record.bytes().clone(), node.replica.summary());
+            self.send(observer, subject, Message::Record(local_record));
             self.send(observer, subject, Message::Summary(summary));
         }
     }
 
     fn update(&mut self, index: usize, change: impl FnOnce(&mut NodeRecord)) {
         let node = &mut self.nodes[index];
-        let mut record = NodeRecord::clone(node.own.record());
+        let mut record = NodeRecord::clone(node.local_record.record());
         change(&mut record);
         record.version += 1;
-        node.own = SignedRecord::seal(record, REALM, |bytes| node.key.sign(bytes)).unwrap();
-        self.keep_own(index);
-        let own = self.nodes[index].own.clone();
-        let (incarnation, version) = own.record().stamp();
-        let hint = NodeRecordVersion { node: own.record().node, incarnation, version };
+        node.local_record =
+            SignedRecord::seal(record, REALM, |bytes| node.key.sign(bytes)).unwrap();
+        self.store_local_record(index);
+        let local_record = self.nodes[index].local_record.clone();
+        let (incarnation, version) = local_record.record().stamp();
+        let hint = NodeRecordVersion { node: local_record.record().node, incarnation, version };
         for peer in self.peers(index) {
-            self.send(index, peer, Message::Record(own.bytes().clone()));
+            self.send(index, peer, Message::Record(local_record.bytes().clone()));
             if chance(&mut self.world.rng, 500) {
                 self.send(index, peer, Message::Hint(hint));
             }
         }
     }
 
-    fn keep_own(&mut self, index: usize) {
+    fn store_local_record(&mut self, index: usize) {
         let now = self.world.instant().into_std();
         let node = &mut self.nodes[index];
-        self.genuine.signed(&node.own);
-        node.replica.insert(node.own.clone(), now);
+        self.genuine.signed(&node.local_record);
+        node.replica.insert(node.local_record.clone(), now);
     }
 
     fn peers(&self, index: usize) -> Vec<usize> {
@@ -217,15 +219,15 @@ impl Directory {
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
-        let (now, life) = (self.world.now(), self.nodes[to].life);
-        let trips = self.network.packet_delays(from, to, now, &mut self.world.rng);
-        for after in trips.into_iter().flatten() {
+        let (now, run_id) = (self.world.now(), self.nodes[to].run_id);
+        let delays = self.network.packet_delays(from, to, now, &mut self.world.rng);
+        for after in delays.into_iter().flatten() {
             let message = message.clone();
-            self.world.plan(now + after, Event::Arrives { from, to, life, message });
+            self.world.plan(now + after, Event::Arrives { from, to, run_id, message });
         }
     }
 
-    /// Runs a round as `MeshInner::run_directory_sync` does.
+    /// Runs a round as `DirectorySync::run_directory_sync` does.
     fn round(&mut self, index: usize) {
         let now = self.world.instant().into_std();
         let node = &mut self.nodes[index];
@@ -236,13 +238,13 @@ impl Directory {
                 .trace
                 .line(self.world.now(), format_args!("{index} removes {}", self.by_id[&gone]));
         }
-        let (summary, life) = (node.replica.summary(), node.life);
+        let (summary, run_id) = (node.replica.summary(), node.run_id);
         let peers = self.peers(index);
         if !peers.is_empty() {
             let peer = peers[self.world.rng.random_range(0..peers.len())];
             self.send(index, peer, Message::Summary(summary));
         }
-        self.world.plan(self.world.now() + SECOND, Event::Round { node: index, life });
+        self.world.plan(self.world.now() + SECOND, Event::Round { node: index, run_id });
     }
 
     fn arrives(&mut self, from: usize, to: usize, message: Message) {
@@ -258,7 +260,7 @@ impl Directory {
             Message::Digest(bytes) => {
                 let replica = &self.nodes[to].replica;
                 let compared = replica.compare(&decode_digest(&bytes).unwrap());
-                let newer = compared.newer_here.iter().filter_map(|node| replica.get(node));
+                let newer = compared.newer_locally.iter().filter_map(|node| replica.get(node));
                 let newer: Vec<_> = newer.map(|sealed| sealed.bytes().clone()).collect();
                 newer.into_iter().for_each(|record| self.send(to, from, Message::Record(record)));
                 self.pull(to, from, compared.wanted);
@@ -292,7 +294,7 @@ impl Directory {
         if owner == self.nodes[to].key.id() {
             // Other nodes know a newer record of this node, so it continues with a higher
             // incarnation.
-            if stamp > self.nodes[to].own.record().stamp() {
+            if stamp > self.nodes[to].local_record.record().stamp() {
                 self.update(to, |record| record.incarnation = stamp.0 + 1);
             }
             return;
@@ -305,7 +307,7 @@ impl Directory {
         ) {
             let kept = node.replica.get(&owner).unwrap();
             let checked = self.genuine.check(kept).and_then(|()| node.stamps.has(kept));
-            self.broken = self.broken.take().or(checked.err());
+            self.violation = self.violation.take().or(checked.err());
             let owner = self.by_id[&owner];
             self.world
                 .trace
@@ -315,7 +317,7 @@ impl Directory {
 
     /// Sends a newer record of `victim` that `victim` did not sign.
     fn forge(&mut self, forger: usize, victim: usize, to: usize) {
-        let mut record = NodeRecord::clone(self.nodes[victim].own.record());
+        let mut record = NodeRecord::clone(self.nodes[victim].local_record.record());
         record.version += 1000;
         record.name = "forged".into();
         let key = &self.nodes[forger].key;
@@ -326,13 +328,13 @@ impl Directory {
             // The record has the signature of another record of the victim.
             1 => {
                 let (body, _) = forged.bytes().split_last_chunk::<64>().unwrap();
-                let own = self.nodes[victim].own.bytes();
-                [body, own.split_last_chunk::<64>().unwrap().1].concat()
+                let local_record = self.nodes[victim].local_record.bytes();
+                [body, local_record.split_last_chunk::<64>().unwrap().1].concat()
             }
             // The record is authentic except for one bit. The other kinds stay intact, because a
             // flipped bit would get them rejected even without the check that they are meant to test.
             _ => {
-                let mut bytes = self.nodes[victim].own.bytes().to_vec();
+                let mut bytes = self.nodes[victim].local_record.bytes().to_vec();
                 let at = self.world.rng.random_range(32..bytes.len());
                 bytes[at] ^= 1 << self.world.rng.random_range(0..8);
                 bytes

@@ -16,14 +16,14 @@ use crate::util::log_throttle::{LogSubject, LogTopic};
 /// The smallest size of a claim: an id, an address, and four small numbers.
 const MIN_CLAIM_BYTES: usize = 41;
 
-/// Returns up to `most` live members from a node's member table, by id.
+/// Returns up to `limit` live members from a node's member table, by id.
 pub(crate) fn read_members(
     table: &[u8],
-    most: usize,
+    limit: usize,
 ) -> Result<BTreeMap<NodeId, Member>, ListCodecError> {
     let table: Vec<MemberClaim> = decode_list(table, MIN_CLAIM_BYTES, usize::MAX)?;
     let alive = table.iter().filter(|claim| claim.state() != foca::State::Down);
-    Ok(alive.take(most).map(|claim| (claim.id().id, *claim.id())).collect())
+    Ok(alive.take(limit).map(|claim| (claim.id().id, *claim.id())).collect())
 }
 
 /// The source of a claim.
@@ -37,7 +37,7 @@ pub(super) enum ClaimSource {
 
 impl MembershipMachine {
     /// Strips unaccepted claims from a packet. Returns `None` if the whole packet is dropped.
-    pub(super) fn screen(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
+    pub(super) fn filter_packet(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
         let mut read = Packet::read(&packet)?;
         if !self.has_capacity_for(&read.from) {
             return None;
@@ -77,7 +77,7 @@ impl MembershipMachine {
         let mut table: Vec<MemberClaim> = match decode_list(table, MIN_CLAIM_BYTES, usize::MAX) {
             Ok(table) => table,
             Err(error) => {
-                if let Some(left_out) =
+                if let Some(suppressed) =
                     self.log.may_log(LogTopic::BadTable, LogSubject::Node(sender), now)
                 {
                     let from = sender;
@@ -85,7 +85,7 @@ impl MembershipMachine {
                         target: "macula::membership::machine::belief",
                         %from,
                         %error,
-                        left_out,
+                        left_out = suppressed,
                         "cannot decode member table"
                     );
                 }
@@ -102,9 +102,9 @@ impl MembershipMachine {
     /// any generation.
     pub(super) fn has_capacity_for(&self, member: &Member) -> bool {
         let mut known = self.foca.iter_membership_state();
-        let room = self.foca.num_members() < self.max_members
+        let has_capacity = self.foca.num_members() < self.max_members
             && known.len() < self.max_members.saturating_mul(2);
-        room || known.any(|known| known.id().id == member.id)
+        has_capacity || known.any(|known| known.id().id == member.id)
     }
 
     pub(super) fn accepts(
@@ -121,7 +121,7 @@ impl MembershipMachine {
         let nodes = members.len();
         let known = members.find(|known| known.id().id == claim.id().id);
         let me = self.foca.identity();
-        match self.claims.judge(claim, from, me, (known, nodes), now) {
+        match self.claims.evaluate(claim, from, me, (known, nodes), now) {
             ClaimVerdict::Accept => {
                 drop(members);
                 self.note_left(claim);
@@ -131,7 +131,8 @@ impl MembershipMachine {
             ClaimVerdict::Verify => {
                 let known = known.map_or(0, |known| known.id().generation);
                 let dead = claim.state() == foca::State::Down;
-                let (claimed, from) = (*claim.id(), Some(sender));
+                let claimed = *claim.id();
+                let from = Some(sender);
                 self.deferred.push(MembershipOutput::Verify { claimed, known, dead, from });
                 false
             }
@@ -148,8 +149,8 @@ impl MembershipMachine {
     /// Records that a node has left.
     pub(super) fn note_departure(&mut self, member: &Member) {
         if self.departed.len() < self.max_members || self.departed.contains_key(&member.id) {
-            let life = self.departed.entry(member.id).or_insert(member.generation);
-            *life = member.generation.max(*life);
+            let generation = self.departed.entry(member.id).or_insert(member.generation);
+            *generation = member.generation.max(*generation);
         }
     }
 
@@ -187,8 +188,9 @@ impl MembershipMachine {
         if self.is_refuted(&timer) {
             return;
         }
-        let (claimed, known) = (*member_id, member_id.generation);
-        self.overdue.insert(claimed.id, timer);
+        let claimed = *member_id;
+        let known = member_id.generation;
+        self.expired_suspicions.insert(claimed.id, timer);
         self.deferred.push(MembershipOutput::Verify { claimed, known, dead: true, from: None });
     }
 
@@ -200,10 +202,11 @@ impl MembershipMachine {
         is_true: bool,
         now: Instant,
     ) -> Result<(), foca::Error> {
-        let overdue = self.overdue.get(&claimed.id).and_then(suspected);
-        let overdue = overdue.filter(|(member, _)| member.generation == claimed.generation);
-        match overdue.and_then(|_| self.overdue.remove(&claimed.id)) {
-            Some(timer) if is_true && !self.is_refuted(&timer) => self.elapse(timer),
+        let expired_suspicions = self.expired_suspicions.get(&claimed.id).and_then(suspected);
+        let expired_suspicions =
+            expired_suspicions.filter(|(member, _)| member.generation == claimed.generation);
+        match expired_suspicions.and_then(|_| self.expired_suspicions.remove(&claimed.id)) {
+            Some(timer) if is_true && !self.is_refuted(&timer) => self.forward_timer(timer),
             // Give the node more time to learn of the suspicion and refute it. Each probe that
             // failed in the meantime has already started such a timer.
             Some(timer) if !is_true && !self.is_pending(&timer) => {

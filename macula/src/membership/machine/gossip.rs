@@ -12,7 +12,7 @@ impl MembershipMachine {
     /// member announces a new generation. Each update has a fixed number of transmissions, so the
     /// second round only sends packets sooner.
     pub(super) fn gossip(&mut self, timer: Timer<Member>) {
-        self.elapse(timer);
+        self.forward_timer(timer);
         if self.foca.updates_backlog() > LARGE_BACKLOG
             && let Err(error) = self.foca.gossip(&mut self.outputs)
         {

@@ -22,16 +22,16 @@ impl MembershipMachine {
     /// is still probed once a second by one of its connected peers.
     pub(super) fn probe(&mut self, timer: &Timer<Member>, is_preferred: &dyn Fn(&NodeId) -> bool) {
         self.probes = self.probes.wrapping_add(1);
-        let most = match self.probes % ANY_MEMBER_INTERVAL {
+        let max_skipped = match self.probes % ANY_MEMBER_INTERVAL {
             0 => 0,
             _ => self.foca.num_members().min(MAX_SKIPPED_MEMBERS),
         };
-        for passed_over in 0..=most {
+        for skipped in 0..=max_skipped {
             let mut probe = HeldProbe::new(&mut self.outputs);
             // foca selects the member. If the previous member was skipped, foca reports an
             // incomplete probe and continues.
             if let Err(error) = self.foca.handle_timer(timer.clone(), &mut probe)
-                && passed_over == 0
+                && skipped == 0
             {
                 tracing::debug!(
                     target: "macula::membership::machine::probe",
@@ -40,7 +40,7 @@ impl MembershipMachine {
                 );
             }
             match &probe.ping {
-                Some((to, packet)) if passed_over < most && !is_preferred(&to.id) => {
+                Some((to, packet)) if skipped < max_skipped && !is_preferred(&to.id) => {
                     // Each update has a limited number of transmissions, and this ping has consumed
                     // one.
                     if let Some(gossip) = Packet::ping_to_gossip(packet) {

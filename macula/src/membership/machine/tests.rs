@@ -33,19 +33,19 @@ fn run(
 ) -> Vec<MembershipOutput> {
     let mut all = Vec::new();
     if let Some(input) = input {
-        machine.take(input, now, &mut |news| all.push(news));
-        machine.flush(now, &mut |news| all.push(news));
+        machine.handle_input(input, now, &mut |outputs| all.push(outputs));
+        machine.flush(now, &mut |outputs| all.push(outputs));
     }
     while let Some(due) = machine.due().filter(|due| *due <= end) {
-        machine.fire(due, &|_| true);
-        machine.flush(due, &mut |news| all.push(news));
+        machine.handle_timers(due, &|_| true);
+        machine.flush(due, &mut |outputs| all.push(outputs));
     }
     all
 }
 
-fn packets_to(news: &[MembershipOutput], to: u8) -> Vec<Bytes> {
+fn packets_to(outputs: &[MembershipOutput], to: u8) -> Vec<Bytes> {
     let to = NodeId::from_bytes([to; 32]);
-    let packets = news.iter().filter_map(|news| match news {
+    let packets = outputs.iter().filter_map(|output| match output {
         MembershipOutput::Send { to: peer, packet } if peer.id == to => Some(packet.clone()),
         _ => None,
     });
@@ -68,14 +68,14 @@ fn node_declared_dead_continues_under_a_new_identity_when_its_first_packets_are_
     let answer = packets_to(&answer, 1).pop().unwrap();
     let lost = run(&mut one, Some(MembershipInput::Datagram(answer)), now, now);
     assert!(
-        lost.iter().any(|news| matches!(news, MembershipOutput::Renewed(me) if me.generation == 2))
+        lost.iter()
+            .any(|output| matches!(output, MembershipOutput::Renewed(me) if me.generation == 2))
     );
     let later = run(&mut one, None, now, now + 2 * SECOND);
     let ping = packets_to(&later, 2).pop().expect("the node probes its known member");
     let now = now + 2 * SECOND;
     let back = run(&mut two, Some(MembershipInput::Datagram(ping)), now, now);
-    let up =
-        |news: &MembershipOutput| matches!(news, MembershipOutput::Up(one) if one.generation == 2);
+    let up = |output: &MembershipOutput| matches!(output, MembershipOutput::Up(one) if one.generation == 2);
     assert!(back.iter().any(up));
 }
 
@@ -89,11 +89,11 @@ fn non_preferred_members_are_probed_rarely_and_still_get_all_updates() {
     let (mut pings, mut gossip) = ([0, 0], 0);
     for _ in 0..320 {
         now += SECOND;
-        let mut news = Vec::new();
-        one.fire(now, &|node| *node == member(2).id);
-        one.flush(now, &mut |item| news.push(item));
+        let mut outputs = Vec::new();
+        one.handle_timers(now, &|node| *node == member(2).id);
+        one.flush(now, &mut |item| outputs.push(item));
         for (to, pings) in [2, 3].into_iter().zip(&mut pings) {
-            let sent = packets_to(&news, to);
+            let sent = packets_to(&outputs, to);
             *pings += sent.iter().filter(|packet| Packet::purpose(packet) == "probe").count();
             gossip += sent.iter().filter(|packet| Packet::purpose(packet) == "gossip").count();
             for packet in sent.iter().filter(|packet| Packet::purpose(packet) == "probe") {
@@ -141,15 +141,15 @@ fn refuted_suspicion_does_not_make_the_suspect_change_its_identity() {
     run(&mut two, Some(MembershipInput::Datagram(probe)), now, now);
     let refutation = packet_of(&mut two, now);
     let heard = run(&mut one, Some(MembershipInput::Datagram(refutation)), now, now);
-    assert!(!heard.iter().any(|news| matches!(news, MembershipOutput::Down(_))));
+    assert!(!heard.iter().any(|output| matches!(output, MembershipOutput::Down(_))));
     // From here on the probes are answered, and the packets must not contain a new identity.
     let (mut now, end) = (now, now + 20 * SECOND);
     while now < end {
         let until = now + SECOND / 10;
-        let mut news = run(&mut one, None, now, until);
-        while !news.is_empty() {
+        let mut outputs = run(&mut one, None, now, until);
+        while !outputs.is_empty() {
             let mut answers = Vec::new();
-            for packet in packets_to(&news, 2) {
+            for packet in packets_to(&outputs, 2) {
                 answers.extend(run(
                     &mut two,
                     Some(MembershipInput::Datagram(packet)),
@@ -157,10 +157,15 @@ fn refuted_suspicion_does_not_make_the_suspect_change_its_identity() {
                     until,
                 ));
             }
-            assert!(!answers.iter().any(|news| matches!(news, MembershipOutput::Renewed(_))));
-            news.clear();
+            assert!(!answers.iter().any(|output| matches!(output, MembershipOutput::Renewed(_))));
+            outputs.clear();
             for packet in packets_to(&answers, 1) {
-                news.extend(run(&mut one, Some(MembershipInput::Datagram(packet)), until, until));
+                outputs.extend(run(
+                    &mut one,
+                    Some(MembershipInput::Datagram(packet)),
+                    until,
+                    until,
+                ));
             }
         }
         now = until;
@@ -171,21 +176,21 @@ fn refuted_suspicion_does_not_make_the_suspect_change_its_identity() {
 #[test]
 fn pause_of_this_process_delays_the_expiry_of_suspicions() {
     let (mut one, now, two) = suspicious();
-    let mut news = Vec::new();
+    let mut outputs = Vec::new();
     let resumed = now + 30 * SECOND;
     for moment in [resumed, resumed + SECOND] {
-        one.fire(moment, &|_| true);
-        one.flush(moment, &mut |item| news.push(item));
+        one.handle_timers(moment, &|_| true);
+        one.flush(moment, &mut |item| outputs.push(item));
     }
-    assert!(!news.iter().any(|news| matches!(news, MembershipOutput::Down(_))));
+    assert!(!outputs.iter().any(|output| matches!(output, MembershipOutput::Down(_))));
     // The suspicion still expires later.
-    let news = run(&mut one, None, resumed, resumed + 10 * SECOND);
-    assert!(news.iter().any(|news| asks_for(news, &two)));
+    let outputs = run(&mut one, None, resumed, resumed + 10 * SECOND);
+    assert!(outputs.iter().any(|outputs| asks_for(outputs, &two)));
 }
 
-fn asks_for(news: &MembershipOutput, member: &Member) -> bool {
+fn asks_for(outputs: &MembershipOutput, member: &Member) -> bool {
     matches!(
-        news,
+        outputs,
         MembershipOutput::Verify { claimed, dead: true, from: None, .. } if claimed == member
     )
 }
@@ -195,18 +200,20 @@ fn asks_for(news: &MembershipOutput, member: &Member) -> bool {
 #[test]
 fn suspect_is_pinged_before_it_is_declared_dead() {
     let (mut one, mut now, two) = suspicious();
-    let down = |news: &[MembershipOutput]| {
-        news.iter().any(|news| matches!(news, MembershipOutput::Down(member) if *member == two))
+    let down = |outputs: &[MembershipOutput]| {
+        outputs
+            .iter()
+            .any(|output| matches!(output, MembershipOutput::Down(member) if *member == two))
     };
     for answers in [true, true, false] {
         let mut asked = false;
         while !asked {
             now += SECOND;
-            let news = run(&mut one, None, now, now);
-            assert!(!down(&news));
-            asked = news.iter().any(|news| asks_for(news, &two));
+            let outputs = run(&mut one, None, now, now);
+            assert!(!down(&outputs));
+            asked = outputs.iter().any(|outputs| asks_for(outputs, &two));
         }
-        let settled = MembershipInput::Settled(two, !answers);
+        let settled = MembershipInput::Verified(two, !answers);
         assert_eq!(down(&run(&mut one, Some(settled), now, now)), !answers);
     }
 }
@@ -223,7 +230,7 @@ fn lost_members_are_contacted_again_but_those_that_left_are_not() {
     let table = postcard::to_allocvec(deaths.as_slice()).unwrap();
     run(&mut one, Some(MembershipInput::Table(member(3).id, table.into())), now, now);
     for peer in [3, 4] {
-        run(&mut one, Some(MembershipInput::Settled(member(peer), true)), now, now);
+        run(&mut one, Some(MembershipInput::Verified(member(peer), true)), now, now);
     }
     run(&mut one, Some(MembershipInput::Left(member(5))), now, now);
     let mut sought = std::collections::BTreeSet::new();
@@ -231,8 +238,8 @@ fn lost_members_are_contacted_again_but_those_that_left_are_not() {
         // A known member connects, so that the node is not isolated.
         let alive = MembershipInput::Alive(Member { generation: second.into(), ..member(2) });
         let moment = now + second * SECOND;
-        for news in run(&mut one, Some(alive), moment, moment) {
-            if let MembershipOutput::Seek(member) = news {
+        for outputs in run(&mut one, Some(alive), moment, moment) {
+            if let MembershipOutput::Redial(member) = outputs {
                 sought.insert(member.addr.port());
             }
         }
@@ -250,22 +257,25 @@ fn verification_of_one_claim_does_not_settle_another() {
     let mut asked = false;
     while !asked {
         now += SECOND / 10;
-        asked = run(&mut one, None, now, now).iter().any(|news| asks_for(news, &two));
+        asked = run(&mut one, None, now, now).iter().any(|outputs| asks_for(outputs, &two));
     }
     let invented = Member { generation: 1_000_000, ..two };
     let table = postcard::to_allocvec([foca::Member::alive(invented)].as_slice()).unwrap();
     let told = run(&mut one, Some(MembershipInput::Table(member(3).id, table.into())), now, now);
-    let pending = |news: &MembershipOutput| match news {
+    let pending = |output: &MembershipOutput| match output {
         MembershipOutput::Verify { claimed, dead: false, .. } => *claimed == invented,
         _ => false,
     };
     assert!(told.iter().any(pending));
     // The node does not answer, so it is dead. Its record has not arrived yet.
-    let settled = MembershipInput::Settled(two, true);
-    let news = run(&mut one, Some(settled), now, now);
-    assert!(news.iter().any(|news| matches!(news, MembershipOutput::Down(down) if *down == two)));
-    let up = |news: &MembershipOutput| matches!(news, MembershipOutput::Up(up) if *up == invented);
-    assert!(!news.iter().any(up), "a forged generation was accepted unverified");
+    let settled = MembershipInput::Verified(two, true);
+    let outputs = run(&mut one, Some(settled), now, now);
+    assert!(
+        outputs.iter().any(|output| matches!(output, MembershipOutput::Down(down) if *down == two))
+    );
+    let up =
+        |output: &MembershipOutput| matches!(output, MembershipOutput::Up(up) if *up == invented);
+    assert!(!outputs.iter().any(up), "a forged generation was accepted unverified");
 }
 
 /// Claims in a member table are attributed to the table's sender. Only suspicions raised by this
@@ -279,7 +289,7 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     let table = postcard::to_allocvec([foca::Member::down(member(2))].as_slice()).unwrap();
     let input = MembershipInput::Table(member(3).id, table.into());
     let mut doubts = run(&mut one, Some(input), now, now);
-    doubts.retain(|news| matches!(news, MembershipOutput::Verify { .. }));
+    doubts.retain(|output| matches!(output, MembershipOutput::Verify { .. }));
     let [MembershipOutput::Verify { claimed, dead: true, from, .. }] = &doubts[..] else {
         panic!("{doubts:?}");
     };
@@ -288,8 +298,8 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     let later = Member { generation: 7, ..member(3) };
     let table = postcard::to_allocvec([foca::Member::alive(later)].as_slice()).unwrap();
     let input = MembershipInput::Table(member(3).id, table.into());
-    let news = run(&mut one, Some(input), now, now);
-    assert!(!news.iter().any(|news| matches!(news, MembershipOutput::Up(_))), "{news:?}");
+    let outputs = run(&mut one, Some(input), now, now);
+    assert!(!outputs.iter().any(|output| matches!(output, MembershipOutput::Up(_))), "{outputs:?}");
 }
 
 /// A node that announces its departure in many successive generations does not evict other nodes
@@ -308,8 +318,9 @@ fn departed_member_is_not_contacted_after_another_sends_many_down_claims() {
     for second in 1..=60_u32 {
         let alive = MembershipInput::Alive(Member { generation: second.into(), ..member(2) });
         let moment = now + second * SECOND;
-        for news in run(&mut one, Some(alive), moment, moment) {
-            let sought = matches!(&news, MembershipOutput::Seek(sought) if *sought == member(3));
+        for outputs in run(&mut one, Some(alive), moment, moment) {
+            let sought =
+                matches!(&outputs, MembershipOutput::Redial(sought) if *sought == member(3));
             assert!(!sought, "a member that left must not be contacted");
         }
     }
@@ -326,9 +337,9 @@ fn member_that_answers_no_probes_is_pinged_at_a_constant_rate() {
         while now < end {
             // Timers fire slightly late, as in a real process.
             now += SECOND / 300;
-            if run(&mut one, None, now, now).iter().any(|news| asks_for(news, &two)) {
+            if run(&mut one, None, now, now).iter().any(|outputs| asks_for(outputs, &two)) {
                 times += 1;
-                let answered = MembershipInput::Settled(two, false);
+                let answered = MembershipInput::Verified(two, false);
                 run(&mut one, Some(answered), now, now);
             }
         }
@@ -344,19 +355,19 @@ fn full_cluster_accepts_no_further_nodes() {
     for peer in [2, 3] {
         run(&mut one, Some(MembershipInput::Alive(member(peer))), now, now);
     }
-    let is_up = |news: &[MembershipOutput], who: Member| {
-        news.iter().any(|news| matches!(news, MembershipOutput::Up(up) if *up == who))
+    let is_up = |outputs: &[MembershipOutput], who: Member| {
+        outputs.iter().any(|output| matches!(output, MembershipOutput::Up(up) if *up == who))
     };
     let again = Member { generation: 2, ..member(2) };
-    let news = run(&mut one, Some(MembershipInput::Alive(again)), now, now);
-    assert!(is_up(&news, again), "a restarted member is accepted");
-    let news = run(&mut one, Some(MembershipInput::Alive(member(4))), now, now);
-    assert!(!is_up(&news, member(4)), "excess node accepted via its connection");
+    let outputs = run(&mut one, Some(MembershipInput::Alive(again)), now, now);
+    assert!(is_up(&outputs, again), "a restarted member is accepted");
+    let outputs = run(&mut one, Some(MembershipInput::Alive(member(4))), now, now);
+    assert!(!is_up(&outputs, member(4)), "excess node accepted via its connection");
     let mut four = machine(4);
     run(&mut four, Some(MembershipInput::Alive(member(1))), now, now);
     let claimed = packets_to(&run(&mut four, None, now, now + 2 * SECOND), 1).pop().unwrap();
-    let news = run(&mut one, Some(MembershipInput::Datagram(claimed)), now, now);
-    assert!(!is_up(&news, member(4)), "excess node accepted via its own claim");
+    let outputs = run(&mut one, Some(MembershipInput::Datagram(claimed)), now, now);
+    assert!(!is_up(&outputs, member(4)), "excess node accepted via its own claim");
 }
 
 #[test]
@@ -366,7 +377,7 @@ fn gossip_rate_doubles_while_the_backlog_is_large() {
         for number in 1..=members {
             run(&mut machine, Some(MembershipInput::Alive(member(number))), now, now);
         }
-        let is_gossip = |news: &&MembershipOutput| match news {
+        let is_gossip = |outputs: &&MembershipOutput| match outputs {
             MembershipOutput::Send { packet, .. } => Packet::purpose(packet) == "gossip",
             _ => false,
         };

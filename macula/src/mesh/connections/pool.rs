@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::backoff::{Backoff, jitter};
 use rand::{Rng, RngExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -17,7 +18,8 @@ use crate::transport::DialError;
 use crate::transport::link::PeerLink;
 
 /// Initial and maximum backoff after a failed dial.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Two connections that were opened within this time may come from simultaneous dials.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
@@ -66,7 +68,7 @@ impl ConnectionPool {
     pub(crate) fn route(&self, peer: &NodeId, addr: SocketAddr, now: Instant) -> PeerRoute {
         if let Some(channel) = self.channel(peer) {
             // Calls wait while another path to an unresponsive peer is being dialled.
-            let dial = self.dial_in_progress(peer).filter(|_| channel.is_silent());
+            let dial = self.dial_in_progress(peer).filter(|_| channel.is_unresponsive());
             return match dial {
                 Some(dial) => PeerRoute::Dialling(dial.clone()),
                 None => PeerRoute::Connected(channel.clone()),
@@ -92,7 +94,8 @@ impl ConnectionPool {
     /// Returns the channel for a new call, or `None` while another path to an unresponsive peer is
     /// being dialled.
     pub(crate) fn channel_for_call(&self, peer: &NodeId) -> Option<&Arc<Channel>> {
-        let is_usable = |channel: &&Arc<Channel>| !channel.is_silent() || !self.is_dialling(peer);
+        let is_usable =
+            |channel: &&Arc<Channel>| !channel.is_unresponsive() || !self.is_dialling(peer);
         self.channel(peer).filter(is_usable)
     }
 
@@ -136,7 +139,8 @@ impl ConnectionPool {
         let peer = self.peers.get_mut(&member.id)?;
         let is_former = |channel: &Channel| channel.link.peer.generation < generation;
         if peer.channel.as_deref().is_none_or(is_former) {
-            (peer.failures, peer.not_before) = (0, None);
+            peer.failures = 0;
+            peer.not_before = None;
         }
         peer.channel.take_if(|channel| is_former(channel))
     }
@@ -144,7 +148,7 @@ impl ConnectionPool {
     /// Removes peers without a channel, a dial or a recent failure.
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.peers.retain(|_, peer| {
-            let waiting = peer.not_before.is_some_and(|at| at + BACKOFF.1 > now);
+            let waiting = peer.not_before.is_some_and(|at| at + MAX_BACKOFF > now);
             peer.channel.is_some() || peer.dial.is_some() || waiting
         });
     }
@@ -153,49 +157,54 @@ impl ConnectionPool {
         self.peers.values().filter_map(|peer| peer.channel.as_ref())
     }
 
-    /// Returns up to `most` channels, in peer id order starting after `after` and wrapping around.
-    pub(crate) fn next_channels(&self, after: &NodeId, most: usize) -> Vec<Arc<Channel>> {
+    /// Returns up to `limit` channels, in peer id order starting after `after` and wrapping around.
+    pub(crate) fn next_channels(&self, after: &NodeId, limit: usize) -> Vec<Arc<Channel>> {
         let later = self.peers.range((Bound::Excluded(after), Bound::Unbounded));
-        let circle = later.chain(self.peers.range(..=after));
-        let channels = circle.filter_map(|(_, peer)| peer.channel.as_ref());
-        channels.filter(|channel| channel.is_open()).take(most).cloned().collect()
+        let peers = later.chain(self.peers.range(..=after));
+        let channels = peers.filter_map(|(_, peer)| peer.channel.as_ref());
+        channels.filter(|channel| channel.is_open()).take(limit).cloned().collect()
     }
 
-    /// Returns a random channel to a responsive peer, if there are at least `least` such channels.
-    pub(crate) fn any_channel(&self, least: usize, rng: &mut impl Rng) -> Option<Arc<Channel>> {
-        let answers = |channel: &&Arc<Channel>| channel.is_open() && !channel.is_silent();
-        let channels: Vec<_> = self.channels().filter(answers).collect();
+    /// Returns a random channel to a responsive peer, if there are at least `min_channels` such channels.
+    pub(crate) fn random_channel(
+        &self,
+        min_channels: usize,
+        rng: &mut impl Rng,
+    ) -> Option<Arc<Channel>> {
+        let is_responsive =
+            |channel: &&Arc<Channel>| channel.is_open() && !channel.is_unresponsive();
+        let channels: Vec<_> = self.channels().filter(is_responsive).collect();
         let any = channels.get(rng.random_range(0..channels.len().max(1)))?;
-        (channels.len() >= least).then(|| Arc::clone(any))
+        (channels.len() >= min_channels).then(|| Arc::clone(any))
     }
 
-    /// Evicts and returns the channels above the limit `kept`, which the caller must close. These
-    /// are the least recently used, and have had no calls for at least `unused`. This node starts
+    /// Evicts and returns the channels above the limit `limit`, which the caller must close. These
+    /// are the least recently used, and have had no calls for at least `min_idle`. This node starts
     /// no further calls on them. Channels to `needed` nodes are never evicted, and do not count
     /// towards the limit.
     pub(crate) fn surplus(
         &mut self,
-        kept: usize,
-        unused: Duration,
+        limit: usize,
+        min_idle: Duration,
         needed: &BTreeSet<NodeId>,
     ) -> Vec<Arc<Channel>> {
         // A younger channel may still be needed for the tie-break with a simultaneous dial.
-        let unused = unused.max(SIMULTANEOUS_DIAL_WINDOW);
+        let min_idle = min_idle.max(SIMULTANEOUS_DIAL_WINDOW);
         // `unused` is called for all channels, because it also updates their time of last use.
         let mut channels: Vec<_> =
             self.channels().map(|channel| (channel.unused(), channel.clone())).collect();
         channels.retain(|(_, channel)| !needed.contains(&channel.link.peer.id));
-        let surplus = channels.len().saturating_sub(kept);
-        channels.retain(|(time, _)| *time >= unused);
-        channels.sort_by_key(|(time, channel)| (Reverse(*time), channel.link.peer.id));
+        let surplus = channels.len().saturating_sub(limit);
+        channels.retain(|(idle_time, _)| *idle_time >= min_idle);
+        channels.sort_by_key(|(idle_time, channel)| (Reverse(*idle_time), channel.link.peer.id));
         let channels = channels.into_iter().map(|(_, channel)| channel);
-        let ended: Vec<_> =
-            channels.filter(|channel| channel.shut_if_idle()).take(surplus).collect();
-        for channel in &ended {
+        let evicted: Vec<_> =
+            channels.filter(|channel| channel.close_outgoing_if_idle()).take(surplus).collect();
+        for channel in &evicted {
             self.remove(channel);
             self.retire(channel.clone());
         }
-        ended
+        evicted
     }
 
     pub(crate) fn begin_dial(&mut self, peer: NodeId, addr: SocketAddr, dial: PendingDial) {
@@ -211,18 +220,18 @@ impl ConnectionPool {
         peer.dial = Some(dial);
     }
 
-    /// Records a failed dial. `jitter` in 0..1 randomizes the backoff.
+    /// Records a failed dial. `random` in 0..1 jitters the backoff.
     pub(crate) fn dial_failed(
         &mut self,
         peer: NodeId,
         dial: &PendingDial,
         now: Instant,
-        jitter: f64,
+        random: f64,
     ) {
         let Some(peer) = self.end_dial(peer, dial) else { return };
-        let pause = BACKOFF.0.saturating_mul(1 << peer.failures.min(16)).min(BACKOFF.1);
+        let delay = BACKOFF.delay(peer.failures);
         peer.failures = peer.failures.saturating_add(1);
-        peer.not_before = Some(now + pause.mul_f64(0.5 + jitter.clamp(0.0, 1.0) / 2.0));
+        peer.not_before = Some(now + jitter(delay, 0.5, random));
     }
 
     /// Records a successful dial.
@@ -244,7 +253,8 @@ impl ConnectionPool {
     /// the smaller token. Of two simultaneous connections, direct beats relayed, and UDP beats TCP.
     /// Otherwise the newer connection replaces the older.
     pub(crate) fn insert(&mut self, channel: Arc<Channel>) -> Option<Arc<Channel>> {
-        let (me, link) = (self.me, &channel.link);
+        let me = self.me;
+        let link = &channel.link;
         let id = link.peer.id;
         if link.is_closed() {
             // The channel closed and was removed before it was added here.
@@ -254,27 +264,30 @@ impl ConnectionPool {
         peer.failures = 0;
         peer.not_before = None;
         let preferred = |link: &PeerLink| link.dialled == (me < id);
-        let detour = |link: &PeerLink| 2 * u8::from(link.is_relayed) + u8::from(link.is_tunnelled);
+        let path_cost =
+            |link: &PeerLink| 2 * u8::from(link.is_relayed) + u8::from(link.is_tunnelled);
         // Both ends compare both generations, or each would keep another connection.
         let generations = |link: &PeerLink| (link.peer.generation, link.own_generation);
         let outranks = |old: &Channel| {
-            let (is_open, is_silent, old) = (old.is_open(), old.is_silent(), &old.link);
+            let is_open = old.is_open();
+            let is_unresponsive = old.is_unresponsive();
+            let old = &old.link;
             if !is_open || generations(old) != generations(link) {
                 return is_open && generations(old) > generations(link);
             }
-            let at_once =
+            let is_simultaneous =
                 link.since.saturating_duration_since(old.since) < SIMULTANEOUS_DIAL_WINDOW;
-            match detour(old).cmp(&detour(link)) {
+            match path_cost(old).cmp(&path_cost(link)) {
                 // The worse path was dialled before the better one existed, or because the better
                 // one is unresponsive.
-                Ordering::Less => return at_once && !is_silent,
+                Ordering::Less => return is_simultaneous && !is_unresponsive,
                 Ordering::Greater => return false,
                 Ordering::Equal => {}
             }
             match (preferred(old), preferred(link)) {
-                (true, false) => at_once,
+                (true, false) => is_simultaneous,
                 (false, true) => false,
-                _ => at_once && old.token < link.token,
+                _ => is_simultaneous && old.token < link.token,
             }
         };
         match peer.channel.take() {
@@ -303,13 +316,14 @@ impl ConnectionPool {
     /// Removes and returns all channels to a defunct generation of a peer, so that the caller can
     /// close them. A channel to a later generation is kept.
     pub(crate) fn forget(&mut self, member: &Member) -> Vec<Arc<Channel>> {
-        let over = |channel: &Channel| {
+        let is_defunct = |channel: &Channel| {
             let peer = &channel.link.peer;
             peer.id == member.id && peer.generation <= member.generation
         };
-        let mut channels: Vec<_> = self.retired.extract_if(.., |channel| over(channel)).collect();
+        let mut channels: Vec<_> =
+            self.retired.extract_if(.., |channel| is_defunct(channel)).collect();
         if let Some(peer) = self.peers.get_mut(&member.id) {
-            channels.extend(peer.channel.take_if(|channel| over(channel)));
+            channels.extend(peer.channel.take_if(|channel| is_defunct(channel)));
             if peer.channel.is_none() {
                 self.peers.remove(&member.id);
             }
@@ -334,9 +348,10 @@ mod tests {
             // The peer is restarted, at the same address or at another one.
             pool.forget(&Member { id, addr: addr(1), generation: 1 });
             pool.begin_dial(id, addr(new_port), new.clone());
-            match has_failed {
-                true => pool.dial_failed(id, &old, now, 0.5),
-                false => pool.dial_done(id, &old),
+            if has_failed {
+                pool.dial_failed(id, &old, now, 0.5)
+            } else {
+                pool.dial_done(id, &old)
             }
             let route = pool.route(&id, addr(new_port), now);
             assert!(matches!(route, PeerRoute::Dialling(_)), "{route:?}");

@@ -10,11 +10,13 @@ use quinn::udp::{RecvMeta, Transmit};
 
 use super::*;
 use crate::identity::Cookie;
+use crate::membership::MembershipOutput;
 use crate::rpc::admission::Gate;
 use crate::rpc::{
     Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
     Service,
 };
+use crate::transport::admission::AdmissionError;
 use crate::{MemoryNetwork, Mesh};
 
 const MS: Duration = Duration::from_millis(1);
@@ -87,7 +89,8 @@ async fn healed_partition_leaves_one_connection_per_pair() {
         tokio::time::sleep(20_000 * MS).await;
         network.heal();
         tokio::time::sleep(60_000 * MS).await;
-        let counts = Vec::from_iter(nodes.iter().map(|node| node.0.pool().all().count()));
+        let counts =
+            Vec::from_iter(nodes.iter().map(|node| node.0.core.connections.pool().all().count()));
         assert_eq!(counts, [4; 5], "seed {seed}");
     }
 }
@@ -101,7 +104,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
     let client = client.start().await.unwrap();
     network.delay(ONE_WAY_DELAY);
     let member = loop {
-        let known = server.0.state().alive.get(&client.id()).copied();
+        let known = server.0.core.cluster.member(&client.id());
         match known {
             Some(member) => break member,
             None => tokio::time::sleep(MS).await,
@@ -124,7 +127,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
             call_echo(&client, id, vec![first; length]).await
         });
         tokio::time::sleep(ONE_WAY_DELAY * 2).await;
-        server.0.on_membership(MembershipOutput::Down(member));
+        server.0.members.on_membership(MembershipOutput::Down(member));
         let result = call.await.unwrap();
         let began = echo.0.load(Ordering::SeqCst) - before;
         match result {
@@ -141,7 +144,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
             }
         }
         ran += began;
-        server.0.on_membership(MembershipOutput::Up(member));
+        server.0.members.on_membership(MembershipOutput::Up(member));
     }
     assert!(ran >= 10 && refused >= 5, "{ran} ran, {refused} did not");
 }
@@ -160,8 +163,8 @@ async fn new_calls_of_a_live_node_declared_dead_fail_with_that_reason() {
     let (first, id) = (client.clone(), server.id());
     let first = tokio::spawn(async move { call_echo(&first, id, vec![200]).await });
     tokio::time::sleep(50 * MS).await;
-    let member = server.0.state().alive[&client.id()];
-    server.0.on_membership(MembershipOutput::Down(member));
+    let member = server.0.core.cluster.state().members()[&client.id()];
+    server.0.members.on_membership(MembershipOutput::Down(member));
     tokio::time::sleep(MS).await;
     for length in [1, 50_000] {
         let failure = call_echo(&client, server.id(), vec![0; length]).await.unwrap_err();
@@ -185,11 +188,11 @@ async fn connection_with_an_unanswered_call_closes_without_the_done_message() {
     let server = node(&network, "server", 1).service(echo.service()).start().await.unwrap();
     let client = node(&network, "client", 2).seed(server.addr().to_string());
     let client = client.start().await.unwrap();
-    while server.0.channel(&client.id()).is_none() {
+    while server.0.core.connections.channel(&client.id()).is_none() {
         tokio::time::sleep(MS).await;
     }
-    let channel = server.0.channel(&client.id()).unwrap();
-    let theirs = client.0.channel(&server.id()).unwrap();
+    let channel = server.0.core.connections.channel(&client.id()).unwrap();
+    let theirs = client.0.core.connections.channel(&server.id()).unwrap();
     channel.leave_unanswered(Instant::now() + 60_000 * MS);
     channel.go_away(false);
     channel.finish();
@@ -207,7 +210,7 @@ async fn last_two_nodes_reconnect_after_a_partition_without_a_third_node() {
     let one = node(&network, "one", 1).seed(seed.clone()).start().await.unwrap();
     let other = node(&network, "other", 2).seed(seed).start().await.unwrap();
     let second = Duration::from_secs(1);
-    let knows = |of: &Mesh, node: &Mesh| of.0.state().alive.contains_key(&node.id());
+    let knows = |of: &Mesh, node: &Mesh| of.0.core.cluster.is_member(&node.id());
     while !knows(&one, &other) || !knows(&other, &one) {
         tokio::time::sleep(second).await;
     }
@@ -276,7 +279,7 @@ async fn call_whose_reply_arrived_only_in_part_is_not_reported_as_not_executed()
         tokio::time::sleep(MS).await;
     }
     tokio::time::sleep(2 * second).await;
-    assert!(client.0.state().alive.contains_key(&other.id()));
+    assert!(client.0.core.cluster.is_member(&other.id()));
     network.faults(|_| crate::Faults::none().delay(10 * MS));
     let request = Request {
         method: 1,
@@ -317,11 +320,12 @@ async fn goodbye_of_an_earlier_generation_does_not_end_the_current_one() {
     let build = |host| node(&network, "client", host).identity(key.clone());
     let earlier = build(2).seed(server.addr().to_string()).start().await.unwrap();
     let id = earlier.id();
-    let alive = || server.0.state().alive.get(&id).copied();
-    while alive().is_none() || server.0.channel(&id).is_none() {
+    let alive = || server.0.core.cluster.member(&id);
+    while alive().is_none() || server.0.core.connections.channel(&id).is_none() {
         tokio::time::sleep(MS).await;
     }
-    let (channel, before) = (earlier.0.channel(&server.id()).unwrap(), alive().unwrap());
+    let (channel, before) =
+        (earlier.0.core.connections.channel(&server.id()).unwrap(), alive().unwrap());
     tokio::time::sleep(100 * MS).await;
     let _later = build(3).seed(server.addr().to_string()).start().await.unwrap();
     while alive().is_none_or(|now| now.generation == before.generation) {
@@ -354,7 +358,7 @@ async fn rejections_after_first_packet(change: fn(&mut [u8])) -> Vec<String> {
     let transmit = Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
     forwarder.try_send(&transmit).unwrap();
 
-    tokio::time::sleep(2 * server.0.limits.admission_timeout).await;
+    tokio::time::sleep(2 * server.0.core.local.limits.admission_timeout).await;
     server.refusals().into_iter().map(|refusal| refusal.reason).collect()
 }
 
@@ -368,4 +372,25 @@ async fn undecryptable_first_packet_is_not_a_rejected_peer() {
 async fn abandoned_handshake_is_not_reported_as_failed_authentication() {
     let reasons = rejections_after_first_packet(|_| ()).await;
     assert_eq!(reasons, [AdmissionError::HandshakeTimeout.to_string()]);
+}
+
+/// `met` is set even if a peer joins and leaves between two membership checks.
+#[tokio::test(start_paused = true)]
+async fn member_that_joins_and_leaves_between_two_checks_counts_as_met() {
+    let alone = node(&MemoryNetwork::new(1), "alone", 1).start().await.unwrap();
+    tokio::time::sleep(10_000 * MS).await;
+    assert!(!alone.joining().borrow().met);
+    let (mut events, mut joining) = (alone.watch_members(), alone.joining());
+    let other = Member {
+        id: NodeId::from_bytes([2; 32]),
+        addr: ([10, 0, 0, 2], 7000).into(),
+        generation: 1,
+    };
+    alone.0.members.on_membership(MembershipOutput::Up(other));
+    alone.0.members.on_membership(MembershipOutput::Down(other));
+    alone.0.core.cluster.publish();
+    assert_eq!(alone.view().nodes().len(), 1);
+    assert!(matches!(events.try_recv(), Ok(crate::MemberEvent::Up(id)) if id == other.id));
+    let met = timeout(10_000 * MS, joining.wait_for(|joining| joining.met)).await;
+    assert!(met.is_ok());
 }

@@ -23,7 +23,7 @@ const OPTIONAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(30), Duratio
 
 /// The state of the connection to a member.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Contact {
+pub(super) enum ConnectionState {
     Responsive,
     Unresponsive,
     /// The last dial failed, or the connection belongs to a process that has exited.
@@ -70,7 +70,8 @@ struct Redial {
 
 impl Neighbours {
     pub(super) fn set_wanted(&mut self, required: BTreeSet<NodeId>, optional: BTreeSet<NodeId>) {
-        (self.required, self.optional) = (required, optional);
+        self.required = required;
+        self.optional = optional;
     }
 
     pub(super) fn is_monitored(&self, node: &NodeId) -> bool {
@@ -81,20 +82,21 @@ impl Neighbours {
     /// member has shut down gracefully.
     pub(super) fn round(
         &mut self,
-        members: &[(Member, Contact)],
+        members: &[(Member, ConnectionState)],
         has_left: impl Fn(&NodeId) -> bool,
         now: Instant,
     ) -> Vec<Action> {
         let mut before = std::mem::take(&mut self.monitored);
         let mut tried = std::mem::take(&mut self.tried);
         let mut actions = Vec::new();
-        for &(member, contact) in members {
+        for &(member, connection_state) in members {
             let known = before.remove(&member.id);
             let is_back = self.lost.remove(&member.id).is_some();
             let is_wanted = self.required.contains(&member.id);
-            if known.is_some() || is_back || is_wanted || contact != Contact::None {
+            if known.is_some() || is_back || is_wanted || connection_state != ConnectionState::None
+            {
                 let known = known.filter(|known| known.member == member);
-                actions.extend(self.monitor(member, contact, known));
+                actions.extend(self.monitor(member, connection_state, known));
             } else if self.optional.contains(&member.id) {
                 let known = tried.remove(&member.id).filter(|known| known.member == member);
                 let mut redial = known.unwrap_or(Redial { member, since: now, next: now });
@@ -120,20 +122,24 @@ impl Neighbours {
     fn monitor(
         &mut self,
         member: Member,
-        contact: Contact,
+        connection_state: ConnectionState,
         known: Option<Monitored>,
     ) -> Option<Action> {
         let mut state =
             known.unwrap_or(Monitored { member, missed_rounds: 0, has_responded: false });
-        state.has_responded |= matches!(contact, Contact::Responsive | Contact::Unresponsive);
-        state.missed_rounds =
-            if contact == Contact::Responsive { 0 } else { state.missed_rounds.saturating_add(1) };
+        state.has_responded |=
+            matches!(connection_state, ConnectionState::Responsive | ConnectionState::Unresponsive);
+        state.missed_rounds = if connection_state == ConnectionState::Responsive {
+            0
+        } else {
+            state.missed_rounds.saturating_add(1)
+        };
         let is_dead = state.missed_rounds > MAX_MISSED_ROUNDS;
-        let action = match contact {
+        let action = match connection_state {
             _ if is_dead && state.has_responded => Some(Action::Lost(member)),
             _ if is_dead => Some(Action::Unreachable(member)),
-            Contact::Failed | Contact::None => Some(Action::Dial(member)),
-            Contact::Responsive | Contact::Unresponsive => None,
+            ConnectionState::Failed | ConnectionState::None => Some(Action::Dial(member)),
+            ConnectionState::Responsive | ConnectionState::Unresponsive => None,
         };
         self.monitored.insert(member.id, state);
         action
@@ -162,23 +168,31 @@ mod tests {
         generation: 1,
     };
 
-    /// Runs one round per second, in which the peer is a member unless `contact` is `None`.
-    fn run(neighbours: &mut Neighbours, contact: Option<Contact>, rounds: u64) -> Vec<Action> {
-        let (start, members) = (Instant::now(), Vec::from_iter(contact.map(|it| (PEER, it))));
+    /// Runs one round per second, in which the peer is a member unless `connection_state` is `None`.
+    fn run(
+        neighbours: &mut Neighbours,
+        connection_state: Option<ConnectionState>,
+        rounds: u64,
+    ) -> Vec<Action> {
+        let (start, members) =
+            (Instant::now(), Vec::from_iter(connection_state.map(|it| (PEER, it))));
         let times = (0..rounds).map(|round| start + Duration::from_secs(round));
         times.flat_map(|now| neighbours.round(&members, |_| false, now)).collect()
     }
 
     #[test]
     fn other_members_are_neither_dialled_nor_declared_dead() {
-        assert_eq!(run(&mut Neighbours::default(), Some(Contact::None), 100), []);
+        assert_eq!(run(&mut Neighbours::default(), Some(ConnectionState::None), 100), []);
     }
 
     #[test]
     fn unresponsive_neighbour_is_lost_and_redialled_with_backoff_for_a_day() {
         let mut neighbours = Neighbours::default();
-        assert_eq!(run(&mut neighbours, Some(Contact::Responsive), 1), []);
-        assert_eq!(run(&mut neighbours, Some(Contact::Unresponsive), 9), [Action::Lost(PEER)]);
+        assert_eq!(run(&mut neighbours, Some(ConnectionState::Responsive), 1), []);
+        assert_eq!(
+            run(&mut neighbours, Some(ConnectionState::Unresponsive), 9),
+            [Action::Lost(PEER)]
+        );
         let dials = run(&mut neighbours, None, 25 * 3600).len();
         assert!((288..330).contains(&dials), "{dials}");
         assert!(neighbours.lost.is_empty());
@@ -187,7 +201,7 @@ mod tests {
     #[test]
     fn neighbour_that_left_is_not_redialled() {
         let mut neighbours = Neighbours::default();
-        run(&mut neighbours, Some(Contact::Responsive), 1);
+        run(&mut neighbours, Some(ConnectionState::Responsive), 1);
         assert_eq!(neighbours.round(&[], |_| true, Instant::now()), []);
     }
 
@@ -195,9 +209,12 @@ mod tests {
     fn unreachable_member_is_declared_dead_only_if_it_is_required() {
         let mut neighbours = Neighbours::default();
         neighbours.set_wanted(BTreeSet::new(), [PEER.id].into());
-        assert_eq!(run(&mut neighbours, Some(Contact::None), 3600), [Action::TryDial(PEER); 4]);
+        assert_eq!(
+            run(&mut neighbours, Some(ConnectionState::None), 3600),
+            [Action::TryDial(PEER); 4]
+        );
         neighbours.set_wanted([PEER.id].into(), BTreeSet::new());
-        let actions = run(&mut neighbours, Some(Contact::None), 9);
+        let actions = run(&mut neighbours, Some(ConnectionState::None), 9);
         assert_eq!(actions[7..], [Action::Dial(PEER), Action::Unreachable(PEER)]);
     }
 }

@@ -146,7 +146,7 @@ async fn concurrent_refreshes_are_coalesced() {
         assert_eq!((missing.is_empty(), knows(first, second, &name)), (after > 0, after > 0));
     };
     join_all((0..100).map(refresh)).await;
-    let rounds = first.0.refreshes.begun.load(Ordering::SeqCst);
+    let rounds = first.0.refresher.started_rounds.load(Ordering::SeqCst);
     assert!(rounds < 10, "{rounds}");
 }
 

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use super::TrustEnforcer;
 use crate::error::StartError;
 use crate::identity::cookie::default_config_dir;
 use crate::identity::{NodeId, Realm};
 use crate::incidents::IncidentKind;
-use crate::mesh::MeshInner;
 use crate::mesh::builder::{KeySource, MeshBuilder};
 use crate::text::Safe;
 use crate::trust::folder::CertFolder;
@@ -50,7 +50,7 @@ impl LoadedTrust {
         let hash = sources.files_hash();
         let mut cookies = sources.read_cookies()?;
         cookies.dedup_by(|a, b| a.has_same_cookie(b));
-        warn_of_odd_cookies(&cookies);
+        warn_of_suspect_cookies(&cookies);
         let certs = sources.read_certs(unix_seconds(SystemTime::now()))?;
         let mut revocations = RevocationSet::default();
         if let Some(CertFolder { certificate, verifier, .. }) = &certs {
@@ -98,12 +98,12 @@ impl LoadedTrust {
 }
 
 fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError> {
-    let is_real = builder.memory.is_none();
+    let is_real_network = builder.memory.is_none();
     let mut settings = std::mem::take(&mut builder.trust);
     let is_given_certs = settings.certs.is_some();
     // A test on an in-memory network must not find the certificates of the developer's shell.
-    settings.ignores_certs_in_env |= !is_real;
-    let default_dir = || default_config_dir().filter(|_| is_real || !is_given_certs);
+    settings.ignores_certs_in_env |= !is_real_network;
+    let default_dir = || default_config_dir().filter(|_| is_real_network || !is_given_certs);
     let config_dir = builder.config_dir.clone().or_else(default_dir);
     let node = (&*builder.realm, builder.hidden);
     let env = |name: &str| std::env::var_os(name);
@@ -120,7 +120,7 @@ fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError
     Ok(sources)
 }
 
-fn warn_of_odd_cookies(cookies: &[Realm]) {
+fn warn_of_suspect_cookies(cookies: &[Realm]) {
     if let Some(short) = cookies.iter().find(|it| it.has_short_cookie()) {
         tracing::warn!(
             target: "macula::mesh::start",
@@ -130,7 +130,7 @@ fn warn_of_odd_cookies(cookies: &[Realm]) {
         );
     }
     // Removing the mark would change the secret of an existing cluster.
-    if let Some(marked) = cookies.iter().find(|it| it.has_marked_cookie()) {
+    if let Some(marked) = cookies.iter().find(|it| it.cookie_has_bom()) {
         tracing::warn!(
             target: "macula::mesh::start",
             realm = %Safe(marked.name()),
@@ -154,18 +154,18 @@ struct Reloaded {
     revocations: Result<Vec<Bytes>, TrustError>,
 }
 
-impl MeshInner {
+impl TrustEnforcer {
     /// Spawns the tasks that follow the files, and that enforce their changes.
     pub(in crate::mesh) fn start_trust_tasks(self: &Arc<Self>, files: WatchedFiles) {
         if files.sources.files().is_empty() {
             return;
         }
         if files.sources.certs.is_some() {
-            self.spawn(Arc::clone(self).store_revocations(Arc::clone(&files.sources)));
-            self.spawn(Arc::clone(self).compare_revocations());
+            self.local.tasks.spawn(Arc::clone(self).store_revocations(Arc::clone(&files.sources)));
+            self.local.tasks.spawn(Arc::clone(self).compare_revocations());
         }
-        self.spawn(Arc::clone(self).enforce_trust());
-        self.spawn(Arc::clone(self).watch_files(files));
+        self.local.tasks.spawn(Arc::clone(self).enforce_trust());
+        self.local.tasks.spawn(Arc::clone(self).watch_files(files));
     }
 
     async fn watch_files(self: Arc<Self>, mut files: WatchedFiles) {
@@ -189,7 +189,7 @@ impl MeshInner {
                 }
             }
             for (subject, error) in &errors {
-                self.note_incident(IncidentKind::ReloadFailed, subject, error);
+                self.reporter.note_incident(IncidentKind::ReloadFailed, subject, error);
             }
         }
     }
@@ -202,8 +202,8 @@ impl MeshInner {
     ) -> Option<Reloaded> {
         sleep(DEBOUNCE).await;
         let sources = Arc::clone(sources);
-        let policy = self.trust.policy.load_full();
-        let now = self.trust.now();
+        let policy = self.local.trust.policy.load_full();
+        let now = self.local.trust.now();
         let read = move || {
             let reloaded = Reloaded {
                 cookies: sources.reread_cookies(&policy.cookies),
@@ -224,7 +224,7 @@ impl MeshInner {
         sources: &TrustSources,
         reloaded: Reloaded,
     ) -> Vec<(&'static str, String)> {
-        let old = self.trust.policy.load_full();
+        let old = self.local.trust.policy.load_full();
         let mut policy = TrustPolicy { version: old.version + 1, ..TrustPolicy::clone(&old) };
         let mut errors = Vec::new();
         match reloaded.cookies {
@@ -246,35 +246,35 @@ impl MeshInner {
             }
             Err(error) => errors.push(("revocations", error.to_string())),
         }
-        self.trust.changed.send_replace(());
+        self.local.trust.changed.send_replace(());
         errors
     }
 
     fn renew(&self, policy: &mut TrustPolicy, certs: CertFolder) -> Result<(), CertificateError> {
-        let own = Arc::clone(self.state().own.record());
-        let member = (!self.is_hidden).then(|| (&*own.name, &own.tags));
+        let record = Arc::clone(self.cluster.state().local_record().record());
+        let member = (!self.local.is_hidden).then(|| (&*record.name, &record.tags));
         let old = policy.certs.as_ref().ok_or(CertificateError::Missing)?;
         check_renewal(&old.certificate, &certs.certificate, member)?;
-        policy.set_certs(certs, own.node)
+        policy.set_certs(certs, record.node)
     }
 
     fn replace_policy(&self, old: &TrustPolicy, policy: TrustPolicy) {
-        let before = self.trust.status();
+        let before = self.local.trust.status();
         let is_renewed = policy.credential != old.credential;
-        self.trust.policy.store(Arc::new(policy));
-        let status = self.trust.status();
+        self.local.trust.policy.store(Arc::new(policy));
+        let status = self.local.trust.status();
         if (&status.cookie, &status.accepted_cookie) != (&before.cookie, &before.accepted_cookie) {
-            warn_of_odd_cookies(&self.trust.policy.load().cookies);
+            warn_of_suspect_cookies(&self.local.trust.policy.load().cookies);
             let accepted = status.accepted_cookie;
             tracing::info!(target: "macula::trust", secret = status.cookie, accepted, "cluster secrets reloaded");
         }
         if status.authorities != before.authorities {
-            self.trust.revocations.lock().set_authorities(&status.authorities);
-            self.state().replica.forget_rejections();
+            self.local.trust.revocations.lock().set_authorities(&status.authorities);
+            self.cluster.forget_rejections();
             tracing::info!(target: "macula::trust", count = status.authorities.len(), "CAs reloaded");
         }
         if let Some(certificate) = status.certificate.filter(|_| is_renewed) {
-            self.update_record(|_| ());
+            self.publisher.update_record(|_| ());
             tracing::info!(target: "macula::trust", expires = %Utc(certificate.expires), "certificate reloaded");
         }
     }

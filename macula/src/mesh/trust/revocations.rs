@@ -12,7 +12,8 @@ use rand::seq::IndexedRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::mesh::{Mesh, MeshInner};
+use super::TrustEnforcer;
+use crate::mesh::Mesh;
 use crate::text::Safe;
 use crate::transport::link::PeerLink;
 use crate::trust::revocation::Entry;
@@ -59,65 +60,66 @@ impl Mesh {
     /// - An admin's revocations stay valid after that admin is revoked. Only a change of the CA
     ///   drops them.
     pub fn revoke(&self, name: &str, issued_until: SystemTime) -> Result<(), RevokeError> {
-        let policy = self.0.trust.policy.load();
+        let policy = self.0.core.local.trust.policy.load();
         let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
-        self.0.insert_revocation(Entry::sign(certs, name, unix_seconds(issued_until))?)
+        self.0.enforcer.insert_revocation(Entry::sign(certs, name, unix_seconds(issued_until))?)
     }
 
     /// Returns the revocations that this node knows, sorted by name.
     pub fn revocations(&self) -> Vec<Revocation> {
-        self.0.trust.revocations.lock().iter().cloned().collect()
+        self.0.core.local.trust.revocations.lock().iter().cloned().collect()
     }
 
     /// Returns the revocations as the content of the file `revoked.pem` in a
     /// [certificate directory](crate::MeshBuilder::certs). It is signed and not secret.
     pub fn export_revocations(&self) -> String {
-        let entries = self.0.trust.revocations.lock().encoded();
+        let entries = self.0.core.local.trust.revocations.lock().encoded();
         revocation_file::encode(&entries)
     }
 }
 
-impl MeshInner {
+impl TrustEnforcer {
     pub(super) fn on_revocation_summary(&self, link: &Arc<PeerLink>, theirs: u64) {
-        let revocations = self.trust.revocations.lock();
+        let revocations = self.local.trust.revocations.lock();
         if revocations.summary() != theirs {
             let digest = TrustMessage::RevocationDigest(revocations.digest().into());
             drop(revocations);
             // If the link closes in the meantime, another peer sends its summary.
-            let _ = self.send_counted(link, Message::Trust(digest));
+            let _ = self.connections.send_counted(link, Message::Trust(digest));
         }
     }
 
     pub(super) fn on_revocation_digest(&self, link: &Arc<PeerLink>, digest: &[u8]) {
-        let entries = self.trust.revocations.lock().missing_in(digest);
-        self.send_batch(link, entries, |entry| Message::Trust(TrustMessage::Revocation(entry)));
+        let entries = self.local.trust.revocations.lock().missing_in(digest);
+        self.connections
+            .send_batch(link, entries, |entry| Message::Trust(TrustMessage::Revocation(entry)));
     }
 
     pub(super) fn on_revocation(&self, link: &PeerLink, entry: &[u8]) {
         if let Err(error) = self.add_revocation(entry)
-            && let Some(left_out) =
-                self.may_log(LogTopic::BadRevocation, LogSubject::Node(link.peer.id))
+            && let Some(suppressed) =
+                self.reporter.may_log(LogTopic::BadRevocation, LogSubject::Node(link.peer.id))
         {
-            let from = self.name_of(&link.peer.id);
-            tracing::warn!(target: "macula::trust", %from, %error, left_out, "revocation rejected");
+            let from = self.cluster.name_of(&link.peer.id);
+            tracing::warn!(target: "macula::trust", %from, %error, left_out = suppressed, "revocation rejected");
         }
     }
 
     /// Verifies and adds an encoded entry, unless it is known.
     pub(super) fn add_revocation(&self, bytes: &[u8]) -> Result<(), RevokeError> {
-        let policy = self.trust.policy.load();
+        let policy = self.local.trust.policy.load();
         let certs = policy.certs.as_ref().ok_or(RevokeError::NoCertificate)?;
-        if !self.trust.revocations.lock().wants(bytes) {
+        if !self.local.trust.revocations.lock().wants(bytes) {
             return Ok(());
         }
         let added = Entry::verify(bytes, &certs.verifier).and_then(|it| self.insert_revocation(it));
-        added.inspect_err(|_| self.trust.revocations.lock().reject(bytes))
+        added.inspect_err(|_| self.local.trust.revocations.lock().reject(bytes))
     }
 
     fn insert_revocation(&self, entry: Entry) -> Result<(), RevokeError> {
         let Revocation { name, issued_until, signer } = entry.revocation.clone();
-        if self.trust.revocations.lock().insert(entry)? {
-            self.trust.changed.send_replace(());
+        if self.local.trust.revocations.lock().insert(entry)? {
+            self.local.trust.changed.send_replace(());
             tracing::info!(
                 target: "macula::trust",
                 name = %Safe(&name),
@@ -133,33 +135,33 @@ impl MeshInner {
     pub(super) async fn compare_revocations(self: Arc<Self>) {
         loop {
             sleep(ANTI_ENTROPY_INTERVAL).await;
-            let summary = self.trust.revocations.lock().summary();
+            let summary = self.local.trust.revocations.lock().summary();
             if summary != 0
-                && let Some(channel) = self.all_channels().choose(&mut rand::rng())
+                && let Some(channel) = self.connections.all_channels().choose(&mut rand::rng())
                 && channel.link.supports_trust_messages()
             {
                 let summary = Message::Trust(TrustMessage::RevocationSummary(summary));
                 // If the link closes in the meantime, the next round chooses another one.
-                let _ = self.send_counted(&channel.link, summary);
+                let _ = self.connections.send_counted(&channel.link, summary);
             }
         }
     }
 
     /// Writes the set to its file after each change. Failures appear in the trust status.
     pub(super) async fn store_revocations(self: Arc<Self>, sources: Arc<TrustSources>) {
-        let mut changed = self.trust.changed.subscribe();
+        let mut changed = self.local.trust.changed.subscribe();
         let mut logged = None;
         loop {
             let unstored = {
-                let revocations = self.trust.revocations.lock();
+                let revocations = self.local.trust.revocations.lock();
                 let summary = revocations.summary();
-                let is_stored = summary == self.trust.stored.load(Ordering::Relaxed);
+                let is_stored = summary == self.local.trust.stored.load(Ordering::Relaxed);
                 (!is_stored).then(|| (summary, revocations.encoded()))
             };
             if let Some((summary, entries)) = unstored {
                 let sources = Arc::clone(&sources);
                 match spawn_blocking(move || sources.store_revocations(&entries)).await {
-                    Ok(Ok(true)) => self.trust.stored.store(summary, Ordering::Relaxed),
+                    Ok(Ok(true)) => self.local.trust.stored.store(summary, Ordering::Relaxed),
                     Ok(Err(error)) if logged.replace(summary) != Some(summary) => tracing::warn!(
                         target: "macula::trust",
                         %error,

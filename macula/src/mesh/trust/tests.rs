@@ -27,7 +27,7 @@ async fn leaf_cannot_connect_as_a_member() {
     ca.issue(&dir.path().join("leaf"), "shop/leaf/till");
     let mut policy = TrustPolicy { version: 2, ..TrustPolicy::new("shop") };
     policy.set_certs(CertFolder::read(&dir.path().join("leaf"), 0).unwrap(), till.id()).unwrap();
-    till.0.trust.policy.store(Arc::new(policy));
+    till.0.core.local.trust.policy.store(Arc::new(policy));
     sleep(Duration::from_secs(60)).await;
     assert_eq!((member.view().nodes().len(), member.connections()), (1, 0));
     let incidents = member.incidents();

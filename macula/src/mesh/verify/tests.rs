@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tokio::time::{advance, sleep};
+use tokio::time::{advance, interval, sleep};
 
 use super::*;
 use crate::identity::Cookie;
@@ -30,7 +30,7 @@ async fn two() -> (Mesh, Mesh, Arc<Channel>) {
     let other = node(&network, 2, Some(&one)).await;
     network.delay(ONE_WAY_DELAY);
     loop {
-        if let Some(channel) = one.0.channel(&other.id()) {
+        if let Some(channel) = one.0.core.connections.channel(&other.id()) {
             sleep(Duration::from_secs(1)).await;
             return (one, other, channel);
         }
@@ -50,9 +50,9 @@ async fn ping_answer_is_not_confused_with_that_of_the_health_check() {
             channel.link.lane.push(&Message::Ping(0)).unwrap();
         }
     });
-    let answers = one.0.answers(&other.id(), CLAIM_TIMEOUT).await;
+    let responds_to_ping = one.0.verifier.responds_to_ping(&other.id(), CLAIM_TIMEOUT).await;
     asks.abort();
-    assert!(answers, "the node answered every ping");
+    assert!(responds_to_ping, "the node answered every ping");
 }
 
 /// A local suspicion and a third-party claim may be verified concurrently. The answers then arrive
@@ -61,15 +61,19 @@ async fn ping_answer_is_not_confused_with_that_of_the_health_check() {
 async fn simultaneous_pings_each_get_their_answer() {
     let (one, other, _channel) = two().await;
     let id = other.id();
-    let answers = join_all((0..8).map(|_| one.0.answers(&id, CLAIM_TIMEOUT))).await;
-    assert_eq!(answers, [true; 8], "the node answered every ping");
+    let responds_to_ping =
+        join_all((0..8).map(|_| one.0.verifier.responds_to_ping(&id, CLAIM_TIMEOUT))).await;
+    assert_eq!(responds_to_ping, [true; 8], "the node answered every ping");
 }
 
 /// Time during which this process is paused does not count, because no answer can be received.
 #[tokio::test(start_paused = true)]
 async fn local_process_pause_does_not_make_the_pinged_node_unresponsive() {
     let (one, other, _channel) = two().await;
-    let asking = tokio::spawn(async move { one.0.answers(&other.id(), SUSPECT_TIMEOUT).await });
+    let asking =
+        tokio::spawn(
+            async move { one.0.verifier.responds_to_ping(&other.id(), SUSPECT_TIMEOUT).await },
+        );
     sleep(MS).await;
     advance(Duration::from_secs(5)).await;
     assert!(asking.await.unwrap(), "the answer is received after the pause");
@@ -99,27 +103,34 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
     for round in 0..60_u32 {
         let (ends, later) = if round % 2 == 0 { (&one, &other) } else { (&other, &one) };
         let channel = loop {
-            match one.0.channel_to(other.id(), other.addr()).await {
+            match one.0.dialler.channel_to(other.id(), other.addr()).await {
                 Ok(channel) if channel.is_open() => break channel,
                 _ => sleep(MS).await,
             }
         };
         // The connection closes while the ping or its answer is in flight.
         loop {
-            match ends.0.channel(&later.id()) {
+            match ends.0.core.connections.channel(&later.id()) {
                 Some(ending) if ending.unused() < Duration::from_secs(3) => sleep(MS).await,
                 _ => break,
             }
         }
-        if one.0.channel(&other.id()).is_some_and(|now| Arc::ptr_eq(&now, &channel)) {
+        if one
+            .0
+            .core
+            .connections
+            .channel(&other.id())
+            .is_some_and(|now| Arc::ptr_eq(&now, &channel))
+        {
             asked += 1;
             let ending = async {
                 sleep(2 * MS * (round / 2)).await;
-                ends.0.close_unused();
+                ends.0.core.connections.close_unused();
             };
-            let (id, asking) = (other.id(), &one.0);
-            let (answers, ()) = tokio::join!(asking.answers(&id, SUSPECT_TIMEOUT), ending);
-            if !answers {
+            let (id, asking) = (other.id(), &one.0.verifier);
+            let (responds_to_ping, ()) =
+                tokio::join!(asking.responds_to_ping(&id, SUSPECT_TIMEOUT), ending);
+            if !responds_to_ping {
                 wrong.push(round);
             }
         }

@@ -58,7 +58,7 @@ async fn stops_when_dropped_late(polls: bool) {
     let client = node(&network, "client", 2).seed(server.addr().to_string());
     let client = client.start().await.unwrap();
     network.delay(20 * MS);
-    while client.0.channel(&server.id()).is_none() {
+    while !client.peer(&server.id()).connected {
         sleep(MS).await;
     }
     let request = Request {

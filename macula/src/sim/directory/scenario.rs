@@ -45,9 +45,9 @@ fn run_with_faults(seed: u64, trace: Trace) -> Result<Directory, String> {
 
 /// Restarts a node. One restart in four sets the clock back.
 fn restart(all: &mut Directory, index: usize) {
-    let life = all.nodes[index].life + 1;
+    let run_id = all.nodes[index].run_id + 1;
     let back = if chance(&mut all.world.rng, 250) { 1500 } else { 0 };
-    all.start(index, 1000 * life - back);
+    all.start(index, 1000 * run_id - back);
 }
 
 fn notify_all(all: &mut Directory) {
@@ -72,8 +72,9 @@ fn repair(all: &mut Directory) -> Result<(), String> {
 /// Returns whether each replica has the latest record of each running node.
 fn current(all: &Directory) -> bool {
     let running = || all.nodes.iter().filter(|node| node.up);
-    running()
-        .all(|node| running().all(|other| node.replica.get(&other.key.id()) == Some(&other.own)))
+    running().all(|node| {
+        running().all(|other| node.replica.get(&other.key.id()) == Some(&other.local_record))
+    })
 }
 
 /// Returns whether the replicas are [`current`] and contain no other records.

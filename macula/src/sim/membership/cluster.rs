@@ -300,11 +300,11 @@ impl Cluster {
         let now = self.world.instant();
         let (node, kept) = (&mut self.nodes[index], self.network.conditions.kept_links);
         let (links, all_fit) = (&node.links, node.alive.len() <= kept);
-        // Corresponds to `MeshInner::is_preferred`.
+        // Corresponds to `MemberTracker::is_preferred`.
         let is_preferred = |peer: &NodeId| {
             all_fit || links.len() < kept / 2 || links.contains_key(&index_of(peer))
         };
-        node.machine.fire(now, &is_preferred);
+        node.machine.handle_timers(now, &is_preferred);
         self.flush(index);
         self.settle(index);
     }
@@ -329,7 +329,7 @@ impl Cluster {
     pub(super) fn take(&mut self, index: usize, input: MembershipInput) {
         let now = self.world.instant();
         let mut news = Vec::new();
-        self.nodes[index].machine.take(input, now, &mut |item| news.push(item));
+        self.nodes[index].machine.handle_input(input, now, &mut |item| news.push(item));
         news.into_iter().for_each(|item| self.news(index, item));
         self.flush(index);
     }

@@ -27,7 +27,7 @@ const MIN_LINKS: usize = 16;
 const SEEDS: usize = 3;
 
 impl Cluster {
-    /// Corresponds to `MeshInner::on_membership`.
+    /// Corresponds to `MemberTracker::on_membership`.
     pub(super) fn news(&mut self, index: usize, news: MembershipOutput) {
         let now = self.world.now();
         match news {
@@ -71,7 +71,7 @@ impl Cluster {
                 }
                 self.view_changes.push(ViewChange { at: now, subject, up: false });
             }
-            MembershipOutput::Seek(member) => {
+            MembershipOutput::Redial(member) => {
                 let subject = index_of(&member.id);
                 if subject != index && !self.nodes[index].links.contains_key(&subject) {
                     self.dial(index, subject, None);
@@ -92,7 +92,7 @@ impl Cluster {
         }
     }
 
-    /// Corresponds to `MeshInner::send_packet`.
+    /// Corresponds to `MemberTracker::send_packet`.
     fn send(&mut self, from: usize, to: Member, packet: Bytes) {
         let reason = invariants::fits(&packet);
         self.note(reason);
@@ -124,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// Corresponds to `MeshInner::alternative_channel`.
+    /// Corresponds to `MemberTracker::alternative_channel`.
     fn alternative(&mut self, from: usize, to: &Member, packet: &[u8]) -> Option<(Member, Bytes)> {
         let node = &self.nodes[from];
         if node.links.contains_key(&index_of(&to.id)) || node.links.len() < MIN_LINKS {
@@ -231,7 +231,7 @@ impl Cluster {
         let (now, question) = (self.world.now(), self.world.rng.next_u64());
         let node = &mut self.nodes[from];
         let Some(link) = node.links.get(&to).copied() else {
-            return self.take(from, MembershipInput::Settled(claimed, true));
+            return self.take(from, MembershipInput::Verified(claimed, true));
         };
         node.questions.insert(question, claimed);
         let (life, lives) = (node.life, (node.life, link.life));
@@ -256,7 +256,7 @@ impl Cluster {
 
     pub(super) fn on_ping_result(&mut self, to: usize, question: u64, alive: bool) {
         if let Some(claimed) = self.nodes[to].questions.remove(&question) {
-            self.take(to, MembershipInput::Settled(claimed, !alive));
+            self.take(to, MembershipInput::Verified(claimed, !alive));
         }
     }
 

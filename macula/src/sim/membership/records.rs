@@ -24,7 +24,7 @@ pub(super) struct PendingClaim {
 }
 
 impl Cluster {
-    /// Corresponds to `MeshInner::verify`.
+    /// Corresponds to `ClaimVerifier::verify`.
     pub(super) fn verify_claim(&mut self, index: usize, doubt: PendingClaim, known: u64) {
         let PendingClaim { claimed, from, .. } = doubt;
         let subject = index_of(&claimed.id);
@@ -53,13 +53,13 @@ impl Cluster {
             let max_wait = from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT);
             self.ping(index, claimed, max_wait.as_micros() as Time);
         } else {
-            self.take(index, MembershipInput::Settled(claimed, true));
+            self.take(index, MembershipInput::Verified(claimed, true));
         }
     }
 
     pub(super) fn on_record_timeout(&mut self, index: usize, question: u64) {
         if let Some(doubt) = self.nodes[index].pending_records.remove(&question) {
-            self.take(index, MembershipInput::Settled(doubt.claimed, false));
+            self.take(index, MembershipInput::Verified(doubt.claimed, false));
         }
     }
 
@@ -121,7 +121,7 @@ impl Cluster {
         self.take(index, MembershipInput::Announce(hint));
     }
 
-    /// Corresponds to `MeshInner::on_hint`.
+    /// Corresponds to `MemberTracker::on_hint`.
     pub(super) fn on_hint(&mut self, index: usize, hint: &RecordVersionHint, from: Option<Member>) {
         let (subject, node) = (index_of(&hint.node), &self.nodes[index]);
         if subject == index || node.records.get(&subject).is_some_and(|at| *at >= hint.incarnation)

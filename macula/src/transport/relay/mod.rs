@@ -4,7 +4,7 @@
 //! Peers first send packets through these relays, and then both sides look for a direct path.
 
 // Control flow: `socket.rs` sits between QUIC and UDP and encapsulates relayed packets, only on
-// nodes that use relays. `mesh/own_relays.rs` detects a NAT, and `mesh/hole_punching.rs` does hole
+// nodes that use relays. `mesh/own_relays.rs` detects a NAT, and `mesh/dial/hole_punching.rs` does hole
 // punching.
 
 mod batch;

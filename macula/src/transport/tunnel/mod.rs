@@ -7,7 +7,7 @@
 
 // Control flow: `socket.rs` is layered below the relay socket, and gives each TCP connection an
 // address. `dial.rs` and `accept.rs` are the client and server sides of the tunnel, and
-// `websocket.rs` wraps it for ingresses. `mesh/over_tcp.rs` chooses between UDP and TCP.
+// `websocket.rs` wraps it for ingresses. `mesh/dial/over_tcp.rs` chooses between UDP and TCP.
 
 mod accept;
 mod dial;

@@ -219,9 +219,9 @@ async fn hole_punching_is_rare_while_idle_and_prompt_after_calls() {
         sleep(100 * SECOND).await;
         assert!(matches!(a.path(&b.id()), Some(PeerPath::Relayed(_))));
         if makes_calls {
-            drop(call_for(7 * SECOND, &a, &b).await)
+            call_for(7 * SECOND, &a, &b).await;
         } else {
-            sleep(210 * SECOND).await
+            sleep(210 * SECOND).await;
         }
         assert!(is_direct(&a, &b), "{makes_calls}");
         [&a, &b, &world.relays[0]].into_iter().for_each(Mesh::abort);

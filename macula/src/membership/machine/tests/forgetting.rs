@@ -17,20 +17,20 @@ fn member(n: u16) -> Member {
 struct Node {
     machine: MembershipMachine,
     now: Instant,
-    news: Vec<MembershipOutput>,
+    outputs: Vec<MembershipOutput>,
 }
 
 impl Node {
     #[expect(clippy::disallowed_methods, reason = "the only way to create an `Instant`")]
     fn new() -> Self {
         let machine = MembershipMachine::new(member(0), 1, MAX_MEMBERS);
-        Self { machine, now: Instant::now(), news: Vec::new() }
+        Self { machine, now: Instant::now(), outputs: Vec::new() }
     }
 
     fn take(&mut self, input: MembershipInput) {
-        let mut news = |event| self.news.push(event);
-        self.machine.take(input, self.now, &mut news);
-        self.machine.flush(self.now, &mut news);
+        let mut outputs = |event| self.outputs.push(event);
+        self.machine.handle_input(input, self.now, &mut outputs);
+        self.machine.flush(self.now, &mut outputs);
     }
 
     /// Returns the number of known nodes, including dead ones.
@@ -39,7 +39,9 @@ impl Node {
     }
 
     fn is_up(&self, node: Member) -> bool {
-        self.news.iter().any(|news| matches!(news, MembershipOutput::Up(up) if *up == node))
+        self.outputs
+            .iter()
+            .any(|outputs| matches!(outputs, MembershipOutput::Up(up) if *up == node))
     }
 }
 
@@ -77,8 +79,8 @@ fn nodes_that_left_are_forgotten_in_minutes_and_lost_ones_in_a_day() {
     ];
     let table = postcard::to_allocvec(&said).unwrap();
     node.take(MembershipInput::Table(member(2).id, table.into()));
-    node.take(MembershipInput::Settled(member(3), true));
-    node.take(MembershipInput::Settled(member(4), true));
+    node.take(MembershipInput::Verified(member(3), true));
+    node.take(MembershipInput::Verified(member(4), true));
     assert_eq!((node.machine.foca.num_members(), node.known()), (1, 4));
     let forgets = |node: &Node, after| {
         let due = node.machine.timers.range(..=(node.now + after, u64::MAX));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rand::seq::IteratorRandom;
 
-use super::MeshInner;
+use super::DirectorySync;
 use crate::directory::replica::NodeRecordVersion;
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput};
@@ -18,20 +18,20 @@ use crate::transport::DialError;
 /// Maximum number of members contacted per directory comparison.
 const MAX_CONTACTED: usize = 4;
 
-impl MeshInner {
+impl DirectorySync {
     /// Contacts members that are missing from a peer's directory, and declares the unreachable ones
     /// dead.
     pub(super) fn check_members_missing_in(self: &Arc<Self>, theirs: &[NodeRecordVersion]) {
         let known: BTreeSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
         let missing: Vec<Member> = {
-            let state = self.state();
-            let missing = state.alive.values().filter(|member| !known.contains(&member.id));
+            let state = self.cluster.state();
+            let missing = state.members().values().filter(|member| !known.contains(&member.id));
             missing.copied().sample(&mut rand::rng(), MAX_CONTACTED)
         };
         for member in missing {
-            let inner = Arc::clone(self);
-            self.spawn(async move {
-                let contacted = inner.channel_to(member.id, member.addr).await;
+            let this = Arc::clone(self);
+            self.local.tasks.spawn(async move {
+                let contacted = this.dialler.channel_to(member.id, member.addr).await;
                 // Other errors do not prove that the node is dead.
                 if let Err(error @ (DialError::Timeout(_) | DialError::NotListening)) = contacted {
                     tracing::debug!(
@@ -40,7 +40,7 @@ impl MeshInner {
                         %error,
                         "member is unreachable; declaring it dead"
                     );
-                    inner.membership.send(MembershipInput::Dead(member)).await;
+                    this.local.membership.send(MembershipInput::Dead(member)).await;
                 }
             });
         }
@@ -69,12 +69,12 @@ mod tests {
         let node = build(1).start().await.unwrap();
         let alive = build(2).seed(node.addr().to_string()).start().await.unwrap();
         let dead = Member { id: NodeId::from_bytes([7; 32]), addr: addr(3), generation: 1 };
-        node.0.membership.send(MembershipInput::Alive(dead)).await;
-        let knows = |id: &NodeId| node.0.state().alive.contains_key(id);
+        node.0.core.local.membership.send(MembershipInput::Alive(dead)).await;
+        let knows = |id: &NodeId| node.0.core.cluster.is_member(id);
         while !knows(&dead.id) || !knows(&alive.id()) {
             sleep(Duration::from_millis(1)).await;
         }
-        node.0.check_members_missing_in(&[]);
+        node.0.directory.check_members_missing_in(&[]);
         // Too short for regular probing to declare the node dead.
         sleep(Duration::from_secs(4)).await;
         assert!(!knows(&dead.id) && knows(&alive.id()));

@@ -8,16 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Mesh, MeshInner};
+use super::DirectorySync;
 use crate::directory::facts::{LoadReportBatchEntry, decode_broadcast, encode_batch};
 use crate::identity::NodeId;
 use crate::limits;
+use crate::mesh::Mesh;
 use crate::transport::link::PeerLink;
 
 /// The first byte of a datagram with broadcast facts.
 pub(crate) const BROADCAST: u8 = 3;
-/// Maximum size of a broadcast fact, in bytes.
-pub(super) const MAX_BROADCAST_BYTES: usize = 768;
 /// Maximum total size of the facts sent to a hidden node per poll, in one burst of datagrams.
 const MAX_POLLED_BYTES: usize = 128 << 10;
 
@@ -35,34 +34,7 @@ impl Mesh {
     /// Returns the bytes if they exceed the limit.
     #[doc(hidden)]
     pub fn broadcast_fact(&self, fact: Bytes) -> Result<(), Bytes> {
-        let (inner, now) = (&self.0, Instant::now().into_std());
-        let (members, mut batch) = {
-            let mut state = inner.state();
-            state.broadcasts.set_own(fact, now)?;
-            let batch = state.broadcasts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
-            (Vec::from_iter(state.alive.values().copied()), batch)
-        };
-        let reaches_all = members.len() <= inner.limits.kept_connections && !inner.is_partial();
-        if reaches_all {
-            batch.truncate(1);
-        }
-        let datagram = datagram(&batch);
-        for member in members {
-            match inner.channel(&member.id) {
-                Some(channel) => inner.send_broadcast(&channel.link, datagram.clone()),
-                None if reaches_all && !inner.pool().is_failing(&member.id) => {
-                    let (node, datagram) = (Arc::clone(inner), datagram.clone());
-                    // The dial task already logs a failure and records it for the member's backoff.
-                    inner.spawn(async move {
-                        if let Ok(channel) = node.channel_to(member.id, member.addr).await {
-                            node.send_broadcast(&channel.link, datagram);
-                        }
-                    });
-                }
-                None => {}
-            }
-        }
-        Ok(())
+        self.0.directory.broadcast(fact)
     }
 
     /// Returns the latest [broadcast facts](Self::broadcast_fact) of these nodes, with their ages.
@@ -71,16 +43,19 @@ impl Mesh {
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> Vec<Option<(Bytes, Duration)>> {
-        let (state, now) = (self.0.state(), Instant::now().into_std());
-        let get = |node| state.broadcasts.get(&node, now).map(|fact| (fact.bytes, fact.age));
+        let state = self.0.core.cluster.state();
+        let now = Instant::now().into_std();
+        let get = |node| state.broadcasts().get(&node, now).map(|fact| (fact.bytes, fact.age));
         nodes.into_iter().map(get).collect()
     }
 }
 
-impl MeshInner {
-    pub(crate) fn on_broadcast(&self, bytes: &[u8]) {
+impl DirectorySync {
+    pub(in crate::mesh) fn on_broadcast(&self, bytes: &[u8]) {
         match decode_broadcast(bytes) {
-            Ok(entries) => self.state().broadcasts.merge(entries, Instant::now().into_std()),
+            Ok(entries) => {
+                self.cluster.state().broadcasts_mut().merge(entries, Instant::now().into_std())
+            }
             Err(error) => tracing::debug!(
                 target: "macula::mesh::directory_sync",
                 %error,
@@ -91,9 +66,10 @@ impl MeshInner {
 
     /// Sends all known broadcast facts to a hidden node. They are sent as datagrams, because older
     /// releases ignore unknown datagrams but not unknown messages.
-    pub(super) fn send_broadcasts(&self, link: &PeerLink) {
+    pub(in crate::mesh) fn send_broadcasts(&self, link: &PeerLink) {
         let now = Instant::now().into_std();
-        let all = self.state().broadcasts.batch(MAX_POLLED_BYTES, now, &mut rand::rng());
+        let all =
+            self.cluster.state().broadcasts_mut().batch(MAX_POLLED_BYTES, now, &mut rand::rng());
         let mut bytes = 0;
         let fits = |entry: &LoadReportBatchEntry, next: &LoadReportBatchEntry| {
             bytes += entry.encoded_len();
@@ -106,8 +82,41 @@ impl MeshInner {
     }
 
     fn send_broadcast(&self, link: &PeerLink, datagram: Bytes) {
-        self.traffic.facts.add(datagram.len());
+        self.local.traffic.facts.add(datagram.len());
         link.send_datagram(datagram);
+    }
+
+    fn broadcast(self: &Arc<Self>, fact: Bytes) -> Result<(), Bytes> {
+        let now = Instant::now().into_std();
+        let (members, mut batch) = {
+            let mut state = self.cluster.state();
+            state.broadcasts_mut().set_local(fact, now)?;
+            let batch = state.broadcasts_mut().batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+            (Vec::from_iter(state.members().values().copied()), batch)
+        };
+        let reaches_all =
+            members.len() <= self.local.limits.kept_connections && !self.local.is_partial;
+        if reaches_all {
+            batch.truncate(1);
+        }
+        let datagram = datagram(&batch);
+        for member in members {
+            match self.connections.channel(&member.id) {
+                Some(channel) => self.send_broadcast(&channel.link, datagram.clone()),
+                None if reaches_all && !self.connections.pool().is_failing(&member.id) => {
+                    let this = Arc::clone(self);
+                    let datagram = datagram.clone();
+                    // The dial task already logs a failure and records it for the member's backoff.
+                    self.local.tasks.spawn(async move {
+                        if let Ok(channel) = this.dialler.channel_to(member.id, member.addr).await {
+                            this.send_broadcast(&channel.link, datagram);
+                        }
+                    });
+                }
+                None => {}
+            }
+        }
+        Ok(())
     }
 }
 

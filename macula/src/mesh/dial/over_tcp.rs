@@ -13,15 +13,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use nebula_util::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::MeshInner;
-use super::connections::outcome_of;
-use super::reach::{needs_relay, source_towards};
-use super::shutdown::LAST_PACKETS_TIMEOUT;
+use super::{Dialler, await_dial};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
+use crate::mesh::reach::{needs_relay, source_towards};
+use crate::mesh::tasks::LAST_PACKETS_TIMEOUT;
 use crate::rpc::channel::Channel;
 use crate::text::Safe;
 use crate::transport::DialError;
@@ -33,26 +33,26 @@ use crate::util::log_throttle::{LogSubject, LogTopic};
 const TCP_DELAY: Duration = Duration::from_millis(500);
 /// Extra head start if a relay answers a probe, because QUIC retransmits a lost first packet after
 /// a second.
-const RESEND_TIME: Duration = Duration::from_secs(1);
+const RETRANSMISSION_DELAY: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before a node on TCP retries UDP. The backoff doubles each time.
-const UDP_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const UDP_RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Timeout for the response to a UDP retry.
 const UDP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a packet's acknowledgement, on top of two round trips.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
 
-type Dialled = Result<Arc<Channel>, DialError>;
+type DialResult = Result<Arc<Channel>, DialError>;
 
-impl MeshInner {
+impl Dialler {
     /// The tunnel socket, if this node may dial tunnels. A relay only accepts them.
     fn dialling_socket(&self) -> Option<&Arc<TunnelSocket>> {
-        self.endpoint.tunnels.as_ref().filter(|_| !self.reach.is_relay)
+        self.local.endpoint.tunnels.as_ref().filter(|_| !self.reach.is_relay())
     }
 
     /// Returns the TCP ports to try in case a seed is a relay: the HTTPS port and the seed's port.
     /// Empty if a relay is reachable over UDP. `name` is the seed's host name, and `addr` is `None`
     /// if the name did not resolve.
-    pub(super) fn seed_targets(
+    pub(in crate::mesh) fn seed_targets(
         &self,
         name: Option<&str>,
         addr: Option<SocketAddr>,
@@ -67,7 +67,7 @@ impl MeshInner {
             }
             (None, _) => return Vec::new(),
         };
-        if self.known_relays().keys().any(|relay| self.answers_over_udp(relay)) {
+        if self.cluster.known_relays().keys().any(|relay| self.answers_over_udp(relay)) {
             return Vec::new();
         }
         if let Some(name) = name {
@@ -85,7 +85,7 @@ impl MeshInner {
         let Some(port) = self.dialling_socket().and_then(|_| self.tcp_port(node)) else {
             return Vec::new();
         };
-        let mut targets = Vec::from_iter(self.reach.tunnel_targets.lock().get(node).cloned());
+        let mut targets = Vec::from_iter(self.tunnel_targets.lock().get(node).cloned());
         for target in [port, HTTPS_PORT].map(|port| TunnelTarget::at(addr.ip(), port)) {
             if !targets.iter().any(|known| (known.ip, known.port) == (target.ip, target.port)) {
                 targets.push(target);
@@ -95,7 +95,7 @@ impl MeshInner {
     }
 
     pub(super) fn tcp_port(&self, node: &NodeId) -> Option<u16> {
-        self.view.load().node(node)?.record.as_ref()?.tcp_port()
+        self.cluster.view().node(node)?.record.as_ref()?.tcp_port()
     }
 
     pub(super) fn may_tunnel_to(&self, node: &NodeId) -> bool {
@@ -104,19 +104,21 @@ impl MeshInner {
 
     pub(super) fn answers_over_udp(&self, node: &NodeId) -> bool {
         let is_udp = |channel: &Channel| !channel.link.is_relayed && !channel.link.is_tunnelled;
-        self.channel(node).is_some_and(|channel| is_udp(&channel) && !channel.is_silent())
+        self.connections
+            .channel(node)
+            .is_some_and(|channel| is_udp(&channel) && !channel.is_unresponsive())
     }
 
     /// Awaits `udp`, the UDP dial of `addr`. If that dial is slow or fails, races it against the
     /// TCP targets.
     ///
     /// The slower handshake is completed in the background, since the peer may already prefer that connection.
-    pub(super) async fn dial_udp_or_tcp(
+    pub(in crate::mesh) async fn dial_udp_or_tcp(
         self: &Arc<Self>,
-        (addr, mut udp): (SocketAddr, BoxFuture<'static, Dialled>),
+        (addr, mut udp): (SocketAddr, BoxFuture<'static, DialResult>),
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
-    ) -> Dialled {
+    ) -> DialResult {
         if targets.is_empty() {
             return udp.await;
         }
@@ -133,7 +135,7 @@ impl MeshInner {
             },
             dialled = &mut tcp => match dialled {
                 Ok(channel) => {
-                    self.spawn(udp.map(drop));
+                    self.local.tasks.spawn(udp.map(drop));
                     return Ok(channel);
                 }
                 Err(tcp) => tokio::select! {
@@ -143,7 +145,7 @@ impl MeshInner {
                         dialled => return dialled,
                     },
                     channel = self.keep_dialling_tcp(targets, expected).boxed() => {
-                        self.spawn(udp.map(drop));
+                        self.local.tasks.spawn(udp.map(drop));
                         return Ok(channel);
                     }
                 },
@@ -159,7 +161,7 @@ impl MeshInner {
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
     ) -> Arc<Channel> {
-        while self.reach.has_tcp_relays.load(Relaxed) {
+        while self.reach.has_tcp_relays() {
             sleep(TCP_DELAY).await;
             // The caller reports the error of the first attempt.
             if let Ok(channel) = self.dial_tcp(targets, expected).await {
@@ -177,15 +179,15 @@ impl MeshInner {
         sleep(TCP_DELAY / 2).await;
         let udp_passes = timeout(TCP_DELAY / 2, self.probe_udp(addr)).await.is_ok();
         if udp_passes {
-            sleep(RESEND_TIME).await;
+            sleep(RETRANSMISSION_DELAY).await;
         }
     }
 
     /// Sends a small datagram to a relay. Resolves if the relay responds.
     fn probe_udp(&self, addr: SocketAddr) -> impl Future<Output = ()> + use<> {
         // `quinn` would log a warning for a datagram without a route.
-        let has_route = !self.endpoint.is_udp || source_towards(addr).is_some();
-        let socket = self.endpoint.relays.as_ref().filter(|_| has_route);
+        let has_route = !self.local.endpoint.is_udp || source_towards(addr).is_some();
+        let socket = self.local.endpoint.relays.as_ref().filter(|_| has_route);
         let answer = socket.map(|socket| socket.request_addr(addr));
         async move {
             if let Some(answer) = answer
@@ -198,7 +200,7 @@ impl MeshInner {
     }
 
     /// Connects through a tunnel to one of the targets, or returns why each target failed.
-    pub(super) async fn dial_tcp(
+    pub(in crate::mesh) async fn dial_tcp(
         self: &Arc<Self>,
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
@@ -206,25 +208,27 @@ impl MeshInner {
         let mut errors = vec![String::new(); targets.len()];
         let tunnels = self.dialling_socket().into_iter().flat_map(|socket| {
             let dials = targets.iter().enumerate();
-            dials.map(|(at, target)| socket.dial(target).map(move |dialled| (at, dialled)).boxed())
+            dials.map(|(index, target)| {
+                socket.dial(target).map(move |dialled| (index, dialled)).boxed()
+            })
         });
         let mut tunnels: FuturesUnordered<_> = tunnels.collect();
-        while let Some((at, tunnel)) = tunnels.next().await {
+        while let Some((index, tunnel)) = tunnels.next().await {
             let error = match tunnel {
                 Err(error) => error.to_string(),
                 // A different relay than expected may be listening on this port.
                 Ok((addr, run)) => match self.connect_in_tunnel(addr, run, expected).await {
                     Err(error) => error.to_string(),
                     Ok(channel) => {
-                        let relays = self.known_relays();
-                        let mut last = self.reach.tunnel_targets.lock();
-                        last.retain(|relay, _| relays.contains_key(relay));
-                        last.insert(channel.link.peer.id, targets[at].clone());
+                        let relays = self.cluster.known_relays();
+                        let mut last_targets = self.tunnel_targets.lock();
+                        last_targets.retain(|relay, _| relays.contains_key(relay));
+                        last_targets.insert(channel.link.peer.id, targets[index].clone());
                         return Ok(channel);
                     }
                 },
             };
-            errors[at] = format!("{}: {error}", targets[at]);
+            errors[index] = format!("{}: {error}", targets[index]);
         }
         Err(errors.join(", "))
     }
@@ -235,32 +239,34 @@ impl MeshInner {
         addr: SocketAddr,
         run: BoxFuture<'static, ()>,
         expected: Option<NodeId>,
-    ) -> Dialled {
+    ) -> DialResult {
         self.spawn_tunnel(run);
-        let (inner, (done, dial)) = (Arc::clone(self), watch::channel(None));
-        self.spawn(
-            async move { drop(done.send_replace(Some(inner.connect(addr, expected).await))) },
-        );
-        outcome_of(dial).await
+        let (this, (done, dial)) = (Arc::clone(self), watch::channel(None));
+        self.local.tasks.spawn(async move {
+            drop(done.send_replace(Some(this.connect_to(addr, expected).await)))
+        });
+        await_dial(dial).await
     }
 
     /// A tunnel outlives the other tasks, to carry the packets that close connections.
     fn spawn_tunnel(&self, run: BoxFuture<'static, ()>) {
-        let stopped = self.stop.clone().cancelled_owned().then(|()| sleep(LAST_PACKETS_TIMEOUT));
-        self.spawn_until(run, stopped.boxed());
+        let stopped = self.local.tasks.stopped().then(|()| sleep(LAST_PACKETS_TIMEOUT));
+        self.local.tasks.spawn_until(run, stopped.boxed());
     }
 
     /// Accepts the tunnels of other nodes, as long as this relay runs.
-    pub(super) async fn accept_tunnels(self: Arc<Self>, mut listener: TunnelListener) {
+    pub(in crate::mesh) async fn accept_tunnels(self: Arc<Self>, mut listener: TunnelListener) {
         loop {
             match listener.accept().await {
                 Ok(serve) => self.spawn_tunnel(serve),
                 Err(error) => {
-                    if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::ThisNode) {
+                    if let Some(suppressed) =
+                        self.reporter.may_log(LogTopic::Refused, LogSubject::ThisNode)
+                    {
                         tracing::warn!(
                             target: "macula::mesh::over_tcp",
                             %error,
-                            left_out,
+                            left_out = suppressed,
                             "cannot accept TCP connection"
                         );
                     }
@@ -270,19 +276,21 @@ impl MeshInner {
     }
 
     /// Logs and records the failures of proxies while the node runs.
-    pub(super) async fn report_proxy_failures(self: Arc<Self>) {
+    pub(in crate::mesh) async fn report_proxy_failures(self: Arc<Self>) {
         let Some(socket) = self.dialling_socket() else { return };
         let mut failures = socket.proxy_failure.subscribe();
         loop {
             let failure = failures.borrow_and_update().clone();
             if let Some(ProxyFailure { proxy, reason }) = failure {
-                self.note_incident(IncidentKind::ProxyFailed, &proxy, &reason);
-                if let Some(left_out) = self.may_log(LogTopic::Proxy, LogSubject::ThisNode) {
+                self.reporter.note_incident(IncidentKind::ProxyFailed, &proxy, &reason);
+                if let Some(suppressed) =
+                    self.reporter.may_log(LogTopic::Proxy, LogSubject::ThisNode)
+                {
                     tracing::warn!(
                         target: "macula::mesh::over_tcp",
                         %proxy,
                         reason = %Safe(&reason),
-                        left_out,
+                        left_out = suppressed,
                         "cannot connect through the HTTP proxy"
                     );
                 }
@@ -294,13 +302,13 @@ impl MeshInner {
     }
 
     /// Updates whether this node uses TCP, after a connection has opened or closed.
-    pub(super) fn note_tcp_use(&self, changed: &Channel) {
+    pub(in crate::mesh) fn note_tcp_use(&self, changed: &Channel) {
         if self.dialling_socket().is_none() || !changed.link.is_tunnelled && !self.reach.uses_tcp()
         {
             return;
         }
         // Hold the pool lock, so that a stale result cannot overwrite a newer one.
-        let pool = self.pool();
+        let pool = self.connections.pool();
         let uses_tcp = pool.channels().any(|channel| channel.link.is_tunnelled);
         if !self.reach.set_uses_tcp(uses_tcp) {
             return;
@@ -316,46 +324,50 @@ impl MeshInner {
     }
 
     /// Retries UDP until the tunnelled connection is replaced or closes.
-    pub(super) fn return_to_udp(self: &Arc<Self>, channel: &Arc<Channel>) {
-        let (inner, closed, relay) =
-            (Arc::clone(self), channel.link.closed.clone(), channel.link.peer);
-        let seek = async move {
-            let mut pause = UDP_RETRY_BACKOFF.0;
+    pub(in crate::mesh) fn return_to_udp(self: &Arc<Self>, channel: &Arc<Channel>) {
+        let this = Arc::clone(self);
+        let closed = channel.link.closed.clone();
+        let relay = channel.link.peer;
+        let retry_udp = async move {
+            let mut backoff = UDP_RETRY_BACKOFF;
             loop {
-                sleep(pause).await;
-                if inner.answers_over_udp(&relay.id)
-                    || timeout(UDP_ANSWER_TIMEOUT, inner.probe_udp(relay.addr)).await.is_ok()
-                        && inner.connect(relay.addr, Some(relay.id)).await.is_ok()
+                sleep(backoff.next_delay()).await;
+                if this.answers_over_udp(&relay.id)
+                    || timeout(UDP_ANSWER_TIMEOUT, this.probe_udp(relay.addr)).await.is_ok()
+                        && this.connect_to(relay.addr, Some(relay.id)).await.is_ok()
                 {
                     return;
                 }
-                pause = (pause * 2).min(UDP_RETRY_BACKOFF.1);
             }
         };
-        self.spawn(closed.run_until_cancelled_owned(seek).map(drop));
+        self.local.tasks.spawn(closed.run_until_cancelled_owned(retry_udp).map(drop));
     }
 
     /// Pings this node's relays, and those that have a TCP port, if the next packet on this channel
     /// is not acknowledged. This lets a node without calls detect that UDP is blocked, or that its
     /// relay has crashed, before its peers declare it dead.
-    pub(super) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
-        let uses_relays = self.reach.has_tcp_relays.load(Relaxed) || needs_relay(&self.me());
+    pub(in crate::mesh) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
+        let uses_relays = self.reach.has_tcp_relays() || needs_relay(&self.local.me());
         if !uses_relays || self.dialling_socket().is_none() {
             return;
         }
-        if self.reach.expects_acknowledgement.swap(true, Relaxed) {
+        if self.expects_acknowledgement.swap(true, Relaxed) {
             return;
         }
-        let (inner, link) = (Arc::clone(self), Arc::clone(&channel.link));
+        let this = Arc::clone(self);
+        let link = Arc::clone(&channel.link);
         let received = link.packets_received();
-        self.spawn(async move {
+        self.local.tasks.spawn(async move {
             sleep(ACKNOWLEDGEMENT_TIMEOUT + 2 * link.last_round_trip()).await;
             if link.packets_received() == received {
-                let relays = inner.known_relays().into_keys().filter(|it| inner.may_tunnel_to(it));
-                let relays = relays.chain(inner.reach.relays().into_keys());
-                relays.filter_map(|it| inner.channel(&it)).for_each(|relay| relay.check_peer());
+                let relays =
+                    this.cluster.known_relays().into_keys().filter(|it| this.may_tunnel_to(it));
+                let relays = relays.chain(this.reach.relays().into_keys());
+                relays
+                    .filter_map(|it| this.connections.channel(&it))
+                    .for_each(|relay| relay.check_peer());
             }
-            inner.reach.expects_acknowledgement.store(false, Relaxed);
+            this.expects_acknowledgement.store(false, Relaxed);
         });
     }
 }

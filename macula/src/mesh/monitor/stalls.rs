@@ -42,8 +42,10 @@ impl StallTracker {
         if delay < MIN_STALL {
             return;
         }
-        let stall = match longest_poll.filter(|(took, _)| *took >= delay / 2) {
-            Some((took, method)) => Stall { duration: took.max(delay), method: Some(method) },
+        let stall = match longest_poll.filter(|(poll_time, _)| *poll_time >= delay / 2) {
+            Some((poll_time, method)) => {
+                Stall { duration: poll_time.max(delay), method: Some(method) }
+            }
             None => Stall { duration: delay, method: None },
         };
         if self.0.as_ref().is_none_or(|(known, _)| known.duration <= stall.duration) {
@@ -66,9 +68,9 @@ mod tests {
 
     #[test]
     fn handler_is_blamed_only_if_its_poll_explains_the_stall() {
-        let cause = |delay, took| {
+        let cause = |delay, poll_time| {
             let mut stalls = StallTracker::default();
-            stalls.note(delay, Some((took, "Users.find".to_owned())), Instant::now());
+            stalls.note(delay, Some((poll_time, "Users.find".to_owned())), Instant::now());
             stalls.take_cause()
         };
         let blamed = Stall { duration: 8 * SECOND, method: Some("Users.find".to_owned()) };

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::MeshInner;
-use super::own_relays::spread;
-use super::reach::relays_of;
+use super::{Dialler, await_dial};
 use crate::identity::NodeId;
+use crate::mesh::reach::relays_of;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -21,34 +21,34 @@ use crate::transport::relay::node_addr::NodeIdPrefix;
 /// Maximum number of relays tried, in sequence, to dial a node.
 const MAX_RELAY_ATTEMPTS: usize = 3;
 /// Maximum number of a node's local-network addresses that are dialled.
-const OWN_ADDRS: usize = 2;
+const MAX_LAN_ADDRS: usize = 2;
 /// Delay before a node is also dialled through relays, because a firewall may block direct packets.
 const RELAY_DELAY: Duration = Duration::from_millis(200);
-/// Initial backoff before the relays are retried. It doubles each time.
-const RELAY_BACKOFF: Duration = Duration::from_millis(50);
+/// Backoff before the relays are retried. The timeout of the direct dial bounds it.
+const RELAY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::MAX);
 /// Interval at which the relays are retried while a node is dialled on the local network.
 const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-impl MeshInner {
+impl Dialler {
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
     /// that node is accepted, and it is also dialled through relays if it does not respond
     /// promptly.
-    pub(crate) async fn dial(
+    pub(in crate::mesh) async fn dial(
         self: &Arc<Self>,
         addr: SocketAddr,
         expected: Option<NodeId>,
     ) -> Result<Arc<Channel>, DialError> {
-        if let Some(obstacle) = self.endpoint.unreachable_reason(addr) {
-            return Err(DialError::Address(obstacle));
+        if let Some(reason) = self.local.endpoint.unreachable_reason(addr) {
+            return Err(DialError::Address(reason));
         }
-        if let Some(node) = NodeIdPrefix::at(&addr) {
+        if let Some(node) = NodeIdPrefix::from_addr(&addr) {
             return self.dial_through_relays(node, expected).await;
         }
-        let Some(node) = expected.filter(|_| self.endpoint.relays.is_some()) else {
-            return self.connect(addr, expected).await;
+        let Some(node) = expected.filter(|_| self.local.endpoint.relays.is_some()) else {
+            return self.connect_to(addr, expected).await;
         };
-        let inner = Arc::clone(self);
-        let mut direct = async move { inner.connect(addr, expected).await }.boxed();
+        let this = Arc::clone(self);
+        let mut direct = async move { this.connect_to(addr, expected).await }.boxed();
         let direct_failed = CancellationToken::new();
         let targets = self.relay_targets(&node, addr);
         if !targets.is_empty() {
@@ -73,13 +73,13 @@ impl MeshInner {
             },
             Some(channel) = &mut through_relays => {
                 // The direct path may just be slow, and the peer may already have chosen it.
-                self.spawn(direct.map(drop));
+                self.local.tasks.spawn(direct.map(drop));
                 Ok(channel)
             }
         }
     }
 
-    /// Retries dialling a node through relays. Once `last` is cancelled, the current or next
+    /// Retries dialling a node through relays. Once `direct_failed` is cancelled, the current or next
     /// attempt is the final one.
     ///
     /// Does not wait for the node's record to list its relays: right after startup, that update
@@ -87,15 +87,17 @@ impl MeshInner {
     async fn keep_dialling_through_relays(
         self: &Arc<Self>,
         node: NodeId,
-        last: &CancellationToken,
+        direct_failed: &CancellationToken,
     ) -> Option<Arc<Channel>> {
         if !self.reach.uses_tcp() {
-            let _ = timeout(RELAY_DELAY, last.cancelled()).await;
+            let _ = timeout(RELAY_DELAY, direct_failed.cancelled()).await;
         }
-        let mut pause = RELAY_BACKOFF;
+        let mut backoff = RELAY_BACKOFF;
         loop {
             // The node may have dialled this one meanwhile, and an attempt would change its route.
-            if let Some(channel) = self.channel(&node).filter(|channel| !channel.is_silent()) {
+            if let Some(channel) =
+                self.connections.channel(&node).filter(|channel| !channel.is_unresponsive())
+            {
                 return Some(channel);
             }
             if self.may_use_relays(&node)
@@ -104,27 +106,26 @@ impl MeshInner {
             {
                 return Some(channel);
             }
-            if last.is_cancelled() {
+            if direct_failed.is_cancelled() {
                 return None;
             }
-            let _ = timeout(pause, last.cancelled()).await;
-            pause *= 2;
+            let _ = timeout(backoff.next_delay(), direct_failed.cancelled()).await;
         }
     }
 
     /// Whether the peer may be dialled through relays: its record is known, and either it is not a
     /// relay or UDP is blocked on this node.
     fn may_use_relays(&self, node: &NodeId) -> bool {
-        let view = self.view.load();
+        let view = self.cluster.view();
         let record = view.node(node).and_then(|node| node.record.as_deref());
         record.is_some_and(|it| !it.is_relay() || self.reach.uses_tcp())
     }
 
     /// Whether relays may be the only path to `node`: its record lists some, or UDP is blocked
     /// here.
-    pub(super) fn has_relays(&self, node: &NodeId) -> bool {
-        self.endpoint.relays.is_some() && self.reach.has_relayed_nodes() && {
-            let view = self.view.load();
+    pub(in crate::mesh) fn has_relays(&self, node: &NodeId) -> bool {
+        self.local.endpoint.relays.is_some() && self.reach.has_relayed_nodes() && {
+            let view = self.cluster.view();
             let record = view.node(node).and_then(|node| node.record.as_deref());
             record.is_some_and(|record| relays_of(record).next().is_some())
                 || self.reach.uses_tcp() && self.may_use_relays(node)
@@ -139,25 +140,25 @@ impl MeshInner {
         node: NodeIdPrefix,
         expected: Option<NodeId>,
     ) -> BoxFuture<'static, Result<Arc<Channel>, DialError>> {
-        let inner = Arc::clone(self);
+        let this = Arc::clone(self);
         Box::pin(async move {
-            let Some(socket) = &inner.endpoint.relays else { return Err(DialError::NoRelay) };
-            let (relays, in_own_network) = inner.paths_to(node, expected);
+            let Some(socket) = &this.local.endpoint.relays else { return Err(DialError::NoRelay) };
+            let (relays, lan_addrs) = this.paths_to(node, expected);
             // Leave time for another relay if one is unresponsive.
-            let time = match relays.len() {
-                0 | 1 => inner.limits.dial_timeout,
-                _ => inner.limits.dial_timeout / 2,
+            let attempt_timeout = match relays.len() {
+                0 | 1 => this.local.limits.dial_timeout,
+                _ => this.local.limits.dial_timeout / 2,
             };
-            let inner = &inner;
+            let this = &this;
             let through_relays = |relays: Vec<(NodeId, SocketAddr)>| async move {
-                let mut failed = DialError::NoRelay;
+                let mut last_error = DialError::NoRelay;
                 for (relay, addr) in relays {
                     let attempt = async {
-                        inner.channel_to_relay(relay, addr).await?;
+                        this.channel_to_relay(relay, addr).await?;
                         let refused =
                             socket.table.lock().set_route(node, NodeIdPrefix::new(&relay));
                         tokio::select! {
-                            dialled = inner.connect(node.addr(), expected) => dialled,
+                            dialled = this.connect_to(node.addr(), expected) => dialled,
                             Ok(()) = refused => Err(DialError::NotAtRelay),
                         }
                     };
@@ -165,40 +166,42 @@ impl MeshInner {
                         tokio::select! {
                             biased;
                             dialled = attempt => dialled,
-                            () = inner.until_gone(relay) => Err(DialError::NoRelay),
+                            () = this.until_gone(relay) => Err(DialError::NoRelay),
                         }
                     };
-                    match timeout(time, attempt).await {
+                    match timeout(attempt_timeout, attempt).await {
                         Ok(Ok(channel)) => return Ok(channel),
-                        Ok(Err(error)) => failed = error,
-                        Err(_) => failed = DialError::Timeout(time),
+                        Ok(Err(error)) => last_error = error,
+                        Err(_) => last_error = DialError::Timeout(attempt_timeout),
                     }
                 }
-                Err(failed)
+                Err(last_error)
             };
-            let failed = match through_relays(relays).await {
-                Err(failed) if !in_own_network.is_empty() => failed,
+            let last_error = match through_relays(relays).await {
+                Err(last_error) if !lan_addrs.is_empty() => last_error,
                 dialled => return dialled,
             };
-            let nearby = async {
-                for addr in in_own_network {
-                    if let Ok(Ok(channel)) = timeout(time, inner.connect(addr, expected)).await {
+            let over_lan = async {
+                for addr in lan_addrs {
+                    if let Ok(Ok(channel)) =
+                        timeout(attempt_timeout, this.connect_to(addr, expected)).await
+                    {
                         return Ok(channel);
                     }
                 }
-                Err(failed)
+                Err(last_error)
             };
             // The node may find a new path to its relay meanwhile, or a new relay.
             let retries = async {
                 loop {
-                    match through_relays(inner.paths_to(node, expected).0).await {
+                    match through_relays(this.paths_to(node, expected).0).await {
                         Ok(channel) => return channel,
                         Err(_) => sleep(RELAY_RETRY_INTERVAL).await,
                     }
                 }
             };
             tokio::select! {
-                dialled = nearby => dialled,
+                dialled = over_lan => dialled,
                 channel = retries => Ok(channel),
             }
         })
@@ -206,8 +209,8 @@ impl MeshInner {
 
     /// Resolves when the node is no longer a member.
     async fn until_gone(&self, node: NodeId) {
-        let mut changed = self.changed.subscribe();
-        while self.view.load().node(&node).is_some() && changed.changed().await.is_ok() {}
+        let mut changed = self.cluster.watch_view();
+        while self.cluster.view().node(&node).is_some() && changed.changed().await.is_ok() {}
     }
 
     /// Returns the relays through which to dial a node, in the order to try them, and its
@@ -217,28 +220,30 @@ impl MeshInner {
         prefix: NodeIdPrefix,
         node: Option<NodeId>,
     ) -> (Vec<(NodeId, SocketAddr)>, Vec<SocketAddr>) {
-        let record = node.and_then(|node| self.view.load().node(&node)?.record.clone());
-        let named: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
+        let record = node.and_then(|node| self.cluster.view().node(&node)?.record.clone());
+        let listed: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
         // The remaining addresses of a node that cannot be dialled directly.
         let addrs = record.iter().flat_map(|record| match &record.addrs[..] {
-            [first, others @ ..] if NodeIdPrefix::at(first).is_some() => others,
+            [first, others @ ..] if NodeIdPrefix::from_addr(first).is_some() => others,
             _ => &[],
         });
-        let in_own_network = addrs.copied().filter(|addr| NodeIdPrefix::relay_at(addr).is_none());
+        let lan_addrs = addrs.copied().filter(|addr| NodeIdPrefix::from_relay_addr(addr).is_none());
         // If the node's connection through a relay is unresponsive, that relay is ranked last
         // except for relays that are themselves unresponsive.
-        let silent = node.and_then(|node| self.channel(&node));
-        let silent = silent.filter(|channel| channel.link.is_relayed && channel.is_silent());
-        let silent =
-            silent.and_then(|_| self.endpoint.relays.as_ref()?.table.lock().relay_of(&prefix));
+        let unresponsive = node.and_then(|node| self.connections.channel(&node));
+        let unresponsive =
+            unresponsive.filter(|channel| channel.link.is_relayed && channel.is_unresponsive());
+        let unresponsive = unresponsive
+            .and_then(|_| self.local.endpoint.relays.as_ref()?.table.lock().relay_of(&prefix));
         let rank = |relay: &NodeId| {
-            let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::new(relay));
-            let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());
-            let is_named = named.contains(&relay_prefix);
-            let doubt = (is_silent, Some(relay_prefix) == silent);
-            (doubt, !is_named, channel.is_none(), spread(relay, prefix))
+            let channel = self.connections.channel(relay);
+            let relay_prefix = NodeIdPrefix::new(relay);
+            let is_unresponsive = channel.as_ref().is_some_and(|channel| channel.is_unresponsive());
+            let is_listed = listed.contains(&relay_prefix);
+            let penalty = (is_unresponsive, Some(relay_prefix) == unresponsive);
+            (penalty, !is_listed, channel.is_none(), rendezvous_hash(relay, prefix))
         };
-        let mut relays: Vec<_> = self.known_relays().into_iter().collect();
+        let mut relays: Vec<_> = self.cluster.known_relays().into_iter().collect();
         relays
             .retain(|(relay, _)| NodeIdPrefix::new(relay) != prefix && self.may_reach_relay(relay));
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
@@ -246,25 +251,58 @@ impl MeshInner {
         // Prefer connected relays: they report immediately if the node is not connected to them,
         // while the path to another relay may be filtered too.
         relays.sort_by_cached_key(|(relay, _)| {
-            let (doubt, _, is_unconnected, _) = rank(relay);
-            (doubt, is_unconnected)
+            let (penalty, _, is_unconnected, _) = rank(relay);
+            (penalty, is_unconnected)
         });
-        (relays, in_own_network.take(OWN_ADDRS).collect())
+        (relays, lan_addrs.take(MAX_LAN_ADDRS).collect())
     }
 
     /// Redials a peer that is unresponsive on its current path, if there is another path: through a
     /// relay, or to a relay over TCP. Does nothing if such a dial is in flight or has just failed.
-    pub(super) fn try_another_path(self: &Arc<Self>, silent: &Arc<Channel>) {
-        let peer = silent.link.peer;
-        let addr = match self.may_tunnel_to(&peer.id) {
-            true => peer.addr,
-            false if self.has_relays(&peer.id) => NodeIdPrefix::new(&peer.id).addr(),
-            false => return,
+    pub(in crate::mesh) fn try_another_path(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
+        let peer = unresponsive.link.peer;
+        let addr = if self.may_tunnel_to(&peer.id) {
+            peer.addr
+        } else if self.has_relays(&peer.id) {
+            NodeIdPrefix::new(&peer.id).addr()
+        } else {
+            return;
         };
-        let mut pool = self.pool();
-        let is_current = pool.channel(&peer.id).is_some_and(|it| Arc::ptr_eq(it, silent));
+        let mut pool = self.connections.pool();
+        let is_current = pool.channel(&peer.id).is_some_and(|it| Arc::ptr_eq(it, unresponsive));
         if is_current && pool.may_dial(&peer.id, Instant::now()) {
             self.begin_dial(&mut pool, peer.id, addr);
         }
     }
+
+    /// Whether a relay is worth dialling. False for a relay without a TCP port while this node
+    /// needs TCP.
+    pub(in crate::mesh) fn may_reach_relay(&self, relay: &NodeId) -> bool {
+        !self.reach.uses_tcp() || self.tcp_port(relay).is_some() || self.answers_over_udp(relay)
+    }
+
+    /// Returns a channel on which a relay forwards packets. A channel that the relay dialled
+    /// through another relay does not qualify.
+    pub(in crate::mesh) async fn channel_to_relay(
+        self: &Arc<Self>,
+        relay: NodeId,
+        addr: SocketAddr,
+    ) -> Result<Arc<Channel>, DialError> {
+        let mut channel = self.channel_to(relay, addr).await?;
+        if channel.link.is_relayed {
+            let dial = {
+                let mut pool = self.connections.pool();
+                pool.may_dial(&relay, Instant::now())
+                    .then(|| self.begin_dial(&mut pool, relay, addr))
+            };
+            channel = await_dial(dial.ok_or(DialError::Backoff)?).await?;
+        }
+        if channel.link.is_relayed { Err(DialError::NoRelay) } else { Ok(channel) }
+    }
+}
+
+/// Rendezvous hash of a relay and its user, which spreads load across relays.
+pub(in crate::mesh) fn rendezvous_hash(relay: &NodeId, user: NodeIdPrefix) -> [u8; 32] {
+    let user = user.addr().ip().to_string();
+    *blake3::hash(&[relay.as_bytes().as_slice(), user.as_bytes()].concat()).as_bytes()
 }

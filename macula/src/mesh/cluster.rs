@@ -1,0 +1,333 @@
+//! The known members with their records and facts, and the lock-free view that is published from
+//! them. Changes that happen at about the same time are coalesced into one view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use tokio::sync::{Notify, broadcast, watch};
+use tokio::time::Instant;
+
+use super::local::LocalNode;
+use crate::directory::facts::LoadReportTable;
+use crate::directory::record::SignedRecord;
+use crate::directory::replica::{DirectoryReplica, RecordInsertResult};
+use crate::directory::{Changes, NodeRecord, NodeView, View};
+use crate::identity::NodeId;
+use crate::membership::Member;
+use crate::reports::MemberEvent;
+use crate::sync::{Mutex, MutexGuard};
+use crate::text::Safe;
+use crate::trust::Certificate;
+
+/// Maximum size of a broadcast fact, in bytes.
+const MAX_BROADCAST_BYTES: usize = 768;
+/// Time for a changed record to reach all nodes.
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// Owns the cluster state, and publishes views and membership events.
+pub(super) struct Cluster {
+    local: Arc<LocalNode>,
+    state: Mutex<ClusterState>,
+    view: ArcSwap<View>,
+    /// Locked while a view is built and published, so that the latest view is published last.
+    publishing: Mutex<()>,
+    /// Notified when there are changes to publish.
+    has_changes: Notify,
+    /// The number of published views.
+    version: watch::Sender<u64>,
+    /// The time at which the current view was built.
+    changed_at: Mutex<Instant>,
+    events: broadcast::Sender<MemberEvent>,
+}
+
+impl Cluster {
+    pub(super) fn new(local: &Arc<LocalNode>, local_record: SignedRecord) -> Arc<Self> {
+        Arc::new(Self {
+            local: local.clone(),
+            state: Mutex::new(ClusterState::new(local_record, local.is_hidden)),
+            view: ArcSwap::default(),
+            publishing: Mutex::default(),
+            has_changes: Notify::default(),
+            version: watch::Sender::new(0),
+            changed_at: Mutex::new(Instant::now()),
+            events: broadcast::Sender::new(1024),
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, ClusterState> {
+        self.state.lock()
+    }
+
+    pub(super) fn view(&self) -> Guard<Arc<View>> {
+        self.view.load()
+    }
+
+    pub(super) fn watch_view(&self) -> watch::Receiver<u64> {
+        self.version.subscribe()
+    }
+
+    pub(super) fn view_changed_at(&self) -> Instant {
+        *self.changed_at.lock()
+    }
+
+    pub(super) fn watch_members(&self) -> broadcast::Receiver<MemberEvent> {
+        self.events.subscribe()
+    }
+
+    /// Returns a live member other than this node.
+    pub(super) fn member(&self, node: &NodeId) -> Option<Member> {
+        self.state().members.get(node).copied()
+    }
+
+    pub(super) fn is_member(&self, node: &NodeId) -> bool {
+        self.state().members.contains_key(node)
+    }
+
+    /// Returns a node's name, or a prefix of its id if its record is unknown.
+    pub(super) fn name_of(&self, node: &NodeId) -> String {
+        let state = self.state();
+        let name = state.replica().get(node).map(|sealed| Safe(&sealed.record().name).to_string());
+        name.unwrap_or_else(|| format!("{node:?}"))
+    }
+
+    /// The relays among the live nodes.
+    pub(super) fn known_relays(&self) -> BTreeMap<NodeId, SocketAddr> {
+        let view = self.view();
+        let me = self.local.me().id;
+        let nodes = view.nodes().iter().filter(|node| node.id != me);
+        let relays = nodes.filter(|node| node.record.as_deref().is_some_and(NodeRecord::is_relay));
+        relays.map(|node| (node.id, node.addr)).collect()
+    }
+
+    /// Adds or updates a member. Returns true if the member is new and its record is known. The
+    /// caller must [`publish`](Self::publish) the change.
+    pub(super) fn add_member(&self, member: Member) -> bool {
+        let mut state = self.state();
+        state.replica.readmit(&member.id);
+        let is_new = state.members.insert(member.id, member).is_none();
+        state.unpublished.insert(member.id);
+        if is_new {
+            state.events.push(MemberEvent::Up(member.id));
+        }
+        is_new && state.replica.get(&member.id).is_some()
+    }
+
+    /// Removes a member. Returns false if it is unknown or has a later generation. The caller must
+    /// [`publish`](Self::publish) the change.
+    pub(super) fn remove_member(&self, member: &Member) -> bool {
+        let mut state = self.state();
+        if state
+            .members
+            .get(&member.id)
+            .is_none_or(|node_view| node_view.generation > member.generation)
+        {
+            return false;
+        }
+        state.members.remove(&member.id);
+        state.unpublished.insert(member.id);
+        state.events.push(MemberEvent::Down(member.id));
+        true
+    }
+
+    /// Stores the verified record of another node. Also returns whether that node is a member.
+    pub(super) fn insert_record(
+        &self,
+        sealed: SignedRecord,
+        certificate: Option<Arc<Certificate>>,
+    ) -> (RecordInsertResult, bool) {
+        let node = sealed.record().node;
+        let mut state = self.state();
+        let inserted = state.replica.insert(sealed, Instant::now().into_std());
+        if matches!(inserted, RecordInsertResult::New | RecordInsertResult::Updated) {
+            match certificate {
+                Some(certificate) => state.certificates.insert(node, certificate),
+                None => state.certificates.remove(&node),
+            };
+            state.record_changed_at = Instant::now();
+            self.mark_changed(&mut state, node);
+        }
+        (inserted, state.members.contains_key(&node))
+    }
+
+    /// Keeps a record from being pulled again. Returns whether its node has an earlier record.
+    pub(super) fn mark_rejected(&self, record: &NodeRecord) -> bool {
+        let mut state = self.state();
+        state.replica.reject(record, Instant::now().into_std());
+        state.replica.get(&record.node).is_some()
+    }
+
+    pub(super) fn forget_rejections(&self) {
+        self.state().replica.forget_rejections();
+    }
+
+    /// Removes and rejects a record that has lost its certificate, unless a record with a renewed
+    /// certificate has arrived in the meantime.
+    pub(super) fn remove_uncertified(&self, record: &NodeRecord) {
+        let mut state = self.state();
+        if !state.certificates.contains_key(&record.node) {
+            let now = Instant::now().into_std();
+            state.replica.remove(&record.node, now);
+            state.replica.reject(record, now);
+            self.mark_changed(&mut state, record.node);
+        }
+    }
+
+    /// Expires the records and facts of nodes that are no longer members.
+    pub(super) fn expire_departed(&self) {
+        let me = self.local.me().id;
+        let ClusterState { replica, facts, broadcasts, members, .. } = &mut *self.state();
+        let is_alive = |node: &NodeId| *node == me || members.contains_key(node);
+        replica.expire(is_alive, Instant::now().into_std());
+        facts.retain(is_alive);
+        broadcasts.retain(is_alive);
+    }
+
+    /// Marks a node as changed. The next view includes all changes made until it is published.
+    fn mark_changed(&self, state: &mut ClusterState, node: NodeId) {
+        state.unpublished.insert(node);
+        self.has_changes.notify_one();
+    }
+
+    /// Publishes a view with all changes, and then sends the membership events.
+    pub(super) fn publish(&self) {
+        let guard = self.publishing.lock();
+        let (changes, events) = {
+            let me = self.local.me();
+            let mut state = self.state();
+            let unpublished = std::mem::take(&mut state.unpublished);
+            let node_view = |id: NodeId| {
+                let is_listed = id == me.id && !self.local.is_hidden;
+                let member = if is_listed { Some(&me) } else { state.members.get(&id) };
+                let node = member.map(|member| NodeView {
+                    id,
+                    addr: member.addr,
+                    record: state.replica.get(&id).map(|sealed| sealed.record().clone()),
+                });
+                (id, node)
+            };
+            let changes: Changes = unpublished.into_iter().map(node_view).collect();
+            (changes, std::mem::take(&mut state.events))
+        };
+        if !changes.is_empty() {
+            let next = self.view.load().after(changes);
+            *self.changed_at.lock() = Instant::now();
+            self.view.store(Arc::new(next));
+            self.version.send_modify(|version| *version += 1);
+        }
+        drop(guard);
+        for event in events {
+            // There may be no receivers.
+            let _ = self.events.send(event);
+        }
+    }
+
+    pub(super) async fn publish_changes(self: Arc<Self>) {
+        loop {
+            self.has_changes.notified().await;
+            self.publish();
+        }
+    }
+}
+
+/// Node state behind a single lock: the local record, and the known state of other nodes.
+pub(super) struct ClusterState {
+    local_record: SignedRecord,
+    replica: DirectoryReplica,
+    /// The certificates that prove the records of other nodes.
+    certificates: BTreeMap<NodeId, Arc<Certificate>>,
+    facts: LoadReportTable,
+    broadcasts: LoadReportTable,
+    /// The live members other than this node.
+    members: BTreeMap<NodeId, Member>,
+    /// Nodes whose changes are not in the view yet, and the events to send once that view is
+    /// published.
+    unpublished: BTreeSet<NodeId>,
+    events: Vec<MemberEvent>,
+    /// The time of the last change of a record.
+    record_changed_at: Instant,
+}
+
+impl ClusterState {
+    /// Creates the initial state, with no peers. A hidden node is not listed in any directory.
+    fn new(local_record: SignedRecord, is_hidden: bool) -> Self {
+        let me = local_record.record().node;
+        let now = Instant::now();
+        let mut replica = DirectoryReplica::default();
+        if !is_hidden {
+            replica.insert(local_record.clone(), now.into_std());
+        }
+        let facts = LoadReportTable::new(me, local_record.record().incarnation);
+        let broadcasts = LoadReportTable::new(me, local_record.record().incarnation)
+            .with_max_bytes(MAX_BROADCAST_BYTES);
+        Self {
+            local_record,
+            replica,
+            certificates: BTreeMap::new(),
+            facts,
+            broadcasts,
+            members: BTreeMap::new(),
+            unpublished: BTreeSet::from([me]),
+            events: Vec::new(),
+            record_changed_at: now,
+        }
+    }
+
+    /// The live members other than this node.
+    pub(super) fn members(&self) -> &BTreeMap<NodeId, Member> {
+        &self.members
+    }
+
+    pub(super) fn replica(&self) -> &DirectoryReplica {
+        &self.replica
+    }
+
+    pub(super) fn local_record(&self) -> &SignedRecord {
+        &self.local_record
+    }
+
+    /// Replaces this node's record. The caller must [`publish`](Cluster::publish) the change.
+    pub(super) fn set_local_record(&mut self, sealed: SignedRecord) {
+        self.local_record = sealed.clone();
+        self.unpublished.insert(sealed.record().node);
+        self.replica.insert(sealed, Instant::now().into_std());
+        self.record_changed_at = Instant::now();
+    }
+
+    /// Returns whether the last record change is old enough to have reached all nodes.
+    pub(super) fn has_settled(&self) -> bool {
+        self.record_changed_at.elapsed() >= SETTLE_TIME
+    }
+
+    pub(super) fn certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
+        self.certificates.get(node).cloned()
+    }
+
+    /// Keeps the certificates that still have a record, and that `keep` accepts.
+    pub(super) fn retain_certificates(
+        &mut self,
+        mut keep: impl FnMut(&Arc<NodeRecord>, &Arc<Certificate>) -> bool,
+    ) {
+        self.certificates.retain(|node, certificate| {
+            self.replica.get(node).is_some_and(|sealed| keep(sealed.record(), certificate))
+        });
+    }
+
+    pub(super) fn facts(&self) -> &LoadReportTable {
+        &self.facts
+    }
+
+    pub(super) fn facts_mut(&mut self) -> &mut LoadReportTable {
+        &mut self.facts
+    }
+
+    pub(super) fn broadcasts(&self) -> &LoadReportTable {
+        &self.broadcasts
+    }
+
+    pub(super) fn broadcasts_mut(&mut self) -> &mut LoadReportTable {
+        &mut self.broadcasts
+    }
+}

@@ -1,0 +1,226 @@
+//! Dials peers: directly, through relays (`nat_traversal`, `hole_punching`) or through TCP tunnels
+//! (`over_tcp`). Concurrent dials of a member share one attempt.
+
+pub(super) mod hole_punching;
+pub(super) mod nat_traversal;
+mod over_tcp;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quinn::Connection;
+use rand::RngExt;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::cluster::Cluster;
+use super::components::Core;
+use super::connections::Connections;
+use super::connections::pool::{ConnectionPool, PeerRoute, PendingDial};
+use super::join_status::JoinStatus;
+use super::local::LocalNode;
+use super::reach::{Reachability, needs_relay};
+use super::reporter::Reporter;
+use crate::identity::NodeId;
+use crate::rpc::RpcError;
+use crate::rpc::channel::Channel;
+use crate::rpc::client::ChannelProvider;
+use crate::sync::Mutex;
+use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
+use crate::transport::tunnel::TunnelTarget;
+use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_REFUSED, DialError};
+
+/// Turns a dialled connection into a channel. This is the only upcall between the components: the
+/// handlers of a channel's messages themselves depend on the [`Dialler`].
+pub(super) trait ChannelOpener: Send + Sync {
+    fn open_dialled(
+        &self,
+        connection: Connection,
+        admitted: AdmittedPeer,
+    ) -> BoxFuture<'_, Arc<Channel>>;
+}
+
+/// Opens outgoing connections, and chooses their paths.
+pub(super) struct Dialler {
+    local: Arc<LocalNode>,
+    reach: Arc<Reachability>,
+    cluster: Arc<Cluster>,
+    join_status: Arc<JoinStatus>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    opener: Weak<dyn ChannelOpener>,
+    /// The target of the last tunnel to each relay.
+    tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
+    /// An acknowledgement check is in progress. One at a time is enough.
+    expects_acknowledgement: AtomicBool,
+}
+
+impl Dialler {
+    pub(super) fn new(core: &Core, opener: Weak<dyn ChannelOpener>) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            reach: core.reach.clone(),
+            cluster: core.cluster.clone(),
+            join_status: core.join_status.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            opener,
+            tunnel_targets: Mutex::default(),
+            expects_acknowledgement: AtomicBool::default(),
+        })
+    }
+
+    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
+    /// that node is accepted. The address may be a node's virtual address, if a relay to that node
+    /// has been chosen.
+    pub(super) async fn connect_to(
+        self: &Arc<Self>,
+        addr: SocketAddr,
+        expected: Option<NodeId>,
+    ) -> Result<Arc<Channel>, DialError> {
+        let dial_timeout = self.local.limits.dial_timeout;
+        self.local.traffic.dials.fetch_add(1, Ordering::Relaxed);
+        let observed_addr = self.reach.request_observed_addr(addr);
+        let needs_relay = expected.is_some_and(|node| {
+            self.cluster.member(&node).is_some_and(|member| needs_relay(&member))
+        });
+        let mut connection = None;
+        let dialled = async {
+            let connecting = self
+                .local
+                .endpoint
+                .connect(addr, expected)
+                .map_err(|error| DialError::Address(error.to_string()))?;
+            let established = connection.insert(connecting.await.map_err(AdmissionError::from)?);
+            // A peer that is dialled without a known id is a seed.
+            self.reach.refine_guessed_addr(addr, expected.is_none()).await;
+            self.reach
+                .detect_nat(addr, observed_addr, (expected.is_none(), established.rtt()))
+                .await;
+            match admission::dial(established, &self.local.trust, &self.join_status.introduction())
+                .await
+            {
+                Err(AdmissionError::OwnKey(at)) if at == self.local.me().addr => {
+                    Err(DialError::OwnAddress)
+                }
+                admitted => Ok((established.clone(), admitted?)),
+            }
+        };
+        let dialled = async {
+            tokio::select! {
+                biased;
+                established = dialled => established,
+                // A NAT may reject some packets while forwarding others.
+                () = self.local.endpoint.refused_at(addr), if !needs_relay => {
+                    Err(DialError::NotListening)
+                }
+            }
+        };
+        let error = match timeout(dial_timeout, dialled).await {
+            Ok(Ok((established, admitted))) => {
+                let opener = self.opener.upgrade().ok_or(DialError::Closed)?;
+                return Ok(opener.open_dialled(established, admitted).await);
+            }
+            Ok(Err(error)) => error,
+            Err(_) => DialError::Timeout(dial_timeout),
+        };
+        match (connection, &error) {
+            (Some(connection), DialError::Refused(reason)) => reason.close(&connection),
+            (Some(connection), DialError::Timeout(_)) => connection.close(CLOSE_DIAL_TIMEOUT, b""),
+            (Some(connection), _) => connection.close(CLOSE_REFUSED, b""),
+            (None, _) => {}
+        }
+        Err(error)
+    }
+
+    /// Returns the channel to a peer, dialling if there is none.
+    pub(super) async fn channel_to(
+        self: &Arc<Self>,
+        peer: NodeId,
+        addr: SocketAddr,
+    ) -> Result<Arc<Channel>, DialError> {
+        let dial = {
+            let mut pool = self.connections.pool();
+            match pool.route(&peer, addr, Instant::now()) {
+                PeerRoute::Connected(channel) => return Ok(channel),
+                PeerRoute::Dialling(dial) => dial,
+                PeerRoute::Backoff => return Err(DialError::Backoff),
+                PeerRoute::None => self.begin_dial(&mut pool, peer, addr),
+            }
+        };
+        await_dial(dial).await
+    }
+
+    /// Dials a peer in the background. Calls to the peer wait for the result, unless there is a
+    /// responsive connection to it.
+    pub(super) fn begin_dial(
+        self: &Arc<Self>,
+        pool: &mut ConnectionPool,
+        peer: NodeId,
+        addr: SocketAddr,
+    ) -> PendingDial {
+        let (done, dial) = watch::channel(None);
+        pool.begin_dial(peer, addr, dial.clone());
+        let this = self.clone();
+        let this_dial = dial.clone();
+        self.local.tasks.spawn(async move {
+            let outcome = this.dial(addr, Some(peer)).await;
+            // The peer may have dialled this node in the meantime, even if this dial failed.
+            let other = this.connections.channel(&peer);
+            match &outcome {
+                Err(error) if other.as_ref().is_none_or(|other| other.is_unresponsive()) => {
+                    tracing::debug!(
+                        target: "macula::mesh::connections",
+                        %peer,
+                        %addr,
+                        %error,
+                        "dial failed"
+                    );
+                    let random = rand::rng().random_range(0.0..1.0);
+                    this.connections.pool().dial_failed(peer, &this_dial, Instant::now(), random);
+                }
+                _ => this.connections.pool().dial_done(peer, &this_dial),
+            }
+            let outcome = outcome.or_else(|error| other.ok_or(error));
+            done.send_replace(Some(outcome));
+        });
+        dial
+    }
+}
+
+impl ChannelProvider for Dialler {
+    fn channel(&self, node: &NodeId) -> Option<Arc<Channel>> {
+        self.connections.pool().channel_for_call(node).cloned()
+    }
+
+    fn connect(
+        self: Arc<Self>,
+        node: NodeId,
+    ) -> BoxFuture<'static, Result<Arc<Channel>, RpcError>> {
+        async move {
+            let addr = self.cluster.view().node(&node).map(|node| node.addr);
+            let Some(addr) = addr else {
+                return Err(RpcError::Unreachable("not a live member of this cluster".into()));
+            };
+            if node == self.local.me().id {
+                return Err(RpcError::Unreachable("the target is the local node".into()));
+            }
+            let channel = self.channel_to(node, addr).await;
+            channel.map_err(|error| RpcError::Unreachable(error.to_string()))
+        }
+        .boxed()
+    }
+
+    fn max_body(&self) -> usize {
+        self.local.limits.max_body
+    }
+}
+
+async fn await_dial(mut dial: PendingDial) -> Result<Arc<Channel>, DialError> {
+    let outcome = dial.wait_for(Option::is_some).await;
+    outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(Err(DialError::Closed))
+}

@@ -1,0 +1,168 @@
+//! A member's side of the connections of [hidden nodes](super::hidden).
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::cluster::Cluster;
+use super::components::Core;
+use super::connections::Connections;
+use super::directory_sync::DirectorySync;
+use super::local::LocalNode;
+use super::reporter::Reporter;
+use super::trust::TrustEnforcer;
+use super::upkeep::Upkeep;
+use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_FACT_BYTES, encode_batch};
+use crate::identity::NodeId;
+use crate::limits::{HIDDEN_PEERS, LEAF_PEERS};
+use crate::membership::MembershipInput;
+use crate::rpc::channel::{Channel, ControlMessageHandler};
+use crate::sync::Mutex;
+use crate::transport::link::{LaneStream, PeerLink};
+use crate::trust::Certificate;
+use crate::wire::Message;
+
+/// Maximum total size of the load reports sent to a hidden node.
+const MAX_REPORTS_BYTES: usize = MAX_BATCH_ENTRIES * (MAX_FACT_BYTES + 64);
+
+/// Limits and serves the hidden nodes that connect to this node.
+pub(super) struct HiddenPeers {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    enforcer: Arc<TrustEnforcer>,
+    directory: Arc<DirectorySync>,
+    upkeep: Arc<Upkeep>,
+    hidden_permits: Arc<Semaphore>,
+    /// Separate permits for leaves, so that they cannot lock out the CLI.
+    leaf_permits: Arc<Semaphore>,
+    /// The connections of each hidden node that has a certificate, oldest first.
+    links: Mutex<BTreeMap<NodeId, Vec<Weak<PeerLink>>>>,
+}
+
+impl HiddenPeers {
+    pub(super) fn new(
+        core: &Core,
+        enforcer: &Arc<TrustEnforcer>,
+        directory: &Arc<DirectorySync>,
+        upkeep: &Arc<Upkeep>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            cluster: core.cluster.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            enforcer: enforcer.clone(),
+            directory: directory.clone(),
+            upkeep: upkeep.clone(),
+            hidden_permits: Arc::new(Semaphore::new(HIDDEN_PEERS)),
+            leaf_permits: Arc::new(Semaphore::new(LEAF_PEERS)),
+            links: Mutex::default(),
+        })
+    }
+
+    /// Serves the connection of a hidden node, if a permit is available.
+    pub(super) fn serve_hidden_node(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) {
+        let (permits, kind) = if link.0.is_leaf {
+            (&self.leaf_permits, "leaves")
+        } else {
+            (&self.hidden_permits, "hidden nodes")
+        };
+        let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
+            self.reporter
+                .reject_at_limit(link.0.remote_addr(), format!("too many {kind} are connected"));
+            self.upkeep.unlink(&link.0);
+            return link.0.close();
+        };
+        if link.0.trust.lock().proofs.certificate.is_some() {
+            let mut links = self.links.lock();
+            links.entry(link.0.peer.id).or_default().push(Arc::downgrade(&link.0));
+        }
+        let messages = HiddenPeerHandler {
+            hidden_peers: Arc::clone(self),
+            has_left: false.into(),
+            _permit: permit,
+        };
+        let channel = Channel::start(link, self.local.server.clone(), messages);
+        tracing::debug!(
+            target: "macula::mesh::hidden",
+            peer = %channel.link.peer.id,
+            "hidden node connected"
+        );
+        // No outgoing call uses the channel, and it closes gracefully when this node stops.
+        self.connections.pool().retire(channel);
+    }
+
+    /// Sends the member table and the load reports of all nodes.
+    fn send_members(self: &Arc<Self>, link: &Arc<PeerLink>) {
+        // Ignore a repeated request while the previous response is still being sent.
+        let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
+        let this = Arc::clone(self);
+        let link = Arc::clone(link);
+        self.local.tasks.spawn(async move {
+            let Some(table) = this.local.membership.ask(MembershipInput::GetTable).await else {
+                return;
+            };
+            let now = Instant::now().into_std();
+            let reports =
+                this.cluster.state().facts_mut().batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
+            let reports = encode_batch(&reports).unwrap_or_default();
+            // Send the broadcast facts first, so that they usually arrive before the load reports.
+            this.directory.send_broadcasts(&link);
+            // If the link closes in the meantime, these messages are not needed.
+            let _ = link.send(Message::Members(table));
+            let _ = link.send(Message::LoadReports(reports.into()));
+            drop(transfer);
+        });
+    }
+
+    /// Returns the verified certificate on the newest connection of a hidden node.
+    pub(super) fn peer_certificate(&self, this: &NodeId) -> Option<Arc<Certificate>> {
+        let link = self.links.lock().get(this)?.last()?.upgrade()?;
+        link.trust.lock().proofs.certificate.clone()
+    }
+}
+
+/// Answers a hidden node's requests, and ignores its claims about itself or other nodes.
+struct HiddenPeerHandler {
+    hidden_peers: Arc<HiddenPeers>,
+    has_left: AtomicBool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ControlMessageHandler for HiddenPeerHandler {
+    fn message(&self, channel: &Arc<Channel>, message: Message) {
+        let hidden_peers = &self.hidden_peers;
+        let link = &channel.link;
+        match message {
+            Message::GetMembers => hidden_peers.send_members(link),
+            Message::Summary(theirs) => hidden_peers.directory.on_summary(link, theirs),
+            Message::Pull(nodes) => hidden_peers.directory.on_pull(link, &nodes),
+            // A repeated goodbye has no effect.
+            Message::Goodbye if !self.has_left.swap(true, Ordering::Relaxed) => {
+                hidden_peers.connections.close_after_replies(channel.clone());
+            }
+            Message::Trust(message) => hidden_peers.enforcer.on_trust_message(link, message),
+            _ => {}
+        }
+    }
+
+    fn datagram(&self, _: &Arc<Channel>, _: Bytes) {}
+
+    fn closed(&self, channel: &Arc<Channel>) {
+        let link = &channel.link;
+        if let Entry::Occupied(mut links) = self.hidden_peers.links.lock().entry(link.peer.id) {
+            links.get_mut().retain(|other| other.as_ptr() != Arc::as_ptr(link));
+            if links.get().is_empty() {
+                links.remove();
+            }
+        }
+        self.hidden_peers.upkeep.remove_channel(channel);
+    }
+}

@@ -1,0 +1,50 @@
+//! What every component knows about the node that it belongs to.
+
+use std::sync::Arc;
+
+use super::tasks::Tasks;
+use crate::limits::Limits;
+use crate::membership::{Member, MembershipHandle};
+use crate::reports::ControlTrafficCounters;
+use crate::rpc::server::RpcServer;
+use crate::sync::Mutex;
+use crate::transport::endpoint::Endpoint;
+use crate::trust::store::TrustStore;
+
+/// The node's fixed settings, its identity, and its handles to the layers below the mesh.
+pub(super) struct LocalNode {
+    pub(super) name: String,
+    /// The node is not a cluster member: see [`crate::MeshBuilder::hidden`].
+    pub(super) is_hidden: bool,
+    /// The node connects only to its neighbours: see [`crate::MeshBuilder::partial_mesh`].
+    pub(super) is_partial: bool,
+    pub(super) realm_tag: [u8; 8],
+    pub(super) limits: Limits,
+    pub(super) identity: CurrentIdentity,
+    pub(super) trust: Arc<TrustStore>,
+    pub(super) tasks: Tasks,
+    pub(super) endpoint: Endpoint,
+    pub(super) membership: MembershipHandle,
+    /// Serves incoming calls.
+    pub(super) server: Arc<RpcServer>,
+    pub(super) traffic: ControlTrafficCounters,
+}
+
+impl LocalNode {
+    pub(super) fn me(&self) -> Member {
+        *self.identity.0.lock()
+    }
+}
+
+/// The node's id, address and generation. Only the membership task changes them.
+pub(super) struct CurrentIdentity(Mutex<Member>);
+
+impl CurrentIdentity {
+    pub(super) fn new(me: Member) -> Self {
+        Self(Mutex::new(me))
+    }
+
+    pub(super) fn set(&self, me: Member) {
+        *self.0.lock() = me;
+    }
+}

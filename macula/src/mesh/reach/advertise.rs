@@ -1,0 +1,130 @@
+//! Chooses the address that the node advertises, from its routes and from what relays observe.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{ObservedAddr, Reachability, is_global, needs_relay, source_towards};
+use crate::membership::MembershipInput;
+use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::tunnel::is_tunnel;
+
+/// Minimum and maximum timeout for a retried address request to a seed. Within these bounds, the
+/// timeout is two round trips.
+const SEED_ANSWER_TIMEOUT: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(300));
+
+impl Reachability {
+    /// Updates the advertised address before the handshake with a peer on another machine. If the
+    /// advertised address is only a guess and the peer is a seed, the node switches to the local
+    /// address of its connection to that peer. Any other peer may be on a network that the other
+    /// nodes cannot reach, so it triggers a switch only if the current address is host-local.
+    pub(in crate::mesh) async fn refine_guessed_addr(&self, peer: SocketAddr, is_seed: bool) {
+        let is_remote = !peer.ip().to_canonical().is_loopback() && !is_tunnel(&peer);
+        if !is_remote || !self.is_addr_guess.load(Ordering::Acquire) {
+            return;
+        }
+        let _guard = self.changing_addr.lock().await;
+        let known = self.local.me().addr;
+        let is_settled =
+            !self.is_addr_guess.load(Ordering::Acquire) || needs_relay(&self.local.me());
+        if is_settled || !is_seed && !known.ip().is_loopback() {
+            return;
+        }
+        let Some(ip) = source_towards(peer).filter(|ip| is_global(*ip)) else { return };
+        let addr = SocketAddr::new(ip, known.port());
+        if addr != known {
+            self.change_addr(addr).await;
+            tracing::debug!(
+                target: "macula::mesh::reach",
+                %addr,
+                former = %known,
+                "advertised address changed"
+            );
+        }
+        self.is_addr_guess.store(false, Ordering::Release);
+    }
+
+    /// Requests this node's observed address from the peer that is being dialled, unless this node
+    /// already knows that it needs relays.
+    pub(in crate::mesh) fn request_observed_addr(
+        &self,
+        peer: SocketAddr,
+    ) -> Option<oneshot::Receiver<SocketAddr>> {
+        let may_change = self.may_need_relay() && !needs_relay(&self.local.me());
+        let is_remote =
+            !peer.ip().to_canonical().is_loopback() && NodeIdPrefix::from_addr(&peer).is_none();
+        let relays = self.local.endpoint.relays.as_ref().filter(|_| may_change && is_remote)?;
+        Some(relays.request_addr(peer))
+    }
+
+    /// Runs before this node introduces itself to `peer`. A relay's response has arrived by then,
+    /// because it is faster than the handshake. A seed that has not responded is asked once more,
+    /// because a NAT may drop one of the first packets. Without this step, the node would first
+    /// announce an unreachable address.
+    pub(in crate::mesh) async fn detect_nat(
+        &self,
+        peer: SocketAddr,
+        answer: Option<oneshot::Receiver<SocketAddr>>,
+        (is_seed, round_trip): (bool, Duration),
+    ) {
+        let Some(mut answer) = answer else { return };
+        let mut seen = answer.try_recv().ok();
+        if let (None, true, Some(socket)) = (seen, is_seed, &self.local.endpoint.relays) {
+            let wait = (2 * round_trip).clamp(SEED_ANSWER_TIMEOUT.0, SEED_ANSWER_TIMEOUT.1);
+            seen = timeout(wait, socket.request_addr(peer)).await.ok().and_then(Result::ok);
+        }
+        let Some(seen) = seen else { return };
+        let observed = ObservedAddr { seen, local_addr: self.local_addr_towards(peer) };
+        if observed.is_behind_nat() {
+            self.advertise_reach(true, seen).await;
+        }
+    }
+
+    /// Returns the local source address for packets to `other`.
+    pub(in crate::mesh) fn local_addr_towards(&self, other: SocketAddr) -> Option<SocketAddr> {
+        let bound = self.local.endpoint.local_addr().ok()?;
+        if !self.local.endpoint.is_udp || !bound.ip().is_unspecified() {
+            return Some(bound);
+        }
+        Some(SocketAddr::new(source_towards(self.local.endpoint.origin(other))?, bound.port()))
+    }
+
+    /// Updates the advertised address if this node has started or stopped needing relays, or if the
+    /// machine's address has changed. `seen` is the address observed by a relay.
+    pub(in crate::mesh) async fn advertise_reach(&self, needs_relays: bool, seen: SocketAddr) {
+        let _guard = self.changing_addr.lock().await;
+        let me = self.local.me();
+        let is_lost = || {
+            let is_local = UdpSocket::bind((me.addr.ip(), 0)).is_ok();
+            self.local.endpoint.is_udp && me.addr != seen && !is_local
+        };
+        if needs_relay(&me) == needs_relays && (needs_relays || !is_lost()) {
+            return;
+        }
+        if needs_relays {
+            if !is_tunnel(&seen) {
+                tracing::info!(
+                    target: "macula::mesh::own_relays",
+                    %seen,
+                    "node is behind a NAT; peers connect through relays first"
+                );
+            }
+            self.change_addr(NodeIdPrefix::new(&me.id).addr()).await;
+        } else {
+            tracing::info!(
+                target: "macula::mesh::own_relays",
+                addr = %seen,
+                "node is directly reachable"
+            );
+            self.change_addr(seen).await;
+        }
+    }
+
+    async fn change_addr(&self, addr: SocketAddr) {
+        self.local.membership.ask(|done| MembershipInput::ChangeAddr(addr, done)).await;
+    }
+}

@@ -1,0 +1,71 @@
+//! Logs peer state changes, using node names because ids are not human-readable.
+
+use super::Reporter;
+use crate::identity::NodeId;
+use crate::util::log_throttle::{LogSubject, LogTopic};
+
+impl Reporter {
+    /// Logs that a member is alive. Its name must be known.
+    pub(in crate::mesh) fn log_up(&self, node: NodeId) {
+        let addr = self.cluster.member(&node).map(|member| member.addr);
+        if let (Some(addr), Some(suppressed)) =
+            (addr, self.may_log(LogTopic::Up, LogSubject::Node(node)))
+        {
+            let name = self.cluster.name_of(&node);
+            let suppressed = nonzero(suppressed);
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                id = ?node,
+                %addr,
+                left_out = suppressed,
+                "node up"
+            );
+        }
+    }
+
+    pub(in crate::mesh) fn log_down(&self, node: NodeId) {
+        if let Some(suppressed) = self.may_log(LogTopic::Down, LogSubject::Node(node)) {
+            let name = self.cluster.name_of(&node);
+            let suppressed = nonzero(suppressed);
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                id = ?node,
+                left_out = suppressed,
+                "node down"
+            );
+        }
+    }
+
+    pub(in crate::mesh) fn log_unresponsive(&self, node: NodeId) {
+        if let Some(suppressed) = self.may_log(LogTopic::Unresponsive, LogSubject::Node(node)) {
+            let name = self.cluster.name_of(&node);
+            let suppressed = nonzero(suppressed);
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                left_out = suppressed,
+                "node is unresponsive"
+            );
+        }
+    }
+
+    pub(in crate::mesh) fn log_responsive(&self, node: NodeId) {
+        if let Some(suppressed) = self.may_log(LogTopic::Recovered, LogSubject::Node(node)) {
+            let name = self.cluster.name_of(&node);
+            let suppressed = nonzero(suppressed);
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                left_out = suppressed,
+                "node is responsive again"
+            );
+        }
+    }
+}
+
+/// Returns `None` for zero, so that the field is left out of the log line.
+fn nonzero(suppressed: u64) -> Option<u64> {
+    (suppressed > 0).then_some(suppressed)
+}

@@ -1,0 +1,78 @@
+//! The node's background tasks, and the runtime on which they run.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::io::IoThread;
+
+/// Timeout for flushing the last packets of closed connections.
+pub(super) const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Spawns tasks, and cancels them when the node stops.
+pub(super) struct Tasks {
+    /// `None` if the I/O runs on the caller's runtime.
+    io: Option<IoThread>,
+    stop: CancellationToken,
+    tracker: TaskTracker,
+}
+
+impl Tasks {
+    pub(super) fn new(io: Option<IoThread>) -> Self {
+        Self { io, stop: CancellationToken::new(), tracker: TaskTracker::new() }
+    }
+
+    /// Runs a task until it completes or the node has stopped.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_until(task.boxed(), self.stopped().boxed());
+    }
+
+    /// Runs a task until it or `end` completes.
+    pub(super) fn spawn_until(&self, task: BoxFuture<'static, ()>, end: BoxFuture<'static, ()>) {
+        let task = async move {
+            tokio::select! {
+                () = task => {}
+                () = end => {}
+            }
+        }
+        .boxed();
+        match &self.io {
+            Some(thread) => drop(self.tracker.spawn_on(task, thread.handle())),
+            None => drop(self.tracker.spawn(task)),
+        }
+    }
+
+    /// Cancels the tasks, without waiting for them.
+    pub(super) fn stop(&self) {
+        self.stop.cancel();
+        self.tracker.close();
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.is_cancelled()
+    }
+
+    /// Resolves when [`stop`](Self::stop) is called.
+    pub(super) fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        self.stop.clone().cancelled_owned()
+    }
+
+    /// Resolves when the node has stopped and all its tasks have exited.
+    pub(super) async fn wait(&self) {
+        self.tracker.wait().await;
+    }
+
+    pub(super) fn io_thread(&self) -> Option<&IoThread> {
+        self.io.as_ref()
+    }
+
+    /// Calls `abort` if the caller's runtime shuts down while the I/O thread still runs the node.
+    pub(super) fn on_caller_runtime_shutdown(&self, abort: impl FnOnce() + Send + 'static) {
+        if let Some(thread) = &self.io {
+            thread.on_caller_runtime_shutdown(self.stop.clone(), abort);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Registers and unregisters connections, and health-checks their peers in between.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::Connection;
+
+use super::components::Core;
+use super::connections::Connections;
+use super::dial::Dialler;
+use super::links::SocketNegotiator;
+use super::local::LocalNode;
+use super::members::MemberTracker;
+use super::reporter::Reporter;
+use super::trust::TrustEnforcer;
+use crate::membership::MembershipInput;
+use crate::rpc::channel::{Channel, PeerHealthChange, TICK};
+use crate::transport::admission::AdmittedPeer;
+use crate::transport::link::{LaneStream, PeerLink};
+use crate::transport::relay::node_addr::NodeIdPrefix;
+
+/// The number of ticks between two checks for unused buffers: 200 ms.
+const TRIM_TICKS: u64 = 4;
+/// Grace period for reading the last packets from a peer process that has exited.
+const LAST_PACKETS_TIME: Duration = Duration::from_millis(10);
+
+/// Follows each connection from its admission until it closes.
+pub(super) struct Upkeep {
+    local: Arc<LocalNode>,
+    reporter: Arc<Reporter>,
+    connections: Arc<Connections>,
+    dialler: Arc<Dialler>,
+    sockets: Arc<SocketNegotiator>,
+    members: Arc<MemberTracker>,
+    enforcer: Arc<TrustEnforcer>,
+}
+
+impl Upkeep {
+    pub(super) fn new(
+        core: &Core,
+        dialler: &Arc<Dialler>,
+        sockets: &Arc<SocketNegotiator>,
+        members: &Arc<MemberTracker>,
+        enforcer: &Arc<TrustEnforcer>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: core.local.clone(),
+            reporter: core.reporter.clone(),
+            connections: core.connections.clone(),
+            dialler: dialler.clone(),
+            sockets: sockets.clone(),
+            members: members.clone(),
+            enforcer: enforcer.clone(),
+        })
+    }
+
+    /// Creates a link from an admitted connection.
+    pub(super) fn link(
+        &self,
+        connection: Connection,
+        admitted: AdmittedPeer,
+        dialled: bool,
+    ) -> (Arc<PeerLink>, LaneStream) {
+        let link = PeerLink::new(connection, admitted, dialled, self.local.endpoint.is_udp);
+        if let Some(socket) = &self.local.endpoint.relays
+            && !link.0.is_relayed
+        {
+            // Lock order: this locks the connection, whose packet processing locks the table.
+            let addr = link.0.peer_addr();
+            socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
+        }
+        if let Some(socket) = self.local.endpoint.tunnels.as_ref().filter(|_| link.0.is_tunnelled) {
+            socket.admit(link.0.remote_addr());
+        }
+        self.enforcer.send_trust_changes(&self.local.trust.policy.load(), &link.0);
+        link
+    }
+
+    /// Unregisters a closed link from the sockets.
+    pub(super) fn unlink(&self, link: &PeerLink) {
+        if let Some(socket) = &self.local.endpoint.relays {
+            socket.table.lock().remove_link(link.token);
+        }
+        if let Some(socket) = self.local.endpoint.tunnels.as_ref().filter(|_| link.is_tunnelled) {
+            socket.end(link.remote_addr());
+        }
+    }
+
+    /// Adds a channel to the pool, and retires the one that it replaces.
+    pub(super) fn pool_channel(self: &Arc<Self>, channel: &Arc<Channel>) {
+        let replaced = self.connections.pool().insert(channel.clone());
+        if let Some(replaced) = replaced {
+            let is_earlier_generation =
+                replaced.link.peer.generation < channel.link.peer.generation;
+            self.connections.retire(replaced, is_earlier_generation);
+        }
+        self.dialler.note_tcp_use(channel);
+        if channel.link.is_tunnelled && channel.link.dialled {
+            self.dialler.return_to_udp(channel);
+        }
+    }
+
+    /// Removes a channel whose connection has closed.
+    pub(super) fn remove_channel(&self, channel: &Arc<Channel>) {
+        self.connections.pool().remove(channel);
+        self.unlink(&channel.link);
+        self.enforcer.report_distrust(&channel.link);
+        self.dialler.note_tcp_use(channel);
+        tracing::debug!(
+            target: "macula::mesh::connections::upkeep",
+            peer = %channel.link.peer.id,
+            "unlinked"
+        );
+    }
+
+    /// Checks at each tick whether the peers with in-flight calls still respond.
+    pub(super) async fn watch_health(self: Arc<Self>) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        for tick in 0_u64.. {
+            ticks.tick().await;
+            let channels = self.connections.all_channels();
+            let mut has_lost_peer = false;
+            for channel in &channels {
+                if tick.is_multiple_of(TRIM_TICKS) {
+                    channel.link.lane.trim();
+                }
+                self.sockets.maintain_socket(&channel.link);
+                let peer = channel.link.peer.id;
+                let change = channel.check_health();
+                if channel.link.has_hidden_node && !self.local.is_hidden {
+                    // The peer is a hidden node: it calls this node, but is never called.
+                    if matches!(change, PeerHealthChange::Exited) {
+                        channel.link.close();
+                    }
+                    continue;
+                }
+                match change {
+                    PeerHealthChange::None => {}
+                    PeerHealthChange::BecameUnresponsive => self.reporter.log_unresponsive(peer),
+                    PeerHealthChange::Recovered => self.reporter.log_responsive(peer),
+                    PeerHealthChange::Exited => self.close_after_exit(channel),
+                }
+                if channel.is_unresponsive() {
+                    self.dialler.try_another_path(channel);
+                }
+                has_lost_peer |= matches!(
+                    change,
+                    PeerHealthChange::BecameUnresponsive | PeerHealthChange::Exited
+                );
+            }
+            if has_lost_peer {
+                // Other peers may share the failure domain: a machine, a switch or a deployment.
+                channels.iter().for_each(|channel| channel.check_peer());
+            }
+        }
+    }
+
+    /// Handles the exit of the peer's process: its calls are lost, and it is no longer a member.
+    fn close_after_exit(self: &Arc<Self>, channel: &Arc<Channel>) {
+        tracing::debug!(
+            target: "macula::mesh::connections::upkeep",
+            peer = %channel.link.peer.id,
+            "peer process exited"
+        );
+        let this = self.clone();
+        let channel = channel.clone();
+        self.local.tasks.spawn(async move {
+            tokio::time::sleep(LAST_PACKETS_TIME).await;
+            channel.link.close();
+            let member = this.connections.peer_identity(&channel);
+            if this.local.is_hidden {
+                this.members.mark_down(member)
+            } else {
+                this.local.membership.send(MembershipInput::Left(member)).await
+            }
+        });
+    }
+}
