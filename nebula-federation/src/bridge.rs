@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use macula::cancel::SpawnOnDrop;
 use nebula::{Node, NodeBuilder};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::directory::DirectoryWatcher;
@@ -20,8 +20,6 @@ use crate::state::{BridgeState, bridge_marker};
 
 /// Default grace period for in-flight calls at shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// How often a stopping bridge polls for in-flight calls.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Builder for a `Bridge`, created by [`Bridge::builder`]. Only the services and events listed here
 /// cross the bridge.
@@ -346,7 +344,8 @@ impl Bridge {
             // Every call needs both nodes, so neither may leave until all calls have finished.
             let idle = async {
                 while inner.serving() + outer.serving() > 0 {
-                    sleep(DRAIN_POLL_INTERVAL).await;
+                    inner.until_idle().await;
+                    outer.until_idle().await;
                 }
             };
             let drained = timeout(self.grace, idle).await;

@@ -59,7 +59,7 @@ impl Context {
     /// the deadline.
     pub fn detached(timeout: Duration) -> Self {
         let time_budget =
-            CallTimeLimits::new(timeout, EXTENSIONS_DEFAULT).term(Instant::now(), None);
+            CallTimeLimits::new(timeout, EXTENSIONS_DEFAULT).budget(Instant::now(), None);
         // There is no scope that could create the control lazily.
         Self::new(None, time_budget, Some(CallControl::new(time_budget)), Headers::new())
     }

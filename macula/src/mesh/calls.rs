@@ -204,6 +204,12 @@ impl Mesh {
         self.0.core.local.server.serving()
     }
 
+    /// Waits until no call from another node is running or queued. This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn until_idle(&self) {
+        self.0.core.local.server.idle().await;
+    }
+
     /// Returns how many calls from other nodes this node has rejected, by reason: `overloaded`,
     /// `draining`, `not_served`, `incompatible`, `denied`, `too_large`, `expired` or `malformed`.
     /// None of these calls ran. The counts include in-process calls that were

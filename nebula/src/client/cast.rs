@@ -131,7 +131,7 @@ async fn begin(
         let limits = &spec.defaults().limits;
         let options = &spec.options;
         let overridden = limits.with(options.timeout, options.max_extensions);
-        start.time_budget = overridden.as_ref().unwrap_or(limits).term(start.started, None);
+        start.time_budget = overridden.as_ref().unwrap_or(limits).budget(start.started, None);
     }
     let mut plan = CallPlan::new(spec, start, spec.types(payload));
     plan.cancellation = None;

@@ -52,7 +52,7 @@ impl CalledMethod {
         let client = const {
             &ClientType { service: <M::Api as Service>::INFO, client: TypeId::of::<M::Api>() }
         };
-        Self::Typed(client, M::INFO.under(renamed))
+        Self::Typed(client, M::INFO.in_contract(renamed))
     }
 
     /// Creates the method with these wire names, with its contract if this process has it.

@@ -330,8 +330,8 @@ impl CallStart {
         let outer = [outer, within.map(Context::deadline)];
         let outer = outer.into_iter().flatten().min();
         let time_budget = match limits.with(options.timeout, options.max_extensions) {
-            None => limits.term(started, outer),
-            Some(overridden) => overridden.term(started, outer),
+            None => limits.budget(started, outer),
+            Some(overridden) => overridden.budget(started, outer),
         };
         let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
             || within.is_some_and(|within| within.token().is_cancelled());

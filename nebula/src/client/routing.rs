@@ -102,8 +102,9 @@ impl CallRouting {
     /// Sets the candidate's side of the share, its preference and its score.
     pub(crate) fn apply(&self, local_node: &CallingNode, candidate: &mut Candidate) {
         let Routing { prefer, share, score } = &self.rules;
-        candidate.score =
-            score.as_ref().and_then(|it| it.of(&local_node.live.nodes().get(candidate.node)?));
+        candidate.score = score
+            .as_ref()
+            .and_then(|it| it.evaluate(&local_node.live.nodes().get(candidate.node)?));
         local_node.mesh.with_view(|view| {
             let Some(node) = view.node(&candidate.node).and_then(|it| it.record.as_deref()) else {
                 candidate.is_unreachable = true;

@@ -191,7 +191,7 @@ impl StoredCall {
         let defaults = spec.defaults().limits;
         let now = Instant::now();
         let limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
-        let time_budget = limits.term(now, None);
+        let time_budget = limits.budget(now, None);
         let (service, method) = spec.method.names();
         let keys = [info.key()].into_iter().chain(info.shorter_keys());
         let contract = spec.method.contract();

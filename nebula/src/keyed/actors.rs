@@ -240,7 +240,7 @@ impl<T: Send + 'static> Actors<T> {
             Arrival::NotServing if self.read_status() => self.with_table(arrive),
             arrival => arrival,
         };
-        let gate = self.gates.of_method(method);
+        let gate = self.gates.for_method(method);
         let (grant, call) = match (arrival, queued) {
             (Arrival::Turn(id, actor), None) => {
                 let turn = Turn::new(Arc::clone(self), id, actor);

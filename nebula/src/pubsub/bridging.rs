@@ -1,4 +1,4 @@
-//! The types that only bridges need, which [`crate::bridging`] exports.
+//! The types that only bridges need, which `crate::bridging` exports.
 
 pub use super::logic::cursor::EventCursor;
 pub use super::logic::outbox::Delivery;

@@ -14,7 +14,7 @@ use super::span::ServerSpan;
 use super::stream_handler::StreamingCall;
 use super::stream_stop::StopRule;
 use crate::context::Context;
-use crate::context::trace::wanted;
+use crate::context::trace::spans_enabled;
 use crate::contract::MethodInfo;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::stored;
@@ -79,7 +79,7 @@ pub(super) fn start_call(
         });
     }
     let control = cx.control();
-    let Some(waker) = waker.filter(|_| !wanted() && !served.has_earlier_call(&cx)) else {
+    let Some(waker) = waker.filter(|_| !spans_enabled() && !served.has_earlier_call(&cx)) else {
         let call = RunningCall::new(served, position, cx, false);
         return Ok(schedule_first_poll(
             poll_to_reply(Box::new(call), control, encoding, values),

@@ -9,7 +9,7 @@ use tracing::{Level, Span, debug_span, span_enabled};
 use super::failure::Failure;
 use super::served::ServedService;
 use crate::context::Context;
-use crate::context::trace::{self, new_span, wanted};
+use crate::context::trace::{self, new_span, spans_enabled};
 
 const TARGET: &str = "nebula::server";
 const NAME: &str = "nebula.serve";
@@ -30,7 +30,7 @@ impl ServerSpan {
         position: u16,
         cx: &mut Context,
     ) -> Option<Box<Self>> {
-        if wanted() { Self::begin(served, position, cx) } else { None }
+        if spans_enabled() { Self::begin(served, position, cx) } else { None }
     }
 
     #[cold]
@@ -40,7 +40,7 @@ impl ServerSpan {
         if !span_enabled!(target: TARGET, Level::DEBUG) {
             return None;
         }
-        let parent = trace::named(cx.headers());
+        let parent = trace::parent_span(cx.headers());
         let context = new_span(parent);
         let span = debug_span!(
             target: TARGET,

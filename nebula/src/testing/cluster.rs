@@ -299,7 +299,7 @@ impl Cluster {
         let nodes = self.nodes_with_object(service, key);
         for actors in nodes.iter().filter_map(|node| actors_of(node, service)) {
             // Polls in virtual time, because an actor announces neither idleness nor its removal.
-            while actors.end(key) {
+            while actors.deactivate(key) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }

@@ -56,10 +56,11 @@ fn options(file: &str, constants: &[&str]) -> Names {
 /// For each macro: the name of its proc-macro function, its guide page, the title of its table on
 /// that page, and its options.
 fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
-    let of_status = options("status/attribute.rs", &["OF_CASE", "OF_FIELD", "OF_TYPE"]);
+    let of_status =
+        options("status/attribute.rs", &["CASE_OPTIONS", "FIELD_OPTIONS", "TYPE_OPTIONS"]);
     [
-        ("service", "guide/services.md", "`#[service]`", options("model.rs", &["SERVICE"])),
-        ("api", "guide/services.md", "`#[api]`", options("model.rs", &["API"])),
+        ("service", "guide/services.md", "`#[service]`", options("model.rs", &["SERVICE_OPTIONS"])),
+        ("api", "guide/services.md", "`#[api]`", options("model.rs", &["API_OPTIONS"])),
         ("event", "features/events.md", "`#[event", options("event.rs", &["OPTIONS"])),
         ("into_status", "reference/status-codes.md", "`#[status", of_status),
     ]

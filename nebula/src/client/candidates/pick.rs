@@ -13,7 +13,7 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::picker::{NodePicker, RepeatedPick};
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::cluster::live::{info, remote_load};
+use crate::cluster::live::{node_facts, remote_load};
 use crate::cluster::{NodeInfo, Nodes};
 use crate::routing::candidate::{Candidate, Health};
 
@@ -160,5 +160,5 @@ impl Candidates {
 /// Returns the information on a node that is too new for the snapshot.
 fn unlisted_node_info(local_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
     let record = known.record.as_ref()?;
-    Some(NodeInfo::new(info(&local_node.mesh, record, None)))
+    Some(NodeInfo::new(node_facts(&local_node.mesh, record, None)))
 }

@@ -175,9 +175,11 @@ pub(super) fn rows() -> Vec<Case> {
         }),
         row(
             "Mesh::flush Mesh::answering Mesh::probe Mesh::refresh ClusterHandle::refresh \
-             Node::wait_for_services Node::wait_for_nodes Node::until_signal Cluster::settle",
+             Node::wait_for_services Node::wait_for_nodes Node::until_signal Cluster::settle \
+             Mesh::until_idle",
             async |w, cut| {
                 let (mesh, db) = (w.web.mesh(), w.db.id());
+                cut.run(mesh.until_idle()).await;
                 w.shop.work(100).cast().await.unwrap();
                 cut.run(mesh.flush(db)).await;
                 cut.run(mesh.probe(db)).await;
