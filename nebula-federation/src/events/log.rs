@@ -90,7 +90,13 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(id: u64) -> Self {
-        Self { start: LogOffset { log: id, index: 0 }, entries, bytes: 0, runs, retained }
+        Self {
+            start: LogOffset { log: id, index: 0 },
+            entries: VecDeque::new(),
+            bytes: 0,
+            runs: BTreeMap::new(),
+            retained: RetainedEvents::default(),
+        }
     }
 
     pub(super) fn has_publishers(&self) -> bool {

@@ -14,14 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::key_text::Safe;
 use macula::rpc::Headers;
+use macula::text::Safe;
 use macula::{IncidentCause, IncidentKind};
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
-use super::actors::{ActorTable, Actors, MailboxWaiter, key_hash, not_hosted_here, take_slot};
+use super::actors::{
+    ActorTable, Actors, MailboxWaiter, not_hosted_here, placement_hash, take_slot,
+};
 use super::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};

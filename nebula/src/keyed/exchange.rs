@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::actors::{Actors, key_hash};
+use super::actors::{Actors, placement_hash};
 use super::logic::claims::Question;
 use super::logic::handoff::MAX_MISPLACED_KEYS;
 use super::upkeep::Hosting;

@@ -120,7 +120,7 @@ impl DeltaCopy {
                 }
                 self.add(location, version);
                 after = version.change.number;
-                count = count - 1;
+                count -= 1;
             }
         }
     }
