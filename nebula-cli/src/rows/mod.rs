@@ -38,7 +38,7 @@ pub(crate) fn micros(time: std::time::Duration) -> u64 {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct VoterRow {
     pub(crate) name: String,
-    #[serde(serialize_with = "as_text")]
+    #[serde(serialize_with = "serialize_display")]
     pub(crate) state: VoterState,
     /// Replication lag, in log entries.
     pub(crate) behind: Option<u64>,
