@@ -39,6 +39,8 @@ pub(crate) struct MembershipMachine {
     outputs: AccumulatingRuntime<Member>,
     timers: BTreeMap<(Instant, u64), Timer<Member>>,
     timer_number: u64,
+    /// The gossip timer while there is nothing to gossip, and when it last fired.
+    parked_gossip: Option<(Timer<Member>, Instant)>,
     configured_size: u32,
     max_members: usize,
     claims: ClaimFilter,
@@ -75,6 +77,7 @@ impl MembershipMachine {
             outputs: AccumulatingRuntime::new(),
             timers: BTreeMap::new(),
             timer_number: 0,
+            parked_gossip: None,
             configured_size: 1,
             max_members,
             claims: ClaimFilter::new(max_members.saturating_mul(2)),
@@ -120,7 +123,7 @@ impl MembershipMachine {
                 Timer::ChangeSuspectToDown { .. } => self.ping_suspect(timer),
                 Timer::ProbeRandomMember(_) if !self.sends_probes => {}
                 Timer::ProbeRandomMember(_) => self.probe(&timer, is_preferred),
-                Timer::PeriodicGossip(_) => self.gossip(timer),
+                Timer::PeriodicGossip(_) => self.gossip(timer, now),
                 Timer::PeriodicAnnounceDown(_) => {
                     let target = self.next_lost_member();
                     match self.foca.num_members() {
@@ -338,6 +341,7 @@ impl MembershipMachine {
             }
             self.drain_outputs(now, emit);
         }
+        self.resume_gossip(now);
         self.resize();
     }
 

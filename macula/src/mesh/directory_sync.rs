@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::cluster::{Cluster, ClusterState};
 use super::components::Core;
@@ -268,13 +268,13 @@ impl DirectorySync {
     /// Runs once per round: compares directories with one peer, sends facts, and removes dead
     /// nodes.
     pub(super) async fn run_directory_sync(self: Arc<Self>) {
-        let mut rounds = tokio::time::interval(SYNC_INTERVAL);
-        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut next_round = Instant::now();
         // Peers are selected round-robin, starting at a different peer on each node.
         let mut cursor = self.local.me().id;
         let mut skipped_rounds = 0;
         loop {
-            rounds.tick().await;
+            sleep_until(next_round).await;
+            next_round = self.local.tasks.next_tick(SYNC_INTERVAL);
             self.run_maintenance();
             let now = Instant::now().into_std();
             let channels = self.connections.pool().next_channels(&cursor, FANOUT);

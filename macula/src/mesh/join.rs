@@ -143,7 +143,7 @@ impl JoinTask {
             self.update_targets();
             self.record_unresponsive_seeds();
             // An attempt may take seconds to fail, so attempts run concurrently.
-            let round = tokio::time::sleep(POLL_INTERVAL);
+            let round = tokio::time::sleep_until(self.local.tasks.next_tick(POLL_INTERVAL));
             tokio::pin!(round);
             loop {
                 if self.join_status.is_introduced() {

@@ -59,7 +59,7 @@ impl IncidentMonitor {
         let mut is_loopback_logged = false;
         let mut stalls = StallTracker::default();
         for period in 0_u64.. {
-            let due = Instant::now() + RECORD_INTERVAL;
+            let due = self.local.tasks.next_tick(RECORD_INTERVAL);
             sleep_until(due).await;
             stalls.note(due.elapsed(), self.record_method_incidents(), Instant::now());
             if self.members.take_declared_dead()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -18,11 +19,25 @@ pub(super) struct Tasks {
     io: Option<IoThread>,
     stop: CancellationToken,
     tracker: TaskTracker,
+    started_at: Instant,
 }
 
 impl Tasks {
     pub(super) fn new(io: Option<IoThread>) -> Self {
-        Self { io, stop: CancellationToken::new(), tracker: TaskTracker::new() }
+        Self {
+            io,
+            stop: CancellationToken::new(),
+            tracker: TaskTracker::new(),
+            started_at: Instant::now(),
+        }
+    }
+
+    /// Returns the next multiple of `period` since the node started. This coalesces the timers of
+    /// periodic tasks: on an idle node, waking the thread costs more than their work.
+    pub(super) fn next_tick(&self, period: Duration) -> Instant {
+        let now = Instant::now();
+        let phase = (now - self.started_at).as_nanos() % period.as_nanos();
+        now + (period - Duration::from_nanos_u128(phase))
     }
 
     /// Runs a task until it completes or the node has stopped.

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use nebula_util::log_throttle::LogThrottle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::reload::LoadedTrust;
 use super::Mesh;
@@ -124,7 +124,7 @@ impl TrustEnforcer {
                 self.sweep_records(&policy);
                 self.warn_of_expiry(&certs.certificate, &mut expiry_warnings);
             }
-            let _ = timeout(SWEEP_INTERVAL, changed.changed()).await;
+            let _ = timeout_at(self.local.tasks.next_tick(SWEEP_INTERVAL), changed.changed()).await;
         }
     }
 

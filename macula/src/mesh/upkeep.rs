@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
+use tokio::time::{MissedTickBehavior, interval_at, timeout_at};
 
 use super::components::Core;
 use super::connections::Connections;
@@ -19,6 +20,10 @@ use crate::transport::admission::AdmittedPeer;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
+/// The interval of the health checks on an idle node.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of ticks between two checks whether the node has become idle: 1 s.
+const ACTIVE_TICKS: u64 = 20;
 /// The number of ticks between two checks for unused buffers: 200 ms.
 const TRIM_TICKS: u64 = 4;
 /// Grace period for reading the last packets from a peer process that has exited.
@@ -113,46 +118,59 @@ impl Upkeep {
         );
     }
 
-    /// Checks at each tick whether the peers with in-flight calls still respond.
+    /// Checks the connections at each tick while the node is active, and rarely while it is idle.
     pub(super) async fn watch_health(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for tick in 0_u64.. {
-            ticks.tick().await;
-            let channels = self.connections.all_channels();
-            let mut has_lost_peer = false;
-            for channel in &channels {
-                if tick.is_multiple_of(TRIM_TICKS) {
-                    channel.link.lane.trim();
+        let LocalNode { server, tasks, .. } = &*self.local;
+        let needs_ticks = || self.connections.all_channels().iter().any(|it| it.needs_ticks());
+        loop {
+            let mut ticks = interval_at(tasks.next_tick(TICK), TICK);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            while server.activity.take() || needs_ticks() {
+                for tick in 0..ACTIVE_TICKS {
+                    ticks.tick().await;
+                    self.check_channels(tick.is_multiple_of(TRIM_TICKS));
                 }
-                self.sockets.maintain_socket(&channel.link);
-                let peer = channel.link.peer.id;
-                let change = channel.check_health();
-                if channel.link.has_hidden_node && !self.local.is_hidden {
-                    // The peer is a hidden node: it calls this node, but is never called.
-                    if matches!(change, PeerHealthChange::Exited) {
-                        channel.link.close();
-                    }
-                    continue;
-                }
-                match change {
-                    PeerHealthChange::None => {}
-                    PeerHealthChange::BecameUnresponsive => self.reporter.log_unresponsive(peer),
-                    PeerHealthChange::Recovered => self.reporter.log_responsive(peer),
-                    PeerHealthChange::Exited => self.close_after_exit(channel),
-                }
-                if channel.is_unresponsive() {
-                    self.dialler.try_another_path(channel);
-                }
-                has_lost_peer |= matches!(
-                    change,
-                    PeerHealthChange::BecameUnresponsive | PeerHealthChange::Exited
-                );
             }
-            if has_lost_peer {
-                // Other peers may share the failure domain: a machine, a switch or a deployment.
-                channels.iter().for_each(|channel| channel.check_peer());
+            match timeout_at(tasks.next_tick(IDLE_INTERVAL), server.activity.wait()).await {
+                Ok(()) => self.connections.all_channels().iter().for_each(|it| it.resume_ticks()),
+                Err(_) => self.check_channels(true),
             }
+        }
+    }
+
+    /// Checks whether the peers with in-flight calls still respond, and maintains their sockets.
+    fn check_channels(self: &Arc<Self>, trims_buffers: bool) {
+        let channels = self.connections.all_channels();
+        let mut has_lost_peer = false;
+        for channel in &channels {
+            if trims_buffers {
+                channel.link.lane.trim();
+            }
+            self.sockets.maintain_socket(&channel.link);
+            let peer = channel.link.peer.id;
+            let change = channel.check_health();
+            if channel.link.has_hidden_node && !self.local.is_hidden {
+                // The peer is a hidden node: it calls this node, but is never called.
+                if matches!(change, PeerHealthChange::Exited) {
+                    channel.link.close();
+                }
+                continue;
+            }
+            match change {
+                PeerHealthChange::None => {}
+                PeerHealthChange::BecameUnresponsive => self.reporter.log_unresponsive(peer),
+                PeerHealthChange::Recovered => self.reporter.log_responsive(peer),
+                PeerHealthChange::Exited => self.close_after_exit(channel),
+            }
+            if channel.is_unresponsive() {
+                self.dialler.try_another_path(channel);
+            }
+            has_lost_peer |=
+                matches!(change, PeerHealthChange::BecameUnresponsive | PeerHealthChange::Exited);
+        }
+        if has_lost_peer {
+            // Other peers may share the failure domain: a machine, a switch or a deployment.
+            channels.iter().for_each(|channel| channel.check_peer());
         }
     }
 

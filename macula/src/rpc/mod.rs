@@ -14,6 +14,7 @@
 // A `Channel` is one connection with its calls, `RpcServer` handles the requests of peers, and a
 // `ChannelProvider` finds or opens the channel to a node. None of them needs a mesh.
 
+mod activity;
 pub mod admission;
 mod call_control;
 pub(crate) mod channel;

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::call::IncomingCall;
 use self::error_reply::handler_error_reply;
+use super::activity::Activity;
 use super::logic::service_table::ServiceTable;
 use super::{LEAF_DENIAL, Method};
 use crate::io::CallSpawner;
@@ -42,6 +43,8 @@ pub(crate) struct RpcServer {
     pub(crate) rejections: RejectionCounters,
     /// The number of requests rejected before their method was known.
     pub(crate) refused: AtomicU64,
+    /// Set by all channels, also for outgoing calls.
+    pub(crate) activity: Activity,
     /// Rate-limits log lines about peers.
     pub(super) log: Arc<PeerLogThrottle>,
     executor: CallSpawner,
@@ -67,6 +70,7 @@ impl RpcServer {
             services: ArcSwap::from_pointee(services),
             rejections: RejectionCounters::default(),
             refused: AtomicU64::new(0),
+            activity: Activity::default(),
             log,
             executor,
             serving: AtomicUsize::new(0),

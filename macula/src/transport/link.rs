@@ -99,7 +99,7 @@ pub(crate) struct PeerLink {
     version: u16,
     /// Whether anything was received from the peer since the last check.
     has_received: AtomicBool,
-    /// When `has_received` was last found set, in milliseconds since the link was created.
+    /// When `has_received` last became true, in milliseconds since the link was created.
     last_received_ms: AtomicU64,
     /// The number of large incoming messages in flight.
     incoming_bodies: AtomicUsize,

@@ -3,6 +3,7 @@
 mod crashes;
 mod fixture;
 mod hidden;
+mod idle;
 mod io_thread;
 mod nat;
 mod secrets;

@@ -126,6 +126,7 @@ impl Channel {
     /// Records a call in either direction.
     pub(in crate::rpc) fn note_use(&self) {
         self.usage.used.store(true, Ordering::Relaxed);
+        self.server.activity.set();
     }
 
     /// The time since the last call, measured from the first check after that call.

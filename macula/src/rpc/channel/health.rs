@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-/// The interval at which [`LivenessDetector::tick`] must be called.
+/// The interval at which [`LivenessDetector::tick`] must be called, unless it is idle.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// Ticks without a message before a ping: 150 ms.
@@ -53,6 +53,11 @@ impl LivenessDetector {
     /// Whether the peer has been pinged and has not answered yet.
     pub(crate) const fn awaits_answer(&self) -> bool {
         !self.is_unresponsive && self.quiet_ticks > PING_AFTER_TICKS
+    }
+
+    /// Whether ticks have no effect until a call or a ping is pending.
+    pub(crate) const fn is_idle(&self) -> bool {
+        !self.is_unresponsive && self.quiet_ticks == 0
     }
 
     /// Advances by one tick. `busy`: calls with the peer are pending. `has_received`: something was

@@ -52,7 +52,22 @@ impl Channel {
         self.silence.is_unresponsive.load(Ordering::Relaxed)
     }
 
-    /// Checks whether the peer is responsive. Must be called once per [`TICK`](super::TICK).
+    /// Whether anything on this connection measures time in ticks.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        !self.is_idle() || !self.silence.health.lock().is_idle() || self.link.socket.needs_ticks()
+    }
+
+    /// Forgets what was received while the ticks were suspended, because it is too old to show that
+    /// the peer is alive. The answer to a pending ping is kept.
+    pub(crate) fn resume_ticks(&self) {
+        let health = self.silence.health.lock();
+        if health.is_idle() {
+            self.link.clear_received_flag();
+        }
+    }
+
+    /// Checks whether the peer is responsive. Must be called once per [`TICK`](super::TICK) while
+    /// the channel [needs ticks](Self::needs_ticks).
     pub(crate) fn check_health(&self) -> PeerHealthChange {
         let busy = self.calls().len() > 0 || self.running.count() > 0;
         let has_received = self.link.take_received_flag();
@@ -103,6 +118,7 @@ impl Channel {
     /// refused" errors from that port can be trusted.
     pub(super) fn test_port(&self) {
         self.has_exited(LivenessSignals::default(), Duration::ZERO);
+        self.server.activity.set();
     }
 
     /// Whether port probes show that the peer's process has exited.
@@ -141,6 +157,7 @@ impl Channel {
             // Messages that arrived before the ping do not answer it.
             self.link.clear_received_flag();
             self.ping();
+            self.server.activity.set();
         }
     }
 

@@ -12,13 +12,17 @@ use super::PeerLink;
 use crate::sync::Mutex;
 
 impl PeerLink {
-    /// Returns and clears the flag that records whether anything was received from the peer.
-    pub(crate) fn take_received_flag(&self) -> bool {
-        let has_received = self.has_received.swap(false, Ordering::Relaxed);
-        if has_received {
+    /// Records that data was received from the peer. Reads the clock only once per health check.
+    pub(crate) fn note_received(&self) {
+        if !self.has_received.load(Ordering::Relaxed) {
+            self.has_received.store(true, Ordering::Relaxed);
             self.last_received_ms.store(self.age_ms(), Ordering::Relaxed);
         }
-        has_received
+    }
+
+    /// Returns and clears the flag that records whether anything was received from the peer.
+    pub(crate) fn take_received_flag(&self) -> bool {
+        self.has_received.swap(false, Ordering::Relaxed)
     }
 
     /// Clears the received flag, so that only data received from now on proves liveness.
@@ -26,8 +30,8 @@ impl PeerLink {
         self.has_received.store(false, Ordering::Relaxed);
     }
 
-    /// The time since anything was received from the peer, as of the last
-    /// [`take_received_flag`](Self::take_received_flag).
+    /// The time since anything was received from the peer. It is too long by at most the interval
+    /// between two health checks.
     pub(crate) fn time_since_received(&self) -> Duration {
         let at = self.last_received_ms.load(Ordering::Relaxed);
         Duration::from_millis(self.age_ms().saturating_sub(at))

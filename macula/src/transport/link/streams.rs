@@ -175,11 +175,6 @@ impl PeerLink {
         Ok(stream)
     }
 
-    /// Records that data was received from the peer.
-    pub(crate) fn note_received(&self) {
-        self.has_received.store(true, Ordering::Relaxed);
-    }
-
     /// Accepts the peer's item streams until the connection closes.
     pub(super) async fn accept_items(self: &Arc<Self>, streams: &TaskTracker) {
         while let Ok((_, stream)) = self.connection.accept_bi().await {

@@ -147,6 +147,11 @@ impl SocketSlot {
         action == Some(SocketAction::Offer)
     }
 
+    /// Whether [`tick`](Self::tick) has work to do even without further load.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        self.is_open() || self.state.lock().policy.needs_ticks()
+    }
+
     /// Takes the reason why the last socket closed.
     pub(crate) fn take_close_reason(&self) -> Option<SocketCloseReason> {
         self.state.lock().close_reason.take()

@@ -73,6 +73,11 @@ impl SocketPolicy {
         }
     }
 
+    /// Whether the policy is measuring load, or waiting to make another offer.
+    pub(super) const fn needs_ticks(&self) -> bool {
+        self.load > 0 || self.ticks_until_offer > 0
+    }
+
     fn set_backoff_level(&mut self, level: u32) {
         self.backoff_level = level.min(MAX_BACKOFF_LEVEL);
         let delay =
