@@ -131,7 +131,9 @@ impl Scenario {
                 (condition.inject)(world, victim).await;
             });
         }
-        let duration = self.steps.iter().map(|step| step.delay + step.condition.duration).max();
+        // Avoidance is judged from 10 s after the last fault, and needs its full sample after that.
+        let last_start = self.steps.iter().map(|step| step.delay).max().unwrap_or_default();
+        let duration = self.steps.iter().map(|step| last_start + step.condition.duration).max();
         let needs_samples =
             self.steps.iter().any(|step| step.condition.subject == Subject::Handlers);
         let max_rate = if needs_samples { u32::MAX } else { LOW_RATE };
