@@ -217,10 +217,14 @@ impl World {
     }
 
     /// Whether the providers, and the origin if it is in their cluster, list exactly the current
-    /// providers.
+    /// providers. An origin in another cluster must list its bridge.
     pub(crate) fn has_converged(&self) -> bool {
+        let is_bridged = !self.path.service_suffix.is_empty();
+        if is_bridged && self.origin().nodes().connected().count() < 2 {
+            return false;
+        }
         let providers = Vec::from_iter((0..PROVIDERS).map(|id| Node::from(self.provider(id))));
-        let origin = self.path.service_suffix.is_empty().then(|| self.origin());
+        let origin = (!is_bridged).then(|| self.origin());
         providers.iter().chain(&origin).all(|node| {
             let listed = node.nodes().connected().filter(|it| provider_id(it.name()).is_some());
             listed.map(|it| it.id()).eq(providers.iter().map(Node::id))
