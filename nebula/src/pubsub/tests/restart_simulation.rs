@@ -183,7 +183,7 @@ impl World {
             if !self.rng.random_bool(probability) {
                 continue;
             }
-            if is_stopping {
+            if *is_stopping {
                 known.remove(&id.node);
             } else {
                 known.insert(id.node, *id);
