@@ -222,4 +222,23 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn voter_that_always_lags_by_an_entry_still_notices_a_late_run() {
+        use Step::{Applies, Committed};
+        assert!(!was_prompt([(9, Committed(5)), (10, Applies(5)), (11, Committed(6))]));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any instant works")]
+    fn times_are_dropped_only_for_a_new_job_beyond_the_limit() {
+        let now = Instant::now();
+        let mut times = RunTimes::default();
+        for job in (0..MAX_COUNT).chain([0]) {
+            times.applied(&job.to_string(), 1, now);
+        }
+        assert_eq!(times.times.len(), MAX_COUNT);
+        times.applied("new", 2, now);
+        assert_eq!(times.times.len(), 1);
+    }
 }

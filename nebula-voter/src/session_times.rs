@@ -47,3 +47,33 @@ impl SessionTimes {
         open.iter().filter(|session| is_expired(session)).copied().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn expired(times: &mut SessionTimes, term: u64, seconds: u32) -> Vec<SessionId> {
+        times.set_leader(LeaderId { term, voter: 1 });
+        times.expired(&[1, 2], seconds * SECOND, 10 * SECOND)
+    }
+
+    #[test]
+    fn session_expires_one_timeout_after_its_last_renewal() {
+        let mut times = SessionTimes::default();
+        assert!(expired(&mut times, 1, 100).is_empty());
+        times.record_renewal(2, 105 * SECOND);
+        assert!(expired(&mut times, 1, 109).is_empty());
+        assert_eq!(expired(&mut times, 1, 110), [1]);
+        assert_eq!(expired(&mut times, 1, 115), [1, 2]);
+    }
+
+    #[test]
+    fn new_term_restarts_all_timeouts() {
+        let mut times = SessionTimes::default();
+        assert!(expired(&mut times, 1, 100).is_empty());
+        assert!(expired(&mut times, 2, 110).is_empty());
+        assert_eq!(expired(&mut times, 2, 120), [1, 2]);
+    }
+}

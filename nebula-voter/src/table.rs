@@ -566,4 +566,60 @@ mod tests {
         assert_eq!(table.last_run("999"), None);
         assert!(table.last_run("1000").is_some());
     }
+
+    /// Session 1 holds the lock `x`, and sessions 2 and 3 wait for it.
+    fn contended() -> LockTable {
+        let mut table = table(&[1, 2, 3]);
+        for session in 1..=3 {
+            apply(&mut table, LEADER, &acquire(session, 0, true));
+        }
+        table
+    }
+
+    #[test]
+    fn table_reports_its_holders_and_waiters() {
+        let table = contended();
+        assert_eq!(table.counts(), (1, 2));
+        assert_eq!(Vec::from_iter(table.sessions()), [1, 2, 3]);
+        let held = table.held().next().unwrap();
+        assert_eq!((&*held.holder.node, held.holder.token), ("node-1", 101));
+        assert_eq!(held.waiting_nodes, ["node-2", "node-3"]);
+    }
+
+    #[test]
+    fn waiter_that_leaves_does_not_affect_other_claims() {
+        let mut table = contended();
+        apply(&mut table, LEADER, &Command::Close { session: 2 });
+        let states = [1, 2, 3].map(|session| table.claim_state(Claim { session, ticket: 0 }, "x"));
+        assert_eq!(states, [Outcome::Held(101), Outcome::NoSession, Outcome::Waiting]);
+    }
+
+    #[test]
+    fn later_leaders_keep_the_identity_of_the_group() {
+        let mut table = table(&[]);
+        apply(&mut table, LEADER, &Command::Begin { token: 500 });
+        assert_eq!((table.began(), table.has_new_commands()), (100, false));
+        apply(&mut table, LEADER, &Command::RaiseToken { above: 500 });
+        assert_eq!((table.began(), table.has_new_commands()), (100, true));
+    }
+
+    #[test]
+    fn expelling_voters_frees_all_locks_and_raises_the_tokens() {
+        let mut table = contended();
+        table.expel([7, 8].into_iter(), 500);
+        assert_eq!(table.expelled(), [7, 8]);
+        assert_eq!(apply(&mut table, LEADER, &acquire(1, 0, false)), Outcome::NoSession);
+        apply(&mut table, LEADER, &Command::Open { session: 4, node: "new".into() });
+        assert_eq!(apply(&mut table, LEADER, &acquire(4, 0, false)), Outcome::Held(501));
+    }
+
+    #[test]
+    fn lock_name_may_have_exactly_the_maximum_length() {
+        for (excess, outcome) in [(0, Outcome::Held(101)), (1, Outcome::Full)] {
+            let claim = Claim { session: 1, ticket: 0 };
+            let name = "x".repeat(MAX_NAME_BYTES + excess);
+            let command = Command::Acquire { claim, name, wait: false };
+            assert_eq!(apply(&mut table(&[1]), LEADER, &command), outcome);
+        }
+    }
 }

@@ -223,3 +223,27 @@ impl RevocationSet {
         self.entries.values().map(|entry| &entry.revocation)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unsigned(name: usize, issued_until: u64) -> Entry {
+        let issued_until = system_time(issued_until);
+        Entry {
+            revocation: Revocation { name: name.to_string(), issued_until, signer: String::new() },
+            authority: String::new(),
+            bytes: Bytes::new(),
+            statement_id: EntryId::default(),
+            encoding_id: EntryId::default(),
+        }
+    }
+
+    #[test]
+    fn full_set_accepts_only_known_names() {
+        let mut set = RevocationSet::default();
+        assert!((0..MAX_REVOCATIONS).all(|name| set.insert(unsigned(name, 1)) == Ok(true)));
+        assert_eq!(set.insert(unsigned(MAX_REVOCATIONS, 1)), Err(RevokeError::Full));
+        assert_eq!(set.insert(unsigned(0, 2)), Ok(true));
+    }
+}

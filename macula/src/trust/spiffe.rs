@@ -242,4 +242,11 @@ mod tests {
             prop_assert_eq!((id.name, id.tags), (name, tags));
         }
     }
+
+    #[test]
+    fn uri_may_have_exactly_the_maximum_length() {
+        let uri = format!("spiffe://d/nebula/r/leaf/name{}", "/tag".repeat(500));
+        assert!(SpiffeId::parse(&format!("{uri:x<2048}")).is_ok());
+        assert!(SpiffeId::parse(&format!("{uri:x<2049}")).is_err());
+    }
 }

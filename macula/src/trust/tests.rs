@@ -1,5 +1,8 @@
 //! Tests of the checks of certificates, their files and revocations.
 
+mod policy;
+mod revocations;
+
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -106,6 +109,41 @@ fn clock_in_1970_accepts_and_clock_in_2100_rejects() {
     let holder = issued(&ca.intermediate(end), "shop/member/db-1");
     assert_eq!(holder.certificate.expires, end, "the intermediate expires first");
     assert!(holder.verifier.verify(&credential(&holder), NODE, now() + 200).is_err());
+}
+
+#[test]
+fn credential_may_have_exactly_6_kib() {
+    let verify = |length| samples::verifier().verify(&vec![0; length], NODE, 0);
+    assert!(matches!(verify(6144), Err(CertificateError::Invalid(_))));
+    assert_eq!(verify(6145), Err(CertificateError::TooLarge));
+}
+
+/// RFC 5280, section 4.1.2.5, gives such a certificate the last second of the year 9999.
+#[test]
+fn certificate_without_an_expiry_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let never = system_time(253_402_300_799);
+    TestCa::new().issue_between(dir.path(), "shop/member/db", SystemTime::now(), never);
+    assert_eq!(Certificate::read(dir.path()).unwrap().expires, never);
+}
+
+#[test]
+fn renewal_is_due_in_the_last_quarter_of_the_validity() {
+    let sample = samples::verifier().verify(samples::CREDENTIAL, NODE, 0).unwrap();
+    let certificate =
+        Certificate { issued: system_time(1000), expires: system_time(1400), ..sample };
+    let is_due = [1300, 1301, 2000].map(|time| certificate.is_due_for_renewal(system_time(time)));
+    assert_eq!(is_due, [false, true, true]);
+}
+
+#[test]
+fn member_needs_a_certified_role_name_and_tags() {
+    let ca = TestCa::new();
+    let check = |id| issued(&ca, id).certificate.check_member("db", &["eu".to_owned()].into());
+    assert_eq!(check("shop/member/db/eu"), Ok(()));
+    assert!(matches!(check("shop/leaf/db/eu"), Err(CertificateError::Role { .. })));
+    assert!(matches!(check("shop/member/web/eu"), Err(CertificateError::Name { .. })));
+    assert!(matches!(check("shop/member/db/us"), Err(CertificateError::Tags { .. })));
 }
 
 #[test]

@@ -40,3 +40,27 @@ impl Lease {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn lease_runs_from_when_its_latest_renewal_was_sent() {
+        let mut lease = Lease::new(SECOND);
+        assert_eq!(lease.remaining(SECOND), LEASE_DURATION);
+        lease.renew(3 * SECOND, 4 * SECOND);
+        lease.renew(2 * SECOND, 4 * SECOND);
+        assert_eq!(lease.remaining(3 * SECOND), LEASE_DURATION);
+    }
+
+    #[test]
+    fn expired_lease_is_not_revived() {
+        let mut lease = Lease::new(Duration::ZERO);
+        assert!(lease.is_held(LEASE_DURATION - SECOND));
+        lease.renew(SECOND, LEASE_DURATION);
+        assert!(!lease.is_held(LEASE_DURATION));
+    }
+}

@@ -88,4 +88,11 @@ mod tests {
         (0..10_000).for_each(|_| estimate.observe(Duration::from_secs(3600)));
         assert_eq!(estimate.get(), MAX_ESTIMATE);
     }
+
+    #[test]
+    fn call_that_takes_exactly_the_estimate_does_not_exceed_it() {
+        let estimate = LatencyEstimate::default();
+        estimate.observe(INITIAL_ESTIMATE);
+        assert!(estimate.get() < INITIAL_ESTIMATE);
+    }
 }

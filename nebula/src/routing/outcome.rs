@@ -45,3 +45,24 @@ impl Outcome {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_of_the_node_count_against_it() {
+        let retry_after = Duration::from_secs(1);
+        for (error, has_replied, outcome) in [
+            (RpcError::Panicked(String::new()), true, Outcome::Panicked),
+            (RpcError::Overloaded { retry_after }, true, Outcome::Rejected(retry_after)),
+            (RpcError::Overloaded { retry_after }, false, Outcome::Inconclusive),
+            (RpcError::Overran, true, Outcome::Answered),
+            (RpcError::Silent, false, Outcome::Lost),
+            (RpcError::Deadline { phase: Phase::Run }, false, Outcome::TimedOut),
+            (RpcError::Deadline { phase: Phase::Queue }, true, Outcome::Inconclusive),
+        ] {
+            assert_eq!(Outcome::from_error(&error, has_replied), outcome, "{error}");
+        }
+    }
+}

@@ -158,4 +158,19 @@ mod tests {
         assert_eq!(counter(selector(0)), first.wrapping_add(1), "an existing counter must be kept");
         assert_eq!(choices.counters.lock().len(), MAX_COUNTERS + 1);
     }
+
+    #[test]
+    fn each_seed_has_its_own_jitter_and_counters() {
+        let key = RoundRobinKey::for_selector(0b0101, &"db");
+        let distinct = |value: &dyn Fn(CallRandomSource) -> u64| {
+            std::collections::BTreeSet::from_iter((0..256).map(CallRandomSource::new).map(value))
+                .len()
+        };
+        assert_eq!(distinct(&|source| rand::Rng::next_u64(&mut source.jitter())), 256);
+        assert_eq!(distinct(&|source| source.counter(key)), 256);
+        let source = CallRandomSource::new(7);
+        let [db, web] =
+            ["db", "web"].map(|tag| source.counter(RoundRobinKey::for_selector(0, &tag)));
+        assert_ne!(db, web, "each selector has its own start");
+    }
 }

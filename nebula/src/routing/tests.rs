@@ -1,5 +1,10 @@
 //! Drives the whole engine with scripted outcomes.
 
+mod attempts;
+mod ejection;
+mod load;
+
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +33,8 @@ struct Caller {
     nodes: Vec<Candidate>,
     policy: Policy,
     now: Instant,
+    /// How many candidates the engine has asked for.
+    described: Cell<usize>,
 }
 
 impl Providers for Caller {
@@ -52,11 +59,20 @@ impl Providers for Caller {
     }
 
     fn describe(&self, index: usize) -> Candidate {
+        self.described.update(|count| count + 1);
         self.nodes[index]
     }
 
     fn has_rules(&self) -> bool {
         self.nodes.iter().any(|node| node.preference > 0 || node.exceeds_share)
+    }
+
+    fn local(&self) -> Option<usize> {
+        self.nodes.iter().position(|node| node.is_local)
+    }
+
+    fn shares_packets(&self, index: usize) -> bool {
+        !self.nodes[index].is_unreachable
     }
 }
 
@@ -67,11 +83,23 @@ impl Caller {
         let routers = Routers::new(true, 7, now);
         let nodes = (0..count).map(|at| Candidate::new(at.into(), NodeId::from_bytes([at; 32])));
         let router = routers.get("Users", "find");
-        let caller =
-            Self { routers, router, nodes: nodes.collect(), policy: Policy::LocalFirst, now };
+        let caller = Self {
+            routers,
+            router,
+            nodes: nodes.collect(),
+            policy: Policy::LocalFirst,
+            now,
+            described: Cell::new(0),
+        };
         // All nodes are equally old.
         Route::preview(&caller);
         caller
+    }
+
+    fn without_overload_protection(count: u8) -> Self {
+        let caller = Self::new(count);
+        let routers = Routers::new(false, 7, caller.now);
+        Self { router: routers.get("Users", "find"), routers, ..caller }
     }
 
     fn begin(&self, node: usize) -> Ticket {

@@ -276,4 +276,20 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn failed_agreement_accounts_for_every_node() {
+        let coverage = Coverage { total: 5, missing: ["lost".to_owned()].into() };
+        let mut machine = AgreementMachine::<u8, Infallible>::new((1..=4).map(node).collect(), 3)
+            .with_coverage(coverage);
+        for (index, value) in [7, 8, 8, 8].into_iter().enumerate() {
+            machine.add(index, (Ok(value), index < 3), Duration::ZERO, u8::eq);
+        }
+        let Err(AgreementError::NotReached(answers)) = machine.finish(|_| unreachable!()) else {
+            panic!("a rejected value was counted");
+        };
+        assert_eq!(Vec::from_iter(answers.groups().iter().map(Vec::len)), [2, 1]);
+        assert_eq!((answers.failures().len(), answers.required(), answers.total()), (1, 3, 5));
+        assert_eq!(answers.missing(), ["lost"]);
+    }
 }

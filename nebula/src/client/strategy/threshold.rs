@@ -168,4 +168,10 @@ mod tests {
         check::<PickedTarget>(available_majority());
         check::<PickedTarget>(at_least(1));
     }
+
+    #[test]
+    fn only_a_strict_majority_counts_the_configured_nodes() {
+        assert!(sealed::Required::counts_configured(&majority()));
+        assert!(!sealed::Required::counts_configured(&available_majority()));
+    }
 }

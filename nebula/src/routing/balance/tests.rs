@@ -214,3 +214,14 @@ fn two_choices_spreads_equal_loads_evenly() {
     let counts = firsts(Policy::LeastLoaded, &candidates(4), 8000);
     assert!(counts.iter().all(|count| count.abs_diff(2000) < 200), "{counts:?}");
 }
+
+#[test]
+fn better_score_wins_until_its_load_is_clearly_higher() {
+    let scored = |score, load| Candidate { score: Some(score), load, ..candidate(1) };
+    let other = scored(1.0, 40);
+    for (load, wins) in [(0, true), (52, true), (53, false)] {
+        assert_eq!(beats(&scored(2.0, load), &other), wins, "{load}");
+        assert_eq!(beats(&other, &scored(2.0, load)), !wins, "{load}");
+    }
+    assert!(!beats(&other, &other));
+}

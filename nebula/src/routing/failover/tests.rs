@@ -1,3 +1,5 @@
+mod accounting;
+
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -86,3 +86,49 @@ impl Sum for ErrorRate {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rate(errors: u16, calls: u16) -> ErrorRate {
+        ErrorRate { calls: calls.into(), errors: errors.into(), updated: None }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test works with any start time")]
+    fn bulk_successes_equal_single_ones_and_expire_unless_renewed() {
+        let now = Instant::now();
+        let mut bulk = rate(10, 20);
+        bulk.renew(now);
+        let mut single = bulk;
+        bulk.add_successes(now, 22);
+        (0..22).for_each(|_| single.add(now, false));
+        // The half-life is 22 calls.
+        for rate in [bulk, single] {
+            assert!((rate.errors - 5.0).abs() < 0.1 && (rate.calls - 26.0).abs() < 0.1, "{rate:?}");
+            assert!(rate.recent(now + TTL).is_none());
+        }
+    }
+
+    #[test]
+    fn verdicts_need_enough_calls_and_enough_errors() {
+        let expected = [true, false, false];
+        assert_eq!([rate(2, 7), rate(1, 7), rate(6, 6)].map(ErrorRate::may_be_outlier), expected);
+        assert_eq!([rate(2, 4), rate(2, 5), rate(1, 1)].map(ErrorRate::is_suspicious), expected);
+        assert_eq!(
+            [rate(11, 14), rate(10, 14), rate(13, 13)].map(ErrorRate::is_alarming),
+            expected
+        );
+    }
+
+    #[test]
+    fn outlier_needs_a_large_and_significant_excess() {
+        let peers = [rate(6, 32); 2].into_iter().sum();
+        // The z-scores are 3.46 and 3.74.
+        assert!(!rate(17, 32).is_far_above(peers));
+        assert!(rate(18, 32).is_far_above(peers));
+        assert!(!rate(6, 32).is_far_above(rate(0, 500)), "significant, but small");
+        assert!(!rate(32, 32).is_far_above(rate(0, 6)), "too few calls of the peers");
+    }
+}

@@ -165,3 +165,20 @@ proptest! {
         check(&said, &order, required.index(said.len()) + 1);
     }
 }
+
+#[test]
+fn joint_quorum_needs_a_quorum_of_each_set() {
+    let finish = |result, success| {
+        let mut quorum = machine(5, 3).with_coverage(Coverage { total: 6, ..Coverage::default() });
+        quorum.require_among(vec![2, 3], 2);
+        for index in 0..3 {
+            assert_eq!(quorum.on_reply(index, Ok(index), MS, true), None);
+        }
+        assert!(quorum.on_reply(3, result, MS, success).is_some(), "node 4 cannot matter");
+        quorum.into_votes(MS, no_log)
+    };
+    assert_eq!(finish(Ok(3), true).unwrap().total(), 6);
+    assert!(matches!(finish(Ok(3), false), Err(QuorumError::NotReached(_))));
+    let timeout = Err(CallError::Deadline(AttemptLog::default()));
+    assert!(matches!(finish(timeout, true), Err(QuorumError::Deadline(_))));
+}

@@ -1,0 +1,65 @@
+//! What replicas of the revocation set request from each other.
+
+use test_support::TestCa;
+
+use super::issued;
+use crate::trust::folder::CertFolder;
+use crate::trust::revocation::{EncodedEntry, Entry, MAX_REVOCATIONS, RevocationSet};
+
+fn admin() -> CertFolder {
+    issued(&TestCa::new(), "shop/admin/ops")
+}
+
+fn revoke(admin: &CertFolder, entries: &[(&str, u64)]) -> RevocationSet {
+    let mut set = RevocationSet::default();
+    for (name, time) in entries {
+        set.insert(Entry::sign(admin, name, *time).unwrap()).unwrap();
+    }
+    set
+}
+
+#[test]
+fn summary_depends_only_on_the_latest_statements() {
+    let admin = admin();
+    let expected = revoke(&admin, &[("a", 2), ("b", 1)]).summary();
+    assert_ne!(revoke(&admin, &[("a", 1), ("b", 1)]).summary(), expected);
+    let mut set = revoke(&admin, &[("b", 1), ("a", 1), ("a", 2), ("a", 0)]);
+    assert_eq!(set.summary(), expected);
+    set.set_authorities(&admin.verifier.authorities);
+    assert_eq!(set.summary(), expected);
+}
+
+#[test]
+fn known_and_rejected_entries_are_neither_sent_nor_verified_again() {
+    let admin = admin();
+    let remote = revoke(&admin, &[("a", 1), ("b", 2), ("c", 1), ("d", 1)]);
+    let entries = remote.encoded();
+    let mut local = revoke(&admin, &[("a", 1), ("b", 1)]);
+    local.reject(&entries[2]);
+    local.reject(&entries[3]);
+    assert_eq!(
+        Vec::from_iter(entries.iter().map(|it| local.wants(it))),
+        [false, true, false, false]
+    );
+    assert_eq!(remote.missing_in(&local.digest()), entries[1..2]);
+}
+
+#[test]
+fn digest_is_read_up_to_the_size_of_a_full_set_with_its_rejections() {
+    let set = revoke(&admin(), &[("a", 1)]);
+    let after = |ids: usize| set.missing_in(&[vec![0; 16 * ids], set.digest()].concat()).len();
+    assert_eq!([after(2 * MAX_REVOCATIONS - 1), after(2 * MAX_REVOCATIONS)], [0, 1]);
+}
+
+#[test]
+fn entry_needs_a_printable_name_and_a_bounded_size() {
+    let is_valid = |name: &str, signed_bytes| {
+        let bytes = postcard::to_stdvec(&(name, u64::MAX, vec![0_u8; signed_bytes])).unwrap();
+        EncodedEntry::decode(&bytes).is_some()
+    };
+    assert!(is_valid(&"x".repeat(255), 6144));
+    assert!(!is_valid("db", 7000));
+    for name in ["", "d\nb", &"x".repeat(256)] {
+        assert!(!is_valid(name, 1), "{name:?}");
+    }
+}
