@@ -29,9 +29,9 @@ fuzz target seconds="60":
     mkdir -p fuzz/target/inputs/{{target}} fuzz/artifacts
     cd fuzz && RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing" cargo run --target "$(rustc -vV | sed -n 's/^host: //p')" --bin {{target}} -- -max_total_time={{seconds}} -artifact_prefix=artifacts/{{target}}- target/inputs/{{target}} corpus/{{target}}
 
-# Builds with each deliberate bug in turn, and demands that a test fails.
-mutants *names:
-    .ci/mutants {{names}}
+# Mutation testing: `just mutants routing --re Breaker`, or `just mutants patches`.
+mutants *args="all":
+    .ci/mutants {{args}}
 
 # Nine processes use every feature under injected faults, by default for an hour. Needs Linux and Postgres.
 soak *args:

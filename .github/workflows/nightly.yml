@@ -9,11 +9,22 @@ permissions:
   contents: read
 
 jobs:
+  mutants:
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [0, 1, 2, 3, 4, 5, 6, 7]
+    uses: ./.github/workflows/steps.yml
+    with:
+      steps: mutants
+      shard: ${{ matrix.shard }}/8
+      minutes: 300
+
   linux:
     strategy:
       fail-fast: false
       matrix:
-        steps: [alerts abort, targets features fuzzers mutants, all-releases, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
+        steps: [alerts abort, targets features fuzzers protocol-bugs, all-releases, packages sizes, benchmarks, long-tests, simulations, many-requests generators]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.steps }}

@@ -6,6 +6,9 @@ on:
       steps:
         type: string
         required: true
+      shard:
+        type: string
+        default: ""
       minutes:
         type: number
         default: 45
@@ -35,3 +38,5 @@ jobs:
         with:
           key: ${{ inputs.steps }}
       - run: .ci/run install ${{ inputs.steps }}
+        env:
+          SHARD: ${{ inputs.shard }}
