@@ -135,14 +135,14 @@ async fn node(test: &str) -> Node {
 /// A node without services in the same cluster.
 async fn another(test: &str) -> Node {
     let realm = format!("gateway-{test}-{}", std::process::id());
-    let node = Node::builder("gateway").realm(realm).start().await.unwrap();
+    let node = Node::builder("gateway").realm(realm).cookie("of this test").start().await.unwrap();
     node.wait_for_services(["Users"], WAIT_TIMEOUT).await.unwrap();
     node
 }
 
 async fn serving(test: &str, store: Store) -> Node {
     let realm = format!("gateway-{test}-{}", std::process::id());
-    Node::builder("server").realm(realm).serve(store).start().await.unwrap()
+    Node::builder("server").realm(realm).cookie("of this test").serve(store).start().await.unwrap()
 }
 
 fn post(path: &str, body: impl Into<Body>) -> Request<Body> {
@@ -317,7 +317,7 @@ impl Plugin for StartsOnce {
 #[tokio::test]
 async fn liveness_probe_passes_while_a_service_restarts() {
     let realm = format!("gateway-retried-{}", std::process::id());
-    let node = Node::builder("server").realm(realm).start().await.unwrap();
+    let node = Node::builder("server").realm(realm).cookie("of this test").start().await.unwrap();
     let users = Service::new(Store::default()).plugin(StartsOnce::default());
     let users = node.serve(users).await.unwrap();
     users.restart_plugin("StartsOnce").await.unwrap_err();

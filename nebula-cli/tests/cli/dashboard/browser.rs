@@ -58,12 +58,17 @@ pub(crate) struct Browser {
     session: String,
     /// Dropped after the session ends.
     _driver: Server,
+    /// Chromium writes to its home directory even with a temporary profile.
+    _home: tempfile::TempDir,
 }
 
 impl Browser {
     pub(crate) fn start() -> Self {
+        let home = tempfile::tempdir().unwrap();
         let (driver, port) = Server::start(
-            Command::new(require("chromedriver")).arg("--port=0"),
+            Command::new(require("chromedriver")).arg("--port=0").envs(
+                ["HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME"].map(|name| (name, home.path())),
+            ),
             "successfully on port ",
         );
         let base = format!("http://127.0.0.1:{}/session", port.trim_end_matches('.'));
@@ -77,7 +82,7 @@ impl Browser {
             json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } });
         let session = send(&base, &wanted);
         let id = session["sessionId"].as_str().expect("a session").to_owned();
-        Self { session: format!("{base}/{id}"), _driver: driver }
+        Self { session: format!("{base}/{id}"), _driver: driver, _home: home }
     }
 
     pub(crate) fn open(&self, url: &str) {

@@ -47,6 +47,10 @@ struct Said {
 #[derive(Debug, Deserialize, Serialize)]
 struct Tick(u64);
 
+fn builder(name: &str, realm: &str) -> nebula::NodeBuilder {
+    Node::builder(name).realm(realm).cookie("of this test")
+}
+
 fn realm(test: &str) -> String {
     format!("diagnostics-{test}-{}", std::process::id())
 }
@@ -54,8 +58,8 @@ fn realm(test: &str) -> String {
 #[tokio::test]
 async fn report_of_a_node_has_its_calls_and_failures() {
     let realm = realm("report");
-    let worker = Node::builder("worker").realm(&realm).serve(Worker).start().await.unwrap();
-    let web = Node::builder("web").realm(&realm).start().await.unwrap();
+    let worker = builder("worker", &realm).serve(Worker).start().await.unwrap();
+    let web = builder("web", &realm).start().await.unwrap();
     web.wait_for_services(["Work"], WAIT_TIMEOUT).await.unwrap();
     let work = WorkClient::new(&web);
     for _ in 0..10 {
@@ -106,10 +110,10 @@ async fn report_of_a_node_has_its_calls_and_failures() {
 #[tokio::test]
 async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     let realm = realm("hidden");
-    let server = Node::builder("server").realm(&realm).serve(Worker).start().await.unwrap();
-    let other = Node::builder("other").realm(&realm).serve(Worker).start().await.unwrap();
+    let server = builder("server", &realm).serve(Worker).start().await.unwrap();
+    let other = builder("other", &realm).serve(Worker).start().await.unwrap();
     other.wait_for_nodes(2, WAIT_TIMEOUT).await.unwrap();
-    let tool = Node::builder("tool").realm(&realm).hidden(true).start().await.unwrap();
+    let tool = builder("tool", &realm).hidden(true).start().await.unwrap();
     tool.wait_for_nodes(2, WAIT_TIMEOUT).await.unwrap();
     let work = WorkClient::new(&tool);
     assert_eq!(work.echo("hello".into()).await.unwrap(), "hello");
@@ -150,7 +154,7 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
 
     let refused = tool.subscribe::<Tick>().await.unwrap_err().to_string();
     assert!(refused.contains("hidden"), "{refused}");
-    let serving = Node::builder("tool").realm(&realm).hidden(true).serve(Worker).start().await;
+    let serving = builder("tool", &realm).hidden(true).serve(Worker).start().await;
     assert!(serving.unwrap_err().to_string().contains("hidden"));
     assert_eq!((server.nodes().len(), other.nodes().len()), (2, 2));
     tool.shutdown().await.unwrap();
