@@ -127,7 +127,7 @@ impl Driver {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["node", name, &addr.to_string()]).arg(&self.dir).stderr(log);
         command.env_remove("MACULA_COOKIE").env("MACULA_CONFIG_DIR", data_dir(&self.dir, name));
-        if name != CONTROL {
+        if name == CONTROL {
             command.envs(ALLOCATOR_SETTINGS);
         }
         command.env(DATABASE_VARIABLE, &self.database);

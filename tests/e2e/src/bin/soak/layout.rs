@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const CLIENT: &str = "client";
 /// A server and Raft voter that persists shared state. Never restarts.
 pub const ANCHOR: &str = "anchor";
-/// A server that never restarts, and the only process with the default settings of the allocator.
+/// A server that never restarts, and the only process with the [`ALLOCATOR_SETTINGS`].
 pub const CONTROL: &str = "control";
 /// Servers that restart. They use a TCP link, only QUIC, and a Unix link. The last one has a new
 /// identity at each start.

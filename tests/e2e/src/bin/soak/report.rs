@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::explain::cause;
 use crate::growth::{Growth, floors};
-use crate::layout::{BRIDGE, CLIENT, CONTROL, CYCLE, FAR_BRIDGE, MEASURED, log_file};
+use crate::layout::{BRIDGE, CLIENT, CYCLE, FAR_BRIDGE, MEASURED, log_file};
 use crate::plot;
 use crate::records::{
     Fact, Failure, Fault, FaultKind, Operation, Record as _, Resource, Sample, VIOLATION,
@@ -223,9 +223,8 @@ impl Run {
         }
         if self.cycles() as u64 * CYCLE.as_secs() >= FULL_RUN_SECONDS {
             for resource in [Heap, Resident, Tasks, Descriptors, Disk] {
-                // The control shows what the allocator does by default.
-                let checked = MEASURED.iter().filter(|it| (**it, resource) != (CONTROL, Resident));
-                let growing = checked.filter(|it| self.growth(it, resource).misses_target());
+                let growing =
+                    MEASURED.iter().filter(|it| self.growth(it, resource).misses_target());
                 problems.extend(growing.map(|node| format!("{} of {node} grows", resource.name())));
             }
         }
