@@ -287,7 +287,7 @@ fn value_is_rejected_when_nested_too_deeply() {
 
 #[test]
 fn bignum_tag_is_rejected_when_no_byte_string_follows() {
-    for tag in [cbor::BIG, cbor::BIG_NEGATIVE] {
+    for tag in [cbor::BIGNUM, cbor::NEGATIVE_BIGNUM] {
         let tags = vec![tag; 1 << 20];
         assert!(take::<serde::de::IgnoredAny>(&tags, Format::Cbor).is_err());
         assert!(take::<u128>(&tags, Format::Cbor).is_err());
