@@ -202,6 +202,12 @@ impl DirectoryReplica {
         records.filter(|record| record.status == NodeStatus::Serving)
     }
 
+    /// Returns the records of serving nodes that have not been seen as members so far.
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = &NodeRecord> {
+        let rows = self.rows.values().filter(|row| !row.was_member);
+        rows.map(|row| &**row.sealed.record()).filter(|it| it.status == NodeStatus::Serving)
+    }
+
     /// Iterates over all records, sorted by node.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &SignedRecord> {
         self.rows.values().map(|row| &row.sealed)

@@ -5,6 +5,7 @@
 //! record that was current when the peer received the ping.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::Mesh;
 use super::cluster::Cluster;
 use super::components::Core;
+use super::connections::Connections;
 use super::dial::Dialler;
 use super::join_status::JoinStatus;
 use super::local::LocalNode;
@@ -53,6 +55,18 @@ impl Mesh {
     pub async fn refresh(&self, within: Duration) -> Vec<NodeId> {
         self.0.refresher.refresh_boxed(within).await
     }
+
+    /// Runs anti-entropy with the connected peers now. Afterwards the view contains the record of
+    /// each node that has finished a [refresh](Self::refresh). A node is dialled only if its join
+    /// is still spreading, and it may have a service whose name `is_wanted`. Not a stable API.
+    ///
+    /// This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn sync_directory(&self, deadline: Instant, is_wanted: fn(&str) -> bool) {
+        // After a timeout, periodic anti-entropy brings the remaining records.
+        let _ = timeout_at(deadline, self.0.refresher.sync_boxed(is_wanted)).await;
+        self.0.core.cluster.publish();
+    }
 }
 
 /// Runs refreshes, and coalesces concurrent ones.
@@ -60,6 +74,7 @@ pub(super) struct Refresher {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     join_status: Arc<JoinStatus>,
+    connections: Arc<Connections>,
     dialler: Arc<Dialler>,
     started_rounds: AtomicU64,
     /// The members that did not answer in the last round, or `None` if that round did not finish.
@@ -73,6 +88,7 @@ impl Refresher {
             local: core.local.clone(),
             cluster: core.cluster.clone(),
             join_status: core.join_status.clone(),
+            connections: core.connections.clone(),
             dialler: dialler.clone(),
             started_rounds: AtomicU64::default(),
             last_missing: Mutex::default(),
@@ -97,6 +113,52 @@ impl Refresher {
             *last = is_complete.then(|| missing.clone());
             missing
         })
+    }
+
+    fn sync_boxed(&self, is_wanted: fn(&str) -> bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.join_status.watch_joining().wait_for(|joining| joining.joined).await.is_err() {
+                return;
+            }
+            let compare = |channel| self.compare_with(channel);
+            let channels = stream::iter(self.connections.channels());
+            channels.for_each_concurrent(MAX_CONCURRENT_ATTEMPTS, compare).await;
+            let introduce = |(node, addr)| async move {
+                // The connection makes each node a member for the other.
+                if let Ok(channel) = self.dialler.channel_to(node, addr).await
+                    && answers_ping(&channel).await
+                {
+                    self.refresh_one(node).await;
+                }
+            };
+            let newcomers = stream::iter(self.newcomers(is_wanted));
+            newcomers.for_each_concurrent(MAX_CONCURRENT_ATTEMPTS, introduce).await;
+        })
+    }
+
+    /// The peer's digest precedes its first pong, and the pulled records precede the second.
+    async fn compare_with(&self, channel: Arc<Channel>) {
+        if channel.is_unresponsive() || !self.cluster.is_member(&channel.link.peer.id) {
+            return;
+        }
+        let summary = Message::Summary(self.cluster.state().replica().summary());
+        if self.connections.send_counted(&channel.link, summary).is_ok()
+            && answers_ping(&channel).await
+        {
+            answers_ping(&channel).await;
+        }
+    }
+
+    /// The nodes whose record has arrived before their membership, or the reverse.
+    fn newcomers(&self, is_wanted: fn(&str) -> bool) -> Vec<(NodeId, SocketAddr)> {
+        let me = self.local.me().id;
+        let state = self.cluster.state();
+        let unrecorded = state.members().iter().filter(|(id, _)| state.replica().get(id).is_none());
+        let unconfirmed = (state.replica().unconfirmed())
+            .filter(|it| it.node != me && !state.members().contains_key(&it.node))
+            .filter(|it| it.services.iter().any(|service| is_wanted(&service.name)))
+            .filter_map(|it| Some((it.node, *it.addrs.first()?)));
+        unrecorded.map(|(id, member)| (*id, member.addr)).chain(unconfirmed).collect()
     }
 
     /// Returns the members that did not answer, and whether all members were pinged before the
