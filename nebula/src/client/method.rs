@@ -32,7 +32,7 @@ pub(crate) struct ClientType {
 }
 
 /// A method identified by its service and method wire names.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct NamedMethod {
     service: Box<str>,
     name: Box<str>,
@@ -40,6 +40,8 @@ pub(crate) struct NamedMethod {
     contract: Option<MethodContract>,
     /// Set for a stored call, which runs only where the method still has a compatible signature.
     signature: Option<StoredSignature>,
+    /// Whether the caller knows that the method is idempotent, even without its contract.
+    is_declared_idempotent: bool,
 }
 
 /// A service and one of its methods, with their attributes.
@@ -60,7 +62,14 @@ impl CalledMethod {
         let id = method_id(service, name);
         let service = service.into();
         let name = name.into();
-        Self::Named(Arc::new(NamedMethod { service, name, id, contract, signature: None }))
+        Self::Named(Arc::new(NamedMethod {
+            service,
+            name,
+            id,
+            contract,
+            signature: None,
+            is_declared_idempotent: false,
+        }))
     }
 
     /// Creates the method of a stored call. Without a contract it is treated as non-idempotent, so
@@ -70,7 +79,26 @@ impl CalledMethod {
         let signature = Some(signature);
         let service = service.into();
         let name = name.into();
-        Self::Named(Arc::new(NamedMethod { service, name, id, contract: None, signature }))
+        Self::Named(Arc::new(NamedMethod {
+            service,
+            name,
+            id,
+            contract: None,
+            signature,
+            is_declared_idempotent: false,
+        }))
+    }
+
+    /// Declares a method that is called by name as idempotent, unless its contract is known.
+    #[cfg(feature = "json")]
+    pub(crate) fn declare_idempotent(&mut self) {
+        if let Self::Named(method) = self {
+            Arc::make_mut(method).is_declared_idempotent = method.contract.is_none();
+        }
+    }
+
+    pub(crate) fn is_declared_idempotent(&self) -> bool {
+        matches!(self, Self::Named(method) if method.is_declared_idempotent)
     }
 
     /// The method of a generated client; `None` for a call by name.

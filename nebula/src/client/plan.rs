@@ -137,7 +137,8 @@ impl CallPlan {
                 Some(stored) => Some(stored.key()),
                 None => method.client().and(info).map(MethodInfo::key),
             },
-            idempotent: info.is_some_and(MethodInfo::is_idempotent),
+            idempotent: info
+                .map_or_else(|| method.is_declared_idempotent(), MethodInfo::is_idempotent),
             targets,
             policy,
             is_ordered: has_replicas && options.policy_option().is_none(),
@@ -270,9 +271,17 @@ impl CallPlan {
     }
 
     /// Decides whether a call by name may be treated as idempotent, which requires that all of
-    /// `nodes` serve the locally known signature. If so, pins the call to that signature.
+    /// `nodes` serve the locally known signature. If so, pins the call to that signature. Without a
+    /// contract, they must all serve the same signature.
     pub(crate) fn pin_signature(&mut self, local_node: &CallingNode, nodes: &[NodeRef]) {
-        if self.key.is_none() {
+        if self.key.is_some() {
+            return;
+        }
+        if self.method.is_declared_idempotent() {
+            let mut keys = nodes.iter().map(|node| self.key_on(local_node, &node.id));
+            let is_uniform = keys.next().is_none_or(|first| keys.all(|key| key == first));
+            self.idempotent &= is_uniform;
+        } else {
             let known = self.method.key().filter(|_| self.idempotent);
             let serves = |node: &NodeRef| Some(self.key_on(local_node, &node.id)) == known;
             self.key = known.filter(|_| nodes.iter().all(serves));

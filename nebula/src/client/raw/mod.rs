@@ -89,7 +89,7 @@ impl<'a> RawCall<'a> {
         // No method accepts a string in place of its arguments, so no method can run.
         self.args = Value::from(DESCRIBE);
         let no_description = self.unsent("the node replied without a service description");
-        let (mut payload, _) = self.send(RawRequest::Describe).await?;
+        let (mut payload, _) = self.idempotent().send(RawRequest::Describe).await?;
         payload.description.take().ok_or(no_description)
     }
 }
@@ -154,6 +154,23 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// [`Options::wait_for_capacity`].
     pub fn wait_for_capacity(mut self) -> Self {
         self.options = self.options.wait_for_capacity();
+        self
+    }
+
+    /// Declares that the method is idempotent, so that the call fails over even if a lost node may
+    /// have run it.
+    ///
+    /// It has no effect if this program has the method's contract, which then decides, or while the
+    /// providers serve different signatures.
+    ///
+    /// ```
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let user = node.call_raw("Users", "find", serde_json::json!([7])).idempotent().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn idempotent(mut self) -> Self {
+        self.method.declare_idempotent();
         self
     }
 
