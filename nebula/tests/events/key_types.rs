@@ -293,7 +293,7 @@ async fn key_that_does_not_fit_is_reported_and_never_taken_for_another_one() {
     cluster.settle().await;
     let mut seven = new.subscribe::<NewMove>().key(7).await.unwrap();
     for to in [-7, 263, 7] {
-        old.publish(OldMove { to }).acknowledged().await.unwrap();
+        assert_eq!(old.publish(OldMove { to }).acknowledged().await.is_ok(), to == 7);
     }
     let missed = next(&mut seven).await.unwrap_err();
     assert_eq!((missed.count, missed.reason), (2, MissedReason::Unreadable));
