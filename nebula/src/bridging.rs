@@ -19,8 +19,14 @@ pub use crate::contract::bridges::{
     KNOWN_CLUSTERS_METADATA, READABLE_TYPES_HEADER, VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER,
     any_cluster, in_cluster, method_id, versions_of,
 };
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub use crate::diagnostics::event_feed::{EventFeed, event_feed};
 pub use crate::node::drain_guard::DrainGuard;
 pub use crate::pubsub::bridging::{Delivery, EventCursor, ObserverGuard, OpaqueBatch};
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub use crate::pubsub::feed::FeedItem;
 
 /// Creates a forwarder that sends calls of these methods from `node`. It `is_last_hop` if its
 /// targets run them. Not a stable API.

@@ -108,6 +108,7 @@ impl Node {
                     "timed out waiting for a service's plugins to stop"
                 );
             }
+            crate::pubsub::close(&self).await;
             let mut actors_left = 0;
             for actors in &actors {
                 match actors.count() {

@@ -25,6 +25,8 @@ mod contract;
 mod departures_file;
 mod drain;
 #[cfg(feature = "json")]
+pub(crate) mod event_feed;
+#[cfg(feature = "json")]
 mod event_schema;
 #[cfg(feature = "json")]
 mod event_watch;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::identity::NodeId;
 use nebula_util::backoff::Backoff;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::contract::EventSourceClient;
 use super::hub::EventHub;
@@ -80,10 +80,19 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
     }
 }
 
+/// Gives every member this node's record, which lists a new receiver, and discovers the publishers.
+/// A node that publishes its first event relies on this, instead of dialling every member itself.
+pub(super) async fn spread_record(node: &Node) {
+    let deadline = Instant::now() + DIRECTORY_TIMEOUT;
+    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    // Finds the publishers that have only just joined through another member.
+    node.mesh().sync_directory(deadline, |service| service == PUBLISHER).await;
+}
+
 /// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
 pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     EventHub::for_node(node).add_local_worker(node, worker.name());
-    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    spread_record(node).await;
     let client = EventSourceClient::new(node);
     let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
     // A publisher replies once it has this node's record.

@@ -18,6 +18,17 @@ pub(super) trait EventReceiver {
     /// [`sequence`](super::logic::sequence).
     #[api(idempotent, timeout = "10s")]
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply;
+
+    /// Like `receive`, and also returns the sequence numbers, from `confirmed` on, of the events
+    /// that the node could not decode. Nodes up to 0.1.1 lack it.
+    #[api(idempotent, timeout = "10s")]
+    async fn deliver(
+        &self,
+        cx: &Context,
+        head: BatchHeader,
+        events: Bytes,
+        confirmed: u64,
+    ) -> (BatchReply, Vec<u64>);
 }
 
 /// The reply to a batch.
@@ -46,6 +57,19 @@ pub(super) trait EventSource {
         event: String,
         wanted: Option<Vec<Interest>>,
     ) -> Option<KeptEvents>;
+
+    /// Returns once the feed with this id has this node's retained events, and will get its next
+    /// events. Nodes up to 0.1.1 lack it, and send nothing to feeds.
+    #[api(idempotent, timeout = "5s")]
+    async fn open_feed(&self, id: u64);
+}
+
+/// Served by each publisher of a type with `keep_last`, under a name derived from that type.
+#[service(global, name = "nebula.retained")]
+pub(super) trait EventRetainer {
+    /// Invalidates the retained events that are older than these [claims](super::logic::claims).
+    #[api(idempotent, timeout = "5s")]
+    async fn claim(&self, cx: &Context, claims: Vec<(Bytes, u64)>);
 }
 
 /// A node's retained events.

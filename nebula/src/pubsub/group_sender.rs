@@ -16,8 +16,8 @@ use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{GroupJob, UnansweredJob};
 use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::group_service;
+use super::sender::is_unsendable;
 use super::topic::Topic;
-use super::transfer::is_unsendable;
 use super::worker_health::WorkerHealth;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
@@ -154,6 +154,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 let Some(left) = topic.outbox.lock().close_unused_group(&group) else { continue };
                 topic.refresh_cached_flags();
                 if left > 0 {
+                    topic.metrics.dropped(left as u64);
                     let event = topic.info.name;
                     tracing::warn!(
                         target: "nebula::pubsub::group_sender",

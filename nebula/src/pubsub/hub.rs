@@ -6,31 +6,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use macula::directory::View;
 use macula::identity::NodeId;
 use macula::sync::RwLock;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::announce::follow_publishers;
 use super::contract::{EventSource, KeptEvents};
 use super::event::{Event, EventInfo};
 use super::group_sender::call_workers;
+use super::invalidation::{RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims};
+use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds};
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
-use super::logic::outbox::EventDestination;
+use super::logic::outbox::{EventDestination, Outbox};
 use super::logic::subscribing_nodes::{
-    SubscribingNodes, read_subscribing_nodes, split_group_service,
+    PREFIX, SubscribingNodes, read_subscribing_nodes, split_group_service,
 };
+use super::sender::{Recipient, send_events};
 use super::topic::Topic;
-use super::transfer::send_events;
-use crate::builtin::{DIRECTORY_TIMEOUT, StopHook, other_services_stopped, spawn};
+use crate::builtin::{DIRECTORY_TIMEOUT, spawn};
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
 
-/// How long node shutdown waits for queued events to be sent.
-const SEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that queued events get at shutdown even if handlers have used up the grace period.
+const MIN_FLUSH_TIME: Duration = Duration::from_secs(3);
 
 /// The pub/sub state of a node.
 #[derive(Default)]
@@ -109,19 +112,6 @@ impl EventHub {
         self.topics_where(Topic::is_published)
     }
 
-    /// Waits until all events are sent.
-    async fn flushed(&self) {
-        for topic in self.published() {
-            loop {
-                let changed = topic.changed.notified();
-                if topic.outbox.lock().is_idle() {
-                    break;
-                }
-                changed.await;
-            }
-        }
-    }
-
     /// Closes all queues and subscriptions on node shutdown.
     pub(super) fn close(&self) {
         self.closed.cancel();
@@ -142,15 +132,24 @@ pub(super) async fn start_publishing(
     }
     if !*is_publishing {
         let source = PublisherService { hub: Arc::clone(&hub), node: node.clone() };
-        let stop = StopHook::new("SendQueuedEventsOnStop", &hub, flush_on_shutdown);
-        node.serve(Service::new(source).plugin(stop)).await?;
+        match node.serve(Service::new(source)).await {
+            // A handler may publish the node's first event while it drains. Without the service,
+            // subscribers cannot set filters, and so get all keys.
+            Err(ServiceError::NodeStopped) if !node.has_stopped() => {}
+            served => drop(served?),
+        }
         *is_publishing = true;
         spawn(&node, follow_directory(Arc::clone(&hub), node.clone()));
     }
+    if topic.info.keep_last {
+        receive_claims(&topic, &node).await;
+    }
     drop(is_publishing);
-    // A subscriber may be ready before its record has arrived. The first events of several
-    // types share one refresh.
-    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    // A subscriber that is ready has given its record to all members that it knew, but this node
+    // may have joined since.
+    let is_receiver =
+        |name: &str| [PREFIX, FEED_PREFIX, RETAINER_PREFIX].iter().any(|it| name.starts_with(it));
+    node.mesh().sync_directory(Instant::now() + DIRECTORY_TIMEOUT, is_receiver).await;
     // Loaded twice, because changes are not tracked until the topic is marked as published.
     load_subscribing_nodes(&topic, &node);
     topic.is_published.store(true, Ordering::Release);
@@ -160,21 +159,17 @@ pub(super) async fn start_publishing(
 
 /// Reads the receivers of one topic from the directory.
 fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
-    let version = *node.mesh().watch_view().borrow();
-    let mut all = read_subscribing_nodes(&node.mesh().view(), node.id(), Some(&topic.service));
-    set_subscribing_nodes(topic, node, version, &all.remove(&topic.service).unwrap_or_default());
+    Receivers::read(node, Some(&topic.service)).apply(topic, node);
 }
 
 /// Opens and closes queues as the directory changes.
 async fn follow_directory(hub: Arc<EventHub>, node: Node) {
     let mut versions = node.mesh().watch_view();
     loop {
-        let version = *versions.borrow_and_update();
-        let all = read_subscribing_nodes(&node.mesh().view(), node.id(), None);
-        for topic in hub.published() {
-            let none = SubscribingNodes::default();
-            set_subscribing_nodes(&topic, &node, version, all.get(&topic.service).unwrap_or(&none));
-        }
+        versions.mark_unchanged();
+        let receivers = Receivers::read(&node, None);
+        hub.published().iter().for_each(|topic| receivers.apply(topic, &node));
+        drop(receivers);
         tokio::select! {
             () = hub.closed.cancelled() => return,
             changed = versions.changed() => if changed.is_err() { return },
@@ -182,27 +177,55 @@ async fn follow_directory(hub: Arc<EventHub>, node: Node) {
     }
 }
 
-/// Sets the receivers of a topic from this version of the directory, and spawns tasks for new
-/// receivers.
-fn set_subscribing_nodes(
-    topic: &Arc<Topic>,
-    node: &Node,
+/// The receivers of events in one version of the directory.
+struct Receivers {
     version: u64,
-    current: &SubscribingNodes,
-) {
-    let new = topic.outbox.lock().set_subscribing_nodes(version, current, topic.types);
-    topic.refresh_cached_flags();
-    for (destination, wake) in new {
-        let topic = Arc::clone(topic);
-        let task_node = node.clone();
-        match destination {
-            EventDestination::Node(peer) => spawn(node, send_events(topic, task_node, peer, wake)),
-            EventDestination::Group(group) => {
-                spawn(node, call_workers(topic, task_node, group, wake))
-            }
-        };
+    view: Arc<View>,
+    subscribers: BTreeMap<String, SubscribingNodes>,
+    feeds: Vec<ListedFeed>,
+}
+
+impl Receivers {
+    /// `only` restricts the subscribers to those of one service.
+    fn read(node: &Node, only: Option<&str>) -> Self {
+        let version = *node.mesh().watch_view().borrow();
+        let view = node.mesh().view();
+        let subscribers = read_subscribing_nodes(&view, node.id(), only);
+        Self { version, subscribers, feeds: read_feeds(&view), view }
     }
-    topic.notify_changed();
+
+    /// Sets the receivers of a topic, and spawns a task for each new one.
+    fn apply(&self, topic: &Arc<Topic>, node: &Node) {
+        let none = SubscribingNodes::default();
+        let subscribers = self.subscribers.get(&topic.service).unwrap_or(&none);
+        let feeds = Vec::from_iter(self.feeds.iter().filter(|it| it.event == topic.info.name));
+        let retaining = topic.info.keep_last.then(|| retaining_nodes(topic, &self.view));
+        let mut outbox = topic.outbox.lock();
+        if !outbox.accepts_version(self.version) {
+            return;
+        }
+        let new_subscribers = outbox.set_subscribing_nodes(self.version, subscribers, topic.types);
+        let new_feeds = outbox.set_feeds(&feeds);
+        let new_retaining = outbox.set_retaining_nodes(retaining.unwrap_or_default(), node.id());
+        drop(outbox);
+        topic.refresh_cached_flags();
+        let send = |to, wake| spawn(node, send_events(Arc::clone(topic), node.clone(), to, wake));
+        for (destination, wake) in new_subscribers {
+            match destination {
+                EventDestination::Node(peer) => send(Recipient::Node(peer.id), wake),
+                EventDestination::Group(group) => {
+                    spawn(node, call_workers(Arc::clone(topic), node.clone(), group, wake))
+                }
+            };
+        }
+        for (feed, wake) in new_feeds {
+            send(Recipient::Feed(feed), wake);
+        }
+        for (peer, wake) in new_retaining {
+            spawn(node, send_claims(Arc::clone(topic), node.clone(), peer, wake));
+        }
+        topic.notify_changed();
+    }
 }
 
 /// The service that subscribing nodes call.
@@ -283,9 +306,34 @@ impl EventSource for PublisherService {
             supports_origins,
         ))
     }
+
+    async fn open_feed(&self, id: u64) {
+        let mut versions = self.node.mesh().watch_view();
+        while !read_feeds(&self.node.mesh().view()).iter().any(|feed| feed.id == id) {
+            if versions.changed().await.is_err() {
+                return;
+            }
+        }
+        let receivers = Receivers::read(&self.node, None);
+        for topic in self.hub.published() {
+            receivers.apply(&topic, &self.node);
+            let is_open = |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.confirmed() > 0);
+            topic.wait_until(is_open).await;
+        }
+    }
 }
 
 impl Topic {
+    async fn wait_until(&self, is_done: impl Fn(&Outbox) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_done(&self.outbox.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Updates a node's event filter. Returns whether the update was applied or is obsolete.
     fn set_filter(&self, node: NodeId, update: &FilterUpdate) -> bool {
         let mut update = update.clone();
@@ -355,20 +403,33 @@ pub(crate) fn abort(node: &Node) {
     EventHub::for_node(node).close();
 }
 
-/// Flushes queued events before the node stops.
-async fn flush_on_shutdown(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Result<()> {
-    let Some(node) = node else { return Ok(()) };
-    // Running handlers may still publish.
-    other_services_stopped(&node).await;
-    if timeout(SEND_TIMEOUT, hub.flushed()).await.is_err() {
-        let unsent = hub.published().into_iter().filter(|topic| !topic.outbox.lock().is_idle());
-        let unsent: Vec<_> = unsent.map(|topic| topic.info.name).collect();
-        tracing::warn!(
-            target: "nebula::pubsub::hub",
-            events = ?unsent,
-            "node stopped with unsent events"
-        );
+/// Waits until the outboxes of all event types are done at the same time, because a worker of one
+/// type may publish another.
+async fn wait_for_outboxes(node: &Node, is_done: impl Fn(&Topic, &Outbox) -> bool) {
+    let hub = EventHub::for_node(node);
+    while let Some(busy) = hub.published().into_iter().find(|it| !is_done(it, &it.outbox.lock())) {
+        busy.wait_until(|outbox| is_done(&busy, outbox)).await;
+    }
+}
+
+/// Flushes queued events for the rest of the grace period, and counts those that remain. Called at
+/// shutdown, when nothing publishes any more.
+pub(crate) async fn close(node: &Node) {
+    let hub = EventHub::for_node(node);
+    // The directory's watcher may not have seen yet that this node drains.
+    hub.published().iter().for_each(|topic| load_subscribing_nodes(topic, node));
+    let flushed = wait_for_outboxes(node, |_, outbox| outbox.is_idle());
+    if timeout(node.remaining_grace().max(MIN_FLUSH_TIME), flushed).await.is_err() {
+        for topic in hub.published() {
+            let dropped @ 1.. = topic.outbox.lock().backlog() as u64 else { continue };
+            topic.metrics.dropped(dropped);
+            tracing::warn!(
+                target: "nebula::pubsub::hub",
+                event = topic.info.name,
+                dropped,
+                "node stopped with unsent events"
+            );
+        }
     }
     hub.close();
-    Ok(())
 }

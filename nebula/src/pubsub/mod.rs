@@ -48,22 +48,33 @@
 //! keys were evicted. After an interruption, it receives the number of missed events, and then the
 //! retained ones. Among several publishers of a key, their clocks decide which event is the last.
 //! The events of a node that does not respond within a second may be missing until it updates them.
+//!
+//! The publishers of such a type connect to each other. A node that takes over a key tells the
+//! others, which drop their older event, so a new subscription gets the newest event or none. An
+//! older event survives only if its successor's node stops before it has reached another publisher,
+//! or if either event comes from a bridge or from a node that runs 0.1.1 or earlier.
 
 // Control flow: `publish.rs` encodes an event, and `topic.rs` assigns its sequence number and
 // queues it for each node and group. One task per event type and node sends batches
-// (`transfer.rs`). On the subscribing node, `logic/sequence.rs` orders the batches, and
+// (`sender.rs`). On the subscribing node, `transfer.rs` receives and orders the batches, and
 // `subscribers.rs` fills the buffers. `hub.rs` opens and closes queues as the directory changes,
 // and `announce.rs` tells publishers the subscribed keys. `group_sender.rs` and `group_worker.rs`
-// are the two sides of a queue group.
+// are the two sides of a queue group. `feed.rs` subscribes without the type, and `invalidation.rs`
+// removes the retained events that another publisher has replaced.
 
 mod announce;
 pub(crate) mod bridging;
 mod contract;
 mod error;
 mod event;
+#[cfg(feature = "json")]
+pub(crate) mod feed;
 mod group_sender;
 mod group_worker;
 mod hub;
+mod invalidation;
+#[cfg(feature = "json")]
+pub(crate) mod json;
 mod logic;
 mod node;
 mod opaque;
@@ -72,6 +83,7 @@ mod publish;
 mod raw;
 #[cfg(feature = "json")]
 mod schemas;
+mod sender;
 mod subscribe;
 mod subscribers;
 mod subscription;
@@ -96,6 +108,7 @@ pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 #[cfg(feature = "testing")]
 pub(crate) use hub::abort;
+pub(crate) use hub::close;
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
 pub use opaque::{OpaqueEvent, OpaqueEvents};

@@ -106,6 +106,9 @@ impl<'n, E: Event> Publish<'n, E> {
     ///
     /// The [timeout](Self::timeout) covers both the wait for a worker and its handler. If no worker
     /// has started by then, the event is removed from the queue, and the error says so.
+    ///
+    /// A subscriber that cannot decode the event makes it fail too, unless that node runs 0.1.1 or
+    /// earlier. The browsers of a gateway count neither here nor for [`at_least`](Self::at_least).
     pub fn acknowledged(mut self) -> Self {
         self.options.acknowledged = true;
         self

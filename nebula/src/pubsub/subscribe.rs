@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use nebula_codec::Format;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::announce::{PUBLISHER, announce, announce_to};
+use super::announce::{PUBLISHER, announce, announce_to, spread_record};
 use super::contract::{EventSourceClient, KeptEvents};
 use super::error::SubscribeError;
 use super::event::{Event, KeyedEvent, TextKey};
@@ -225,7 +225,7 @@ pub(super) fn register(
         hub.follow_publishers(node);
         // A node that starts publishing later discovers this node and notifies it.
         if has_started {
-            node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+            spread_record(node).await;
         } else {
             wait_for_directory(node).await;
         }

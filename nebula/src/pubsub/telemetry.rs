@@ -48,7 +48,7 @@ impl TopicMetrics {
             ),
             dropped: counter(
                 "nebula_events_dropped_total",
-                "events dropped by this node because the send queue to a peer was full",
+                "events dropped by this node because a send queue was full or was closed",
             ),
             missed: REASONS.map(|(_, reason)| {
                 metrics::counter!(
@@ -64,8 +64,13 @@ impl TopicMetrics {
     pub(super) fn published(&self, is_received: bool, dropped: u64) {
         self.published.increment(1);
         self.received(u64::from(is_received));
-        if dropped > 0 {
-            self.dropped.increment(dropped);
+        self.dropped(dropped);
+    }
+
+    /// Records events that were removed from a send queue undelivered.
+    pub(super) fn dropped(&self, events: u64) {
+        if events > 0 {
+            self.dropped.increment(events);
         }
     }
 
@@ -98,6 +103,8 @@ impl TopicMetrics {
     }
 
     pub(super) fn published(&self, _is_received: bool, _dropped: u64) {}
+
+    pub(super) fn dropped(&self, _events: u64) {}
 
     pub(super) fn received(&self, _events: u64) {}
 

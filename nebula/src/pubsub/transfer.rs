@@ -1,23 +1,18 @@
-//! Transport of event batches between nodes: the receiving service and the sending task.
+//! The service that receives batches of events for the subscriptions of a node.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use macula::identity::NodeId;
-use tokio::sync::Notify;
-use tokio::time::Instant;
+use macula::sync::Mutex;
 
 use super::announce::announce_to;
-use super::contract::{BatchReply, EventReceiver, EventReceiverClient};
+use super::contract::{BatchReply, EventReceiver};
 use super::logic::buffer::{Missed, MissedReason};
 use super::logic::frames::{self, EventFrame};
 use super::logic::interest::InterestPosition;
-use super::logic::peer_queue::{BatchHeader, EventBatch, PeerQueue};
+use super::logic::peer_queue::{BatchHeader, EventBatch, MAX_EVENTS};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
 use super::logic::subscribing_nodes::{
     EventTypeKeys, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
@@ -26,7 +21,6 @@ use super::opaque::OpaqueEvent;
 use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
 use super::topic::Topic;
 use crate::builtin::{StopHook, since_epoch, spawn};
-use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::node::Node;
@@ -45,6 +39,9 @@ pub(super) struct PublisherLink {
     pub(super) sessions: AtomicU64,
     /// Whether the publisher's key type matches the local one, according to its last session.
     pub(super) has_same_key_type: AtomicBool,
+    /// The run and the sequence number of each undecodable event. Every reply repeats them until
+    /// the publisher confirms them, because replies can be lost.
+    unreadable: Mutex<Vec<(u64, u64)>>,
 }
 
 /// The interests that were announced to a publisher.
@@ -65,11 +62,21 @@ pub(super) struct EventReceiverService {
 
 impl EventReceiver for EventReceiverService {
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
-        let Some(caller) = cx.caller() else { return BatchReply::Reopen };
+        self.deliver(cx, head, events, u64::MAX).await.0
+    }
+
+    async fn deliver(
+        &self,
+        cx: &Context,
+        head: BatchHeader,
+        events: Bytes,
+        confirmed: u64,
+    ) -> (BatchReply, Vec<u64>) {
+        let Some(caller) = cx.caller() else { return (BatchReply::Reopen, Vec::new()) };
         let publisher = Arc::new(NodeRef { id: caller.id, name: caller.name.as_ref().into() });
         let EventTypeKeys { event, key } = self.topic.types;
         if head.type_key.is_some() && ![event, key].contains(&head.type_key) {
-            return BatchReply::Reopen;
+            return (BatchReply::Reopen, Vec::new());
         }
         let link = self.topic.link(publisher.id);
         if head.opened.is_some() {
@@ -80,13 +87,17 @@ impl EventReceiver for EventReceiverService {
             spawn(&self.node, announce_to(topic, node, publisher.id));
         }
         let batch = EventBatch { head, events };
-        loop {
+        let reply = loop {
             let changed = self.topic.changed.notified();
             match self.topic.receive(&publisher, &link, &batch).await {
-                Some(reply) => return reply,
+                Some(reply) => break reply,
                 None => changed.await,
             }
-        }
+        };
+        let mut unreadable = link.unreadable.lock();
+        unreadable.retain(|(run, number)| *run == head.run && *number >= confirmed);
+        unreadable.truncate(MAX_EVENTS);
+        (reply, unreadable.iter().map(|(_, number)| *number).collect())
     }
 }
 
@@ -128,12 +139,12 @@ impl Topic {
         let Ok(in_order) = sequence.accept(batch, count) else {
             return Some(BatchReply::Reopen);
         };
-        in_order.iter().for_each(|ordered| self.deliver(publisher, ordered));
+        in_order.iter().for_each(|ordered| self.deliver(publisher, link, ordered));
         Some(BatchReply::Next(sequence.next()))
     }
 
     /// Delivers the events of a batch to the subscriptions.
-    fn deliver(&self, publisher: &Arc<NodeRef>, in_order: &OrderedBatch) {
+    fn deliver(&self, publisher: &Arc<NodeRef>, link: &PublisherLink, in_order: &OrderedBatch) {
         let OrderedBatch { missed, batch, from } = in_order;
         if self.is_opaque() && !self.notify_observers(publisher, in_order) {
             return;
@@ -173,6 +184,9 @@ impl Topic {
                 // Flush first, so that the loss is reported at its position.
                 received += subscribers.deliver(&events, &mut deferred);
                 events.clear();
+                if subscribers.len() > 0 {
+                    link.unreadable.lock().push((head.run, frame.number));
+                }
                 let missed = Missed::new(publisher, 1, MissedReason::Unreadable);
                 self.metrics.missed(missed.reason, 1);
                 match key {
@@ -316,103 +330,6 @@ async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> crate::er
         topic.close_subscriptions();
     }
     Ok(())
-}
-
-/// Delay before a failed batch is retransmitted.
-const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
-
-/// Sends events until their queue is closed.
-pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wake: Arc<Notify>) {
-    let client = match EventReceiverClient::named(&node, &topic.service) {
-        Ok(client) => client,
-        Err(error) => {
-            return tracing::error!(
-                target: "nebula::pubsub::transfer",
-                %error,
-                "cannot send events"
-            );
-        }
-    };
-    let mut calls = FuturesUnordered::new();
-    loop {
-        loop {
-            let next = |queue: &mut PeerQueue| (queue.next_batch(), queue.is_half_empty());
-            let Some((batch, has_capacity)) = with_queue(&topic, peer.id, &wake, next) else {
-                return;
-            };
-            if has_capacity {
-                topic.notify_changed();
-            }
-            match batch {
-                Some(batch) => calls.push(send(&client, peer.id, batch.encode())),
-                None => break,
-            }
-        }
-        tokio::select! {
-            Some((batch, answer, time)) = calls.next() => {
-                let settle = |queue: &mut PeerQueue| match answer {
-                    Ok(BatchReply::Next(next)) => {
-                        queue.record_round_trip(time);
-                        queue.confirm(batch, next);
-                    }
-                    Ok(BatchReply::Reopen) => queue.reopen(batch),
-                    Err(error) if is_unsendable(&error) => queue.abandon(batch),
-                    Err(_) => queue.retransmit(batch),
-                };
-                if with_queue(&topic, peer.id, &wake, settle).is_none() {
-                    return;
-                }
-            }
-            () = wake.notified() => {}
-        }
-    }
-}
-
-/// Calls `work` with the queue of this task, if it still exists.
-fn with_queue<R>(
-    topic: &Topic,
-    peer: NodeId,
-    wake: &Arc<Notify>,
-    work: impl FnOnce(&mut PeerQueue) -> R,
-) -> Option<R> {
-    let mut outbox = topic.outbox.lock();
-    let peer = outbox.peers.get_mut(&peer).filter(|peer| Arc::ptr_eq(&peer.wake, wake))?;
-    Some(work(&mut peer.queue))
-}
-
-/// Whether the error is permanent, so that retrying the same message would fail again.
-pub(super) fn is_unsendable(error: &CallError) -> bool {
-    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
-}
-
-/// Sends a batch, and returns it with the reply and the elapsed time. After a failure, sleeps
-/// before returning.
-async fn send(
-    client: &EventReceiverClient,
-    peer: NodeId,
-    batch: EventBatch,
-) -> (EventBatch, Result<BatchReply, CallError>, Duration) {
-    let sent_at = Instant::now();
-    let answer = client.receive(batch.head, batch.events.clone()).to(peer).await;
-    let time = sent_at.elapsed();
-    match &answer {
-        Ok(BatchReply::Next(_)) => return (batch, answer, time),
-        Ok(BatchReply::Reopen) => {}
-        Err(error) if is_unsendable(error) => {
-            tracing::warn!(
-                target: "nebula::pubsub::transfer",
-                %error,
-                "cannot send event batch"
-            )
-        }
-        Err(error) => tracing::debug!(
-            target: "nebula::pubsub::transfer",
-            %error,
-            "cannot send event batch; retrying"
-        ),
-    }
-    tokio::time::sleep(RETRANSMIT_DELAY).await;
-    (batch, answer, time)
 }
 
 #[cfg(test)]

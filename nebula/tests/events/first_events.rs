@@ -112,3 +112,31 @@ async fn first_event_arrives_without_other_traffic_between_the_nodes() {
         assert_eq!(next(&mut ticks).await.unwrap().number, 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_publisher_reaches_ready_subscribers_without_dialling_every_member() {
+    let mut cluster = Cluster::new(400);
+    let mut members = Vec::new();
+    for index in 0..16 {
+        members.push(cluster.node(format!("member-{index}")).start().await);
+    }
+    cluster.settle().await;
+    cluster.everywhere().delay(ms(5));
+    let mut ticks = members[9].subscribe::<Tick>().await.unwrap();
+    // A node of the test cluster would have all members as seeds.
+    let client = nebula::Node::builder("client").realm("testing").cookie("of a cluster in a test");
+    let client = client.memory(cluster.network().clone(), "10.9.9.9:1".parse().unwrap());
+    let client = client.seed(members[0].mesh().addr().to_string()).start().await.unwrap();
+    let before = client.mesh().connections();
+    client.publish(Tick { number: 1 }).await.unwrap();
+    assert_eq!(next(&mut ticks).await.unwrap().number, 1);
+    let after = client.mesh().connections();
+    println!("{before} connections before the first event, and {after} after it");
+    assert!(after <= members.len() / 2);
+
+    // Gossip has not yet told this subscriber of the publisher.
+    client.publish(Other).await.unwrap();
+    let mut others = members[12].subscribe::<Other>().await.unwrap();
+    client.publish(Other).await.unwrap();
+    next(&mut others).await.unwrap();
+}

@@ -175,3 +175,61 @@ async fn subscription_reports_evicted_retained_events() {
         assert!(is_quiet(&mut known).await && is_quiet(&mut forgotten).await);
     }
 }
+
+/// The sensors and values that a new subscription starts with.
+async fn retained(node: &nebula::Node) -> Vec<(u32, u64)> {
+    let mut readings = node.subscribe::<Reading>().await.unwrap();
+    let mut all = Vec::new();
+    while let Ok(reading) = tokio::time::timeout(seconds(1), readings.next()).await {
+        all.push(reading.unwrap().map(|it| (it.sensor, it.value)).unwrap());
+    }
+    all.sort_unstable();
+    all
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_event_does_not_return_when_its_successors_node_stops() {
+    for crashes in [false, true] {
+        let mut cluster = Cluster::new(7);
+        let a = cluster.node("a").start().await;
+        let b = cluster.node("b").start().await;
+        cluster.everywhere().delay(nebula::testing::ms(5));
+        // The writers of each key follow each other faster than their claims travel.
+        let writers = [&[&a][..], &[&a, &b], &[&a, &b, &a], &[&b, &a, &b], &[&a, &b, &a, &b]];
+        for (sensor, nodes) in (0..).zip(writers) {
+            for (value, node) in (1..).zip(nodes) {
+                node.publish(Reading { sensor, value }).await.unwrap();
+            }
+        }
+        if crashes {
+            tokio::time::sleep(seconds(1)).await;
+            cluster.kill(&b);
+        } else {
+            cluster.shutdown(&b).await.unwrap();
+        }
+        let late = cluster.node("late").start().await;
+        cluster.settle().await;
+        for node in [&a, &late] {
+            assert_eq!(retained(node).await, [(0, 1), (2, 3)], "crashes: {crashes}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn event_that_was_replaced_during_a_partition_does_not_return() {
+    let mut cluster = Cluster::new(8);
+    let a = cluster.node("a").start().await;
+    let b = cluster.node("b").start().await;
+    let c = cluster.node("c").start().await;
+    a.publish(Reading { sensor: 0, value: 1 }).await.unwrap();
+    c.publish(Reading { sensor: 1, value: 1 }).await.unwrap();
+    cluster.settle().await;
+    cluster.partition(&[&a], &[&b, &c]);
+    tokio::time::sleep(seconds(30)).await;
+    b.publish(Reading { sensor: 0, value: 2 }).await.unwrap();
+    cluster.shutdown(&b).await.unwrap();
+    cluster.heal();
+    cluster.settle().await;
+    tokio::time::sleep(seconds(1)).await;
+    assert_eq!(retained(&a).await, [(1, 1)]);
+}

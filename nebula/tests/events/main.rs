@@ -10,6 +10,7 @@ mod keep_last;
 mod key_types;
 mod keys;
 mod restarts;
+mod shutdown;
 mod types;
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Events between programs with different types.
 
 use nebula::event;
-use nebula::pubsub::MissedReason;
+use nebula::pubsub::{MissedReason, PublishError};
 use nebula::testing::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -72,4 +72,20 @@ async fn event_of_an_unreadable_type_is_reported_and_another_version_is_not_deli
     let missed = next(&mut other).await.unwrap_err();
     assert_eq!((missed.count, missed.reason), (1, MissedReason::Unreadable));
     assert!(is_quiet(&mut second).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledgement_names_the_subscriber_that_cannot_decode_the_event() {
+    let mut cluster = Cluster::new(3);
+    let old = cluster.node("old").start().await;
+    let new = cluster.node("new").start().await;
+    let broken = cluster.node("broken").start().await;
+    let _readable = new.subscribe::<NewUser>().await.unwrap();
+    let _unreadable = broken.subscribe::<IncompatibleUser>().key(7).await.unwrap();
+    let publish = |id| old.publish(OldUser { id, name: "Ada".into() }).acknowledged();
+    let (wanted, unwanted) = tokio::join!(publish(7), publish(8));
+    let Err(PublishError::NotReceived(failed)) = wanted else { panic!("{wanted:?}") };
+    assert_eq!(Vec::from_iter(failed.iter().map(|it| it.node().unwrap().id)), [broken.id()]);
+    assert!(failed[0].to_string().contains("cannot decode"), "{}", failed[0]);
+    unwanted.unwrap();
 }

@@ -52,6 +52,11 @@ impl NewestEventTimes {
         self.times.get(key).is_some_and(|known| *known >= time)
     }
 
+    /// Each key with its newest time.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Bytes, u64)> {
+        self.times.iter().map(|(key, time)| (key.clone(), *time))
+    }
+
     /// The timestamp for an event published `now`: later than any timestamp seen for its key.
     pub(crate) fn next(&mut self, key: &[u8], now: u64) -> u64 {
         let time = self.times.get(key).map_or(now, |known| now.max(known.saturating_add(1)));

@@ -121,6 +121,17 @@ impl EncodedEvent {
         self.with_fields(HAS_CLUSTER, [&[length], cluster.as_bytes()])
     }
 
+    /// A copy of this event with another key, or with an empty key if that one is too long.
+    pub(crate) fn with_key(&self, key: &[u8]) -> Self {
+        let (length, key) = u16::try_from(key.len()).map_or((0, &[][..]), |length| (length, key));
+        let (Some(frame), [flags, _, _, rest @ ..]) = (self.frame(), &*self.0) else {
+            return self.clone();
+        };
+        let fields = rest.get(..rest.len() - frame.key.len() - frame.body.len());
+        let fields = fields.unwrap_or_default();
+        Self([&[*flags][..], &length.to_be_bytes(), fields, key, frame.body].concat().into())
+    }
+
     /// Sets flags, and inserts fields after the header.
     fn with_fields(&self, added: u8, [first, second]: [&[u8]; 2]) -> Self {
         let Some(([flags, lengths @ ..], rest)) = self.0.split_first_chunk::<HEADER_BYTES>() else {
@@ -167,7 +178,7 @@ impl EncodedEvent {
         self.frame().map(|frame| frame.time).filter(|time| *time > 0)
     }
 
-    fn frame(&self) -> Option<EventFrame<'_>> {
+    pub(super) fn frame(&self) -> Option<EventFrame<'_>> {
         read_frame(0, &mut &*self.0)
     }
 

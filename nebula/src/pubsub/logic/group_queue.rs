@@ -148,6 +148,11 @@ impl JobQueue {
         self.jobs.is_empty() && self.in_flight == 0
     }
 
+    /// The number of jobs that no worker has.
+    pub(crate) fn backlog(&self) -> usize {
+        self.jobs.len() + self.unreadable.len()
+    }
+
     /// Appends a job. Returns how many older ones were dropped to make room.
     pub(crate) fn push(&mut self, job: GroupJob) -> u64 {
         let mut dropped = 0;
@@ -232,7 +237,7 @@ impl JobQueue {
 
     /// Closes the queue because the group has no workers left. Returns how many jobs remained.
     pub(crate) fn close(&mut self) -> usize {
-        let remaining = self.jobs.len() + self.unreadable.len();
+        let remaining = self.backlog();
         let unreadable = std::mem::take(&mut self.unreadable).into_values();
         let jobs = std::mem::take(&mut self.jobs).into_iter().chain(unreadable);
         jobs.for_each(GroupJob::abandon);

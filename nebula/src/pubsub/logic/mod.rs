@@ -6,8 +6,10 @@
 
 pub(super) mod balancer;
 pub(super) mod buffer;
+pub(super) mod claims;
 pub(super) mod cursor;
 pub(super) mod event_times;
+pub(super) mod feeds;
 pub(super) mod frames;
 pub(super) mod group_queue;
 pub(super) mod interest;

@@ -3,13 +3,15 @@
 //! Each event gets a sequence number and is queued for each interested node and group. All
 //! subscribers see the events in sequence number order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
 use tokio::sync::Notify;
 
+use super::claims::{Claim, Claims};
+use super::feeds::{FeedQueue, ListedFeed};
 use super::frames::{EncodedEvent, Origin};
 use super::group_queue::{GroupJob, JobQueue};
 use super::pacing::{self, Level, Pace};
@@ -32,6 +34,10 @@ pub(crate) struct Outbox {
     next: u64,
     pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
     pub(crate) groups: BTreeMap<String, WorkerGroup>,
+    /// By their ids. They neither count as receivers nor give receipts, because a browser must not
+    /// satisfy a publisher that waits for a worker.
+    pub(crate) feeds: BTreeMap<u64, FeedQueue>,
+    pub(crate) claims: Claims,
     /// The retained events, if the type has `keep_last`.
     last: Option<RetainedEvents>,
     /// Taps that receive a copy of every event, for operators.
@@ -132,6 +138,8 @@ impl Outbox {
             next: 1,
             peers: BTreeMap::new(),
             groups: BTreeMap::new(),
+            feeds: BTreeMap::new(),
+            claims: Claims::default(),
             last: keeps_last.then(RetainedEvents::default),
             taps: Vec::new(),
             needed: NeededEncodings { compact: false, named: keeps_last },
@@ -161,6 +169,7 @@ impl Outbox {
             compact: !self.peers.values().all(needs_field_names),
             named: self.last.is_some()
                 || !self.taps.is_empty()
+                || !self.feeds.is_empty()
                 || !self.groups.is_empty()
                 || self.peers.values().any(needs_field_names),
         };
@@ -176,6 +185,7 @@ impl Outbox {
     /// capacity; otherwise only the queues to lossless nodes.
     pub(crate) fn has_capacity(&self, event: &OutgoingEvent, waits: bool) -> bool {
         self.fits(&event.key, event.len(), waits)
+            && (!waits || self.feeds.values().all(|feed| feed.queue.has_capacity(event.len())))
     }
 
     pub(crate) fn fits(&self, key: &[u8], length: usize, waits: bool) -> bool {
@@ -220,8 +230,10 @@ impl Outbox {
         }
         if let Some(named) = named {
             if let Some(last) = &mut self.last {
+                self.claims.on_publish(named, last);
                 last.insert(number, named.clone());
             }
+            self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(number, named));
             self.taps.iter().for_each(|tap| tap.send(named));
         }
         queued
@@ -268,6 +280,7 @@ impl Outbox {
                 peer.wake.notify_one();
             }
         }
+        self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(number, &with_origin));
         if delivery == Delivery::New {
             for group in self.groups.values_mut() {
                 queued.dropped += group.queue.push(GroupJob::new(number, imported.clone(), None));
@@ -287,12 +300,21 @@ impl Outbox {
             peer.queue.add_lost(self.next, count);
             peer.wake.notify_one();
         }
+        for feed in self.feeds.values_mut() {
+            feed.queue.add_lost(self.next, count);
+            feed.wake.notify_one();
+        }
         self.next += 1;
     }
 
     /// Whether all subscribing nodes have acknowledged the events before the number `end`.
     pub(crate) fn has_delivered(&self, end: u64) -> bool {
-        !self.is_closed && self.peers.values().all(|peer| peer.queue.has_delivered(end))
+        !self.is_closed && self.send_queues().all(|queue| queue.has_delivered(end))
+    }
+
+    fn send_queues(&self) -> impl Iterator<Item = &PeerQueue> {
+        let feeds = self.feeds.values().map(|feed| &feed.queue);
+        self.peers.values().map(|peer| &peer.queue).chain(feeds)
     }
 
     /// Adds a tap that gets a copy of each event. The tap never delays a receiver.
@@ -331,7 +353,7 @@ impl Outbox {
         types: EventTypeKeys,
     ) -> Vec<(EventDestination, Arc<Notify>)> {
         let mut new = Vec::new();
-        if self.is_closed || version < self.version {
+        if !self.accepts_version(version) {
             return new;
         }
         self.version = version;
@@ -383,6 +405,56 @@ impl Outbox {
         new
     }
 
+    /// Whether the queues may be reconciled with this version of the directory.
+    pub(crate) fn accepts_version(&self, version: u64) -> bool {
+        !self.is_closed && version >= self.version
+    }
+
+    /// Opens and closes the queues of feeds. Returns the new feeds.
+    pub(crate) fn set_feeds(&mut self, listed: &[&ListedFeed]) -> Vec<(ListedFeed, Arc<Notify>)> {
+        let ids = BTreeSet::from_iter(listed.iter().map(|feed| feed.id));
+        self.feeds.retain(|id, _| ids.contains(id));
+        let mut new = Vec::new();
+        for &feed in listed {
+            self.feeds.entry(feed.id).or_insert_with(|| {
+                let session = SendSession {
+                    run: self.run,
+                    start: self.next,
+                    type_key: Some(feed.id),
+                    supports_timestamps: true,
+                };
+                let retained = self.last.as_ref().map(|last| last.passing(|_| true));
+                let wake = Arc::new(Notify::new());
+                new.push((feed.clone(), Arc::clone(&wake)));
+                FeedQueue { queue: PeerQueue::new(session, retained.unwrap_or_default()), wake }
+            });
+        }
+        self.set_needed();
+        new
+    }
+
+    /// Sets the nodes that exchange [claims](Claims). Returns the new ones.
+    pub(crate) fn set_retaining_nodes(
+        &mut self,
+        listed: BTreeSet<NodeId>,
+        this_node: NodeId,
+    ) -> Vec<(NodeId, Arc<Notify>)> {
+        let Some(last) = &self.last else { return Vec::new() };
+        self.claims.set_publishers(listed, this_node, last)
+    }
+
+    pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) {
+        if let Some(last) = &mut self.last {
+            self.claims.on_claim(from, claim, last);
+        }
+    }
+
+    /// The number of undelivered events, counted once per receiver.
+    pub(crate) fn backlog(&self) -> usize {
+        let groups = self.groups.values().map(|group| group.queue.backlog());
+        self.send_queues().map(PeerQueue::backlog).chain(groups).sum()
+    }
+
     /// Closes the queue of a group that has no workers. Returns how many events were left, or
     /// `None` if the group has workers again.
     pub(crate) fn close_unused_group(&mut self, name: &str) -> Option<usize> {
@@ -399,13 +471,16 @@ impl Outbox {
 
     /// Whether everything was sent.
     pub(crate) fn is_idle(&self) -> bool {
-        self.peers.values().all(|peer| peer.queue.is_idle())
+        self.send_queues().all(PeerQueue::is_idle)
+            && self.claims.is_idle()
             && self.groups.values().all(|group| group.queue.is_idle())
     }
 
     /// Closes all queues on node shutdown.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
+        self.feeds.clear();
+        self.claims = Claims::default();
         std::mem::take(&mut self.peers).values_mut().for_each(RemoteSubscriber::close);
         std::mem::take(&mut self.groups).values_mut().for_each(WorkerGroup::close);
     }

@@ -76,6 +76,11 @@ pub(crate) struct UnencodedBatch {
 }
 
 impl UnencodedBatch {
+    /// Rewrites the events. Those of a retransmission were rewritten before.
+    pub(crate) fn map_events(&mut self, rewrite: impl Fn(&EncodedEvent) -> EncodedEvent) {
+        self.events.iter_mut().for_each(|(_, event)| *event = rewrite(event));
+    }
+
     /// Concatenates the events.
     pub(crate) fn encode(self) -> EventBatch {
         let Self { head, supports_timestamps, events, encoded } = self;
@@ -89,9 +94,9 @@ impl UnencodedBatch {
 }
 
 #[derive(Debug)]
-struct QueuedEvent {
+pub(super) struct QueuedEvent {
     number: u64,
-    event: EncodedEvent,
+    pub(super) event: EncodedEvent,
     receipt: Option<ReceiptSender>,
 }
 
@@ -125,6 +130,8 @@ pub(crate) struct PeerQueue {
     lost_until: u64,
     /// The sequence number that the peer expects next, according to its acknowledgements.
     confirmed: u64,
+    /// The end and the number of events of each batch that is not confirmed.
+    unconfirmed: VecDeque<(u64, usize)>,
     in_flight: usize,
     /// The minimum recent round-trip time.
     round_trip: Duration,
@@ -158,6 +165,7 @@ impl PeerQueue {
             lost: 0,
             lost_until: 0,
             confirmed: 0,
+            unconfirmed: VecDeque::new(),
             in_flight: 0,
             round_trip: Duration::ZERO,
             max_batch: BATCH_BYTES,
@@ -186,6 +194,25 @@ impl PeerQueue {
     /// Whether the peer has acknowledged everything before the sequence number `end`.
     pub(crate) fn has_delivered(&self, end: u64) -> bool {
         self.confirmed >= end || self.is_idle()
+    }
+
+    /// The sequence number that the peer expects next; zero until it has the session's first batch.
+    pub(crate) fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    /// The number of events that are queued, or sent but not acknowledged.
+    pub(crate) fn backlog(&self) -> usize {
+        self.events.len() + self.unconfirmed.iter().map(|(_, events)| events).sum::<usize>()
+    }
+
+    /// Makes room by a `policy`, which returns how many events it has dropped, and how many the
+    /// next batch must report as lost. Returns the former.
+    pub(super) fn shed(&mut self, policy: fn(&mut VecDeque<QueuedEvent>) -> (u64, u64)) -> u64 {
+        let (dropped, lost) = policy(&mut self.events);
+        self.bytes = self.events.iter().map(|queued| queued.event.len()).sum();
+        self.lost += lost;
+        dropped
     }
 
     fn has_unsent(&self) -> bool {
@@ -277,10 +304,19 @@ impl PeerQueue {
             self.out_of_order.insert(batch.head.first, batch);
         }
         self.confirmed = self.confirmed.max(next);
+        self.unconfirmed.retain(|(end, _)| *end > next);
         self.out_of_order = self.out_of_order.split_off(&next);
         let waiting = self.receipts.split_off(&next);
         for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
             settle(Some(receipt), DeliveryOutcome::Done);
+        }
+    }
+
+    /// Fails the receipts of the events that the peer could not decode.
+    pub(crate) fn reject(&mut self, unreadable: &[u64]) {
+        for receipt in unreadable.iter().filter_map(|number| self.receipts.remove(number)) {
+            let reason = "cannot decode the event: the subscriber has an incompatible event type";
+            settle(Some(receipt), DeliveryOutcome::Failed(reason.to_owned()));
         }
     }
 
@@ -345,6 +381,7 @@ impl PeerQueue {
         if self.events.is_empty() {
             end = end.max(self.lost_until);
         }
+        self.unconfirmed.push_back((end, events.len()));
         let first = std::mem::replace(&mut self.batched_until, end);
         let lost = std::mem::take(&mut self.lost);
         let SendSession { run, start, type_key, supports_timestamps } = self.session;

@@ -56,6 +56,22 @@ impl RetainedEvents {
         passing.map(|(number, event)| (*number, event.clone())).collect()
     }
 
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&EncodedEvent> {
+        self.events.get(self.numbers.get(key)?)
+    }
+
+    /// Each retained key with the time of its event.
+    pub(crate) fn times(&self) -> impl Iterator<Item = (Bytes, u64)> {
+        self.events.values().filter_map(|event| Some((event.key(), event.time()?)))
+    }
+
+    /// Removes the event of a key, which another publisher has replaced.
+    pub(crate) fn invalidate(&mut self, key: &[u8]) {
+        if let Some(number) = self.numbers.remove(key) {
+            self.remove(number);
+        }
+    }
+
     /// How many evicted keys pass the filter.
     pub(crate) fn count_evicted(&self, passes: impl Fn(&[u8]) -> bool) -> u64 {
         self.evicted.iter().filter(|key| passes(key)).count() as u64

@@ -8,7 +8,7 @@ use macula::identity::NodeId;
 use crate::client::reply::NodeRef;
 
 /// The name prefix of services that receive events.
-const PREFIX: &str = "event:";
+pub(crate) const PREFIX: &str = "event:";
 /// The metadata key under which a receiving service advertises the type key of its events.
 pub(crate) const TYPE_KEY_METADATA: &str = "types";
 /// The metadata key for the type of the event keys. Nodes of 0.1.0-beta do not set it.
@@ -93,7 +93,8 @@ pub(crate) fn read_subscribing_nodes(
 ) -> BTreeMap<String, SubscribingNodes> {
     let mut all = BTreeMap::<String, SubscribingNodes>::new();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-    for record in records.filter(|record| record.status == NodeStatus::Serving) {
+    // While this node drains, its own workers still handle its events.
+    for record in records.filter(|it| it.status == NodeStatus::Serving || it.node == this_node) {
         for service in record.services.iter().filter(|known| known.name.starts_with(PREFIX)) {
             let (name, group) = match split_group_service(&service.name) {
                 Some((name, group)) => (name, Some(group)),

@@ -1,0 +1,157 @@
+//! The task that sends the events of one type to one subscribing node or feed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use macula::identity::NodeId;
+use nebula_codec::Format;
+use nebula_util::fnv::method_id;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::contract::{BatchReply, EventReceiverClient};
+use super::logic::feeds::ListedFeed;
+use super::logic::frames::EncodedEvent;
+use super::logic::peer_queue::{EventBatch, PeerQueue};
+use super::topic::Topic;
+use crate::client::error::CallError;
+use crate::codec;
+use crate::node::Node;
+
+/// Delay before a failed batch is retransmitted.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
+
+/// The receiver of a send queue.
+pub(super) enum Recipient {
+    Node(NodeId),
+    Feed(ListedFeed),
+}
+
+/// Sends events until their queue is closed.
+pub(super) async fn send_events(topic: Arc<Topic>, node: Node, to: Recipient, wake: Arc<Notify>) {
+    let (peer, service) = match &to {
+        Recipient::Node(peer) => (*peer, &topic.service),
+        Recipient::Feed(feed) => (feed.node, &feed.service),
+    };
+    let client = match EventReceiverClient::named(&node, service) {
+        Ok(client) => client,
+        Err(error) => {
+            return tracing::error!(
+                target: "nebula::pubsub::transfer",
+                %error,
+                "cannot send events"
+            );
+        }
+    };
+    let deliver = method_id(service, "deliver");
+    let reports_unreadable = node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
+    let mut calls = FuturesUnordered::new();
+    loop {
+        loop {
+            let next = |it: &mut PeerQueue| (it.next_batch(), it.is_half_empty(), it.confirmed());
+            let Some((batch, has_capacity, confirmed)) = with_queue(&topic, &to, &wake, next)
+            else {
+                return;
+            };
+            if has_capacity {
+                topic.notify_changed();
+            }
+            let Some(mut batch) = batch else { break };
+            if matches!(to, Recipient::Feed(_)) {
+                batch.map_events(|it| it.with_key(&topic.cbor_key(it).unwrap_or_default()));
+            }
+            calls.push(send(
+                &client,
+                peer,
+                batch.encode(),
+                reports_unreadable.then_some(confirmed),
+            ));
+        }
+        tokio::select! {
+            Some((batch, answer, time)) = calls.next() => {
+                let settle = |queue: &mut PeerQueue| match answer {
+                    Ok((BatchReply::Next(next), unreadable)) => {
+                        queue.record_round_trip(time);
+                        queue.reject(&unreadable);
+                        queue.confirm(batch, next);
+                    }
+                    Ok((BatchReply::Reopen, _)) => queue.reopen(batch),
+                    Err(error) if is_unsendable(&error) => queue.abandon(batch),
+                    Err(_) => queue.retransmit(batch),
+                };
+                if with_queue(&topic, &to, &wake, settle).is_none() {
+                    return;
+                }
+            }
+            () = wake.notified() => {}
+        }
+    }
+}
+
+impl Topic {
+    /// The key of an event in CBOR, if it can be read. This runs application code.
+    fn cbor_key(&self, event: &EncodedEvent) -> Option<Bytes> {
+        if !self.is_opaque() {
+            return (self.key_to_cbor)(&event.key()).ok();
+        }
+        // A bridge lacks the key's type. The key is a field of the event, so it is taken for a
+        // string only if the body contains that string.
+        let text: String = codec::decode(&event.key(), Format::Postcard).ok()?;
+        let key = codec::encode(&text, Format::Cbor).ok().filter(|_| !text.is_empty())?;
+        event.body().windows(key.len()).any(|part| *part == *key).then_some(key)
+    }
+}
+
+/// Calls `work` with the queue of this task, if it still exists.
+fn with_queue<R>(
+    topic: &Topic,
+    to: &Recipient,
+    wake: &Arc<Notify>,
+    work: impl FnOnce(&mut PeerQueue) -> R,
+) -> Option<R> {
+    let mut outbox = topic.outbox.lock();
+    let (queue, owner) = match to {
+        Recipient::Node(peer) => outbox.peers.get_mut(peer).map(|it| (&mut it.queue, &it.wake)),
+        Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id).map(|it| (&mut it.queue, &it.wake)),
+    }?;
+    Arc::ptr_eq(owner, wake).then(|| work(queue))
+}
+
+/// Whether the error is permanent, so that retrying the same message would fail again.
+pub(super) fn is_unsendable(error: &CallError) -> bool {
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
+}
+
+/// Sends a batch, and returns it with the reply and the elapsed time. After a failure, sleeps
+/// before returning. `confirmed` is set if the peer reports undecodable events.
+async fn send(
+    client: &EventReceiverClient,
+    peer: NodeId,
+    batch: EventBatch,
+    confirmed: Option<u64>,
+) -> (EventBatch, Result<(BatchReply, Vec<u64>), CallError>, Duration) {
+    let sent_at = Instant::now();
+    let events = batch.events.clone();
+    let answer = match confirmed {
+        Some(confirmed) => client.deliver(batch.head, events, confirmed).to(peer).await,
+        None => client.receive(batch.head, events).to(peer).await.map(|it| (it, Vec::new())),
+    };
+    let time = sent_at.elapsed();
+    match &answer {
+        Ok((BatchReply::Next(_), _)) => return (batch, answer, time),
+        Ok((BatchReply::Reopen, _)) => {}
+        Err(error) if is_unsendable(error) => {
+            tracing::warn!(target: "nebula::pubsub::transfer", %error, "cannot send event batch");
+        }
+        Err(error) => tracing::debug!(
+            target: "nebula::pubsub::transfer",
+            %error,
+            "cannot send event batch; retrying"
+        ),
+    }
+    tokio::time::sleep(RETRANSMIT_DELAY).await;
+    (batch, answer, time)
+}
