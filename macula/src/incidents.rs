@@ -117,6 +117,9 @@ named_enum! {
     NoTcpLink = "no_tcp_link",
     /// This node's bridge exports the named event, which no node has published so far.
     UnpublishedExport = "unpublished_export",
+    /// This node's gateway authenticates its clients, but lets each of them read all events with
+    /// this name.
+    UnscopedEvents = "unscoped_events",
     /// This HTTP proxy cannot be used, or a relay was reachable only without it.
     ProxyFailed = "proxy_failed",
     /// The certificate of a node at this address was rejected, for another reason than revocation.

@@ -1,8 +1,6 @@
 //! Translates an HTTP request into a call.
 
 use std::fmt::Display;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,9 +17,11 @@ use nebula::{Executed, Headers, Node, Status, Streaming, TraceContext};
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
+use crate::access::AccessControl;
 use crate::descriptions::{DescriptionCache, SCHEMAS_TIMEOUT};
 use crate::keyed::copy_key;
 use crate::response::{CallFailure, json_response};
+use crate::scope::Scope;
 use crate::{gzip, response};
 
 /// The header with the client's timeout, in seconds.
@@ -41,10 +41,6 @@ pub(crate) const TRACESTATE_HEADER: &str = "tracestate";
 const MAX_DEPTH: usize = 127;
 /// The UTF-8 BOM, which some Windows programs prepend to all text.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
-/// Authenticates a request: see [`Gateway::caller`](crate::Gateway::caller).
-pub(crate) type IdentifyCaller =
-    dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Headers, Status>> + Send>> + Send + Sync;
 
 /// A method that is exposed over HTTP.
 pub(crate) struct ExposedMethod {
@@ -79,6 +75,10 @@ impl ExposedMethod {
         arguments: Box<RawValue>,
         request: &AdmittedRequest,
     ) -> Result<MethodOutput, CallFailure> {
+        if !request.scope.allows_call(&self.service, &self.method, request.headers.get(KEY_HEADER))
+        {
+            return Err(Status::forbidden("this client may not call this method or actor").into());
+        }
         let service = self.descriptions.get(&self.service).await;
         if let Some(method) = self.find(service.as_deref()) {
             return self.send(arguments, service.as_deref(), Some(method), request).await;
@@ -121,6 +121,9 @@ impl ExposedMethod {
         if let Some(idle) = method.and_then(|method| method.idle) {
             call = call.idle(idle);
         }
+        if method.is_some_and(|method| method.idempotent) {
+            call = call.idempotent();
+        }
         // An actor key would pin the call of an unkeyed service to one node, even while that node
         // is overloaded.
         let takes_key = service.is_none_or(|service| service.keyed);
@@ -141,7 +144,7 @@ impl ExposedMethod {
 /// Authenticates a request and reads its body within the limits.
 #[derive(Clone)]
 pub(crate) struct RequestReader {
-    pub(crate) caller: Option<Arc<IdentifyCaller>>,
+    pub(crate) access: Arc<AccessControl>,
     pub(crate) max_body: usize,
 }
 
@@ -152,6 +155,7 @@ pub(crate) struct AdmittedRequest {
     timeout: Option<Duration>,
     /// The headers to send with the call: the caller's, the actor key and the trace context.
     pub(crate) headers: Headers,
+    pub(crate) scope: Scope,
 }
 
 impl AdmittedRequest {
@@ -178,10 +182,7 @@ impl RequestReader {
         check_content_type(&parts.headers, body.is_end_stream())?;
         let is_gzip_encoded = gzip::is_gzip_encoded(&parts.headers)?;
         let timeout = requested_timeout(&parts.headers)?;
-        let mut headers = match &self.caller {
-            Some(identify) => identify(parts.clone()).await?,
-            None => Headers::new(),
-        };
+        let (mut headers, scope) = self.access.admit(&parts).await?;
         // An actor key that the gateway chose for this caller takes precedence.
         if headers.get(KEY_HEADER).is_none() {
             copy_key(&parts.headers, &mut headers)?;
@@ -193,7 +194,7 @@ impl RequestReader {
             let states: Vec<_> = states.filter_map(|state| state.to_str().ok()).collect();
             (trace.to_owned(), states.join(","))
         });
-        let mut request = AdmittedRequest { parts, timeout, headers };
+        let mut request = AdmittedRequest { parts, timeout, headers, scope };
         if let Some((parent, state)) = trace {
             request.continue_trace(&parent, &state);
         }

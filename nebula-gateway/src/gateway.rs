@@ -19,13 +19,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
-use crate::call::{self, ExposedMethod, IdentifyCaller, RequestReader};
+use crate::access::AccessControl;
+use crate::call::{self, ExposedMethod, RequestReader};
 use crate::descriptions::DescriptionCache;
-use crate::events::{self, EventFeed};
+use crate::events::{self, ExposedEvents};
 use crate::gzip;
 use crate::login::{self, Login};
 use crate::mcp::{self, McpServer, Tool};
 use crate::openapi::{self, OpenApiDocument, path};
+use crate::scope::Scope;
 
 /// Default limit for a request body: 1 MiB.
 const DEFAULT_MAX_BODY: usize = 1 << 20;
@@ -62,7 +64,7 @@ pub struct Gateway {
     /// By service and method name.
     tools: BTreeMap<(String, String), Tool>,
     login: Option<Login>,
-    caller: Option<Arc<IdentifyCaller>>,
+    access: AccessControl,
     max_body: usize,
     origins: BTreeSet<String>,
     compression: bool,
@@ -83,7 +85,7 @@ impl Gateway {
             events: BTreeSet::new(),
             tools: BTreeMap::new(),
             login: None,
-            caller: None,
+            access: AccessControl::default(),
             max_body: DEFAULT_MAX_BODY,
             origins: BTreeSet::new(),
             compression: true,
@@ -105,11 +107,30 @@ impl Gateway {
     /// Exposes the events of this name, from all nodes, as server-sent events. `?key=lobby` filters
     /// for events whose key equals that string or matches that [pattern](nebula::pubsub::Pattern).
     ///
-    /// **Every client that [`caller`](Self::caller) admits can read all of these events**, because
-    /// the client chooses the filter. To restrict a client, check the query in that hook.
+    /// **Without a [`scope`](Self::scope), every client can read all of these events.** If the
+    /// gateway has a [`caller`](Self::caller), it then warns in its log and in `nebula doctor`.
+    ///
+    /// Once the response has begun, the client gets each event or `missed`, as a Rust subscriber
+    /// does. If a queue overflows, the keys with the largest backlog lose their events first. A
+    /// hidden node or a leaf cannot subscribe, and falls back to a lossy
+    /// [tap](nebula::ClusterHandle::watch_events).
     pub fn expose_events(mut self, name: impl Into<String>) -> Self {
         self.events.insert(name.into());
         self
+    }
+
+    /// Like [`expose_events`](Self::expose_events), for events that every admitted client may read,
+    /// whatever its [`scope`](Self::scope).
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) {
+    /// let app = nebula_gateway::Gateway::new(node).expose_public_events("PriceChanged").router();
+    /// # }
+    /// ```
+    pub fn expose_public_events(mut self, name: impl Into<String>) -> Self {
+        let name = name.into();
+        self.access.public_events.insert(name.clone());
+        self.expose_events(name)
     }
 
     /// Exposes methods of a service to AI agents, as Model Context Protocol (MCP) tools at
@@ -224,7 +245,7 @@ impl Gateway {
     ///
     /// A header is large enough for an OpenID Connect token. `nebula-key` confines the client to
     /// one actor. The OpenAPI document lists that header as a parameter of keyed methods, which is
-    /// required only without a hook. No header filters [events](Self::expose_events).
+    /// required only without a hook. Only a [`scope`](Self::scope) restricts events.
     ///
     /// Only the hook can set `nebula-priority`, so that a client cannot raise its own priority.
     ///
@@ -253,7 +274,36 @@ impl Gateway {
         F: Fn(Parts) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Headers, Status>> + Send + 'static,
     {
-        self.caller = Some(Arc::new(move |request| Box::pin(identify(request))));
+        self.access.caller = Some(Box::new(move |request| Box::pin(identify(request))));
+        self
+    }
+
+    /// Sets the authorization hook, which decides what a client may call and read. It runs for each
+    /// request, and gets only the headers that [`caller`](Self::caller) has returned.
+    ///
+    /// The [`Scope`] applies to calls, tools and events alike, however the client passes an actor
+    /// key. A request outside it gets 403. The tool list and `/openapi.json` show only what it
+    /// grants, so that document then needs a login too. A status from the hook is the response.
+    ///
+    /// ```
+    /// use nebula::{Headers, Status};
+    /// use nebula_gateway::{Gateway, Keys, Scope};
+    ///
+    /// async fn own_cart(caller: Headers) -> Result<Scope, Status> {
+    ///     let user = caller.get("user").ok_or(Status::unauthorized("log in first"))?;
+    ///     Ok(Scope::none().service("Cart", Keys::one(user)).events("Added", Keys::one(user)))
+    /// }
+    ///
+    /// # fn example(gateway: Gateway) {
+    /// let app = gateway.expose("Cart", ["add"]).expose_events("Added").scope(own_cart).router();
+    /// # }
+    /// ```
+    pub fn scope<F, R>(mut self, authorize: F) -> Self
+    where
+        F: Fn(Headers) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Scope, Status>> + Send + 'static,
+    {
+        self.access.scope = Some(Box::new(move |caller| Box::pin(authorize(caller))));
         self
     }
 
@@ -316,13 +366,15 @@ impl Gateway {
             events,
             tools,
             login,
-            caller,
+            access,
             max_body,
             origins,
             compression,
         } = self;
+        let access = Arc::new(access);
+        access.report_unscoped(&node, &events);
         let descriptions = Arc::new(DescriptionCache::new(node.clone()));
-        let reader = RequestReader { caller: caller.clone(), max_body };
+        let reader = RequestReader { access: Arc::clone(&access), max_body };
         let exposed = |service: &str, method: &str| ExposedMethod {
             node: node.clone(),
             service: service.to_owned(),
@@ -338,7 +390,8 @@ impl Gateway {
             }
         }
         for name in &events {
-            let feed = Arc::new(EventFeed::new(node.clone(), name.clone(), caller.clone()));
+            let feed =
+                Arc::new(ExposedEvents::new(node.clone(), name.clone(), Arc::clone(&access)));
             let handler = get(events::handle).with_state(feed);
             router = router.route(&path("events", name), handler);
         }
@@ -356,7 +409,7 @@ impl Gateway {
             methods,
             events,
             descriptions,
-            caller.is_some(),
+            access,
             login.clone(),
         ));
         let login = login.unwrap_or_else(Login::bearer);

@@ -10,7 +10,7 @@
 //!     let node = Node::builder("gateway").realm("shop").start().await?;
 //!     let app = Gateway::new(&node)
 //!         .expose("Users", ["find"]) // POST /Users/find with {"id": 42}
-//!         .expose_events("Message") // GET /events/Message?key=lobby
+//!         .expose_public_events("Message") // GET /events/Message?key=lobby
 //!         .router();
 //!     let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
 //!     serve(listener, app, node.until_signal()).await?;
@@ -33,10 +33,10 @@ struct Guide;
 #[doc = include_str!("../../docs/features/mcp.md")]
 struct McpGuide;
 
+mod access;
 mod call;
 mod descriptions;
 mod dialect;
-mod event_log;
 mod events;
 mod gateway;
 mod gzip;
@@ -46,10 +46,12 @@ mod mcp;
 mod openapi;
 mod probes;
 mod response;
+mod scope;
 mod server;
 
 pub use gateway::Gateway;
 pub use login::Login;
 pub use mcp::Tool;
 pub use probes::probes;
+pub use scope::{Keys, Scope};
 pub use server::{Serve, serve};

@@ -159,6 +159,9 @@ finding_ids! {
         MissingImport = "missing-import": "A bridge cannot offer an import or export",
         UnpublishedExport = "unpublished-export": "No node has published an exported event",
     }
+    "gateways" {
+        UnscopedEvents = "unscoped-events": "Every authenticated client can read all events",
+    }
     "jobs" {
         QueueUnreadable = "queue-unreadable": "The jobs of a queue cannot be read",
         RunnerErrors = "runner-errors": "A runner has database errors",
@@ -206,7 +209,7 @@ mod tests {
             addresses versions clocks contracts signatures topology cookies refusals \
             rotation certificates cas revocations files relays proxies storage voters \
             services failures actors overload handlers stuck-calls calls bridges jobs \
-            nodes";
+            gateways nodes";
         let findings = "udp-blocked cluster-unreachable cli-seed-unresponsive seed-unresponsive \
             no-seed node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
@@ -220,7 +223,7 @@ mod tests {
             locks-unavailable voter-unhealthy voter-not-member voter-disk-low \
             no-provider service-failed activation-failed method-overloaded slow-errors \
             thread-blocked node-stalled calls-not-finishing calls-failing error-outlier \
-            single-bridge missing-import unpublished-export queue-unreadable \
+            single-bridge missing-import unpublished-export unscoped-events queue-unreadable \
             runner-errors job-overdue recurring-job-failing jobs-paused jobs-failed \
             jobs-blocked unknown-incident \
             jobs-without-runner jobs-migrating";

@@ -127,6 +127,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
              of the remote cluster is running and exports it, and that both bridges have \
              the same outer realm and secret",
         ),
+        IncidentKind::UnscopedEvents => (
+            FindingId::UnscopedEvents,
+            None,
+            ONGOING_SECONDS,
+            "restrict each client with `Gateway::scope`, or use `expose_public_events` if this \
+             is intended",
+        ),
         // A rare event may simply not have occurred yet.
         IncidentKind::UnpublishedExport => (
             FindingId::UnpublishedExport,

@@ -117,8 +117,8 @@ fn is_startup_noise(incident: &Incident) -> bool {
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
         AbandonedWriterIds, CertificateExpiring, LoopbackAddress, MissingImport, NoRelay, NoSeed,
-        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport, VoterStopped,
-        VoterWaits,
+        ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport,
+        UnscopedEvents, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
@@ -134,6 +134,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | SilentSeed
             | Storage
             | UnpublishedExport
+            | UnscopedEvents
             | VoterStopped
             | VoterWaits
     )
@@ -253,6 +254,9 @@ impl IncidentRow {
             IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),
             IncidentKind::UnpublishedExport => {
                 format!("{nodes} exports the event `{subject}`, which no node has published")
+            }
+            IncidentKind::UnscopedEvents => {
+                format!("every authenticated client of {nodes} can read all `{subject}` events")
             }
             IncidentKind::DroppedField => {
                 format!("`{subject}` may have lost data on {nodes}{times}: {detail}")

@@ -160,6 +160,9 @@ impl McpServer {
         let mut tools = Vec::new();
         let mut is_complete = true;
         for (name, (options, tool)) in &self.tools {
+            if !request.scope.lists(&tool.service, &tool.method) {
+                continue;
+            }
             let service = services.get(&*tool.service).and_then(Option::as_deref);
             let description = service.zip(tool.find(service));
             is_complete &= description.is_some();
@@ -181,6 +184,7 @@ impl McpServer {
         mut request: AdmittedRequest,
     ) -> Result<RpcResult, RpcError> {
         let tool = message.params.text("name").and_then(|name| self.tools.get(&name));
+        let tool = tool.filter(|(_, tool)| request.scope.lists(&tool.service, &tool.method));
         let (_, tool) = tool.ok_or_else(|| {
             RpcError::invalid_params("unknown tool; call `tools/list` for the available tools")
         })?;

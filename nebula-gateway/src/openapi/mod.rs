@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::{OriginalUri, State};
+use axum::http::header::CACHE_CONTROL;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::{join, join_all};
 use nebula::nodes::{SchemaDefinitions, ServiceDescription};
@@ -19,12 +21,14 @@ use self::operation::STATUS_PLACEHOLDER;
 pub(crate) use self::operation::{
     COMPONENTS_PREFIX, DEFS_PREFIX, arguments, arguments_schema, result_schema,
 };
+use crate::access::AccessControl;
 use crate::descriptions::DescriptionCache;
 use crate::dialect;
 use crate::gateway::ApiSettings;
 use crate::keyed::key_parameter;
 use crate::login::Login;
-use crate::response::json_response;
+use crate::response::{CallFailure, json_response};
+use crate::scope::Scope;
 
 /// The exposed methods and events, and their descriptions from the cluster.
 pub(crate) struct OpenApiDocument {
@@ -33,15 +37,17 @@ pub(crate) struct OpenApiDocument {
     events: BTreeSet<String>,
     descriptions: Arc<DescriptionCache>,
     event_schemas: EventSchemas,
-    /// Whether the gateway has a `caller` hook, which may return an actor key.
-    has_caller: bool,
+    access: Arc<AccessControl>,
     login: Option<Login>,
 }
 
 pub(crate) async fn handle(
     State(document): State<Arc<OpenApiDocument>>,
     OriginalUri(uri): OriginalUri,
-) -> Response {
+    request: Parts,
+) -> Result<Response, CallFailure> {
+    let is_private = document.access.scope.is_some();
+    let scope = if is_private { document.access.admit(&request).await?.1 } else { Scope::all() };
     let services =
         join_all(document.methods.keys().map(|name| document.descriptions.get_schemas(name)));
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
@@ -49,12 +55,11 @@ pub(crate) async fn handle(
     let rendered = tokio::task::spawn_blocking(move || {
         // The router may be nested in another router.
         let base = uri.path().strip_suffix("/openapi.json").filter(|base| !base.is_empty());
-        document.render(base.unwrap_or("/"), &services, events).to_string()
+        document.render(base.unwrap_or("/"), &scope, &services, events).to_string()
     });
-    match rendered.await {
-        Ok(json) => json_response(200, json),
-        Err(error) => Status::internal_error(error.to_string()).into_response(),
-    }
+    let json = rendered.await.map_err(|error| Status::internal_error(error.to_string()))?;
+    let caching = is_private.then_some([(CACHE_CONTROL, "private, no-cache")]);
+    Ok((caching, json_response(200, json)).into_response())
 }
 
 impl OpenApiDocument {
@@ -64,7 +69,7 @@ impl OpenApiDocument {
         methods: BTreeMap<String, BTreeSet<String>>,
         events: BTreeSet<String>,
         descriptions: Arc<DescriptionCache>,
-        has_caller: bool,
+        access: Arc<AccessControl>,
         login: Option<Login>,
     ) -> Self {
         Self {
@@ -73,7 +78,7 @@ impl OpenApiDocument {
             events,
             descriptions,
             event_schemas: EventSchemas::new(node),
-            has_caller,
+            access,
             login,
         }
     }
@@ -83,6 +88,7 @@ impl OpenApiDocument {
     fn render(
         &self,
         base: &str,
+        scope: &Scope,
         services: &[Option<Arc<ServiceDescription>>],
         events: Vec<Option<Value>>,
     ) -> Value {
@@ -93,16 +99,23 @@ impl OpenApiDocument {
             add_status(&mut definitions, "Status");
         }
         for ((name, methods), service) in self.methods.iter().zip(services) {
+            let mut methods = methods.clone();
+            methods.retain(|method| scope.lists(name, method));
+            if methods.is_empty() {
+                continue;
+            }
             let docs = service.as_ref().map_or("", |service| &service.docs);
             tags.push(json!({ "name": name, "description": docs }));
-            let mut path_items = operations(name, methods, service.as_deref(), self.has_caller);
+            let mut path_items =
+                operations(name, &methods, service.as_deref(), self.access.caller.is_some());
             if let Some(service) = service {
                 // Types used only by unexposed methods are not disclosed.
                 path_items = definitions.add(service.definitions.standalone(&path_items));
             }
             paths.extend(path_items.as_object_mut().map(std::mem::take).unwrap_or_default());
         }
-        for (name, schema) in self.events.iter().zip(events) {
+        let events = self.events.iter().zip(events);
+        for (name, schema) in events.filter(|(name, _)| scope.event_keys(name).is_some()) {
             let schema = schema.map(|schema| definitions.add(schema));
             paths.insert(path("events", name), json!({ "get": operation::events(name, schema) }));
         }
@@ -129,7 +142,7 @@ impl OpenApiDocument {
     }
 
     fn add_security(&self, document: &mut Value) {
-        let default_login = self.has_caller.then(Login::bearer);
+        let default_login = self.access.caller.is_some().then(Login::bearer);
         let Some(login) = self.login.as_ref().or(default_login.as_ref()) else {
             document["security"] = json!([]);
             return;

@@ -5,7 +5,7 @@ use axum::body::{Body, BodyDataStream};
 use axum::http::Request;
 use futures_util::StreamExt as _;
 use nebula::event;
-use nebula::testing::Cluster;
+use nebula::testing::{Cluster, TestNode, ms};
 use nebula_gateway::Gateway;
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt as _;
@@ -33,14 +33,14 @@ fn said(room: u64, text: impl ToString) -> Said {
 }
 
 /// Parses server-sent events as the HTML standard specifies.
-struct Browser {
+pub(super) struct Browser {
     parts: BodyDataStream,
     text: String,
-    last_id: String,
+    pub(super) last_id: String,
 }
 
 impl Browser {
-    async fn open(app: &Router, path: &str, last_id: &str) -> Self {
+    pub(super) async fn open(app: &Router, path: &str, last_id: &str) -> Self {
         let request = Request::get(path);
         let request =
             if last_id.is_empty() { request } else { request.header("last-event-id", last_id) };
@@ -54,7 +54,7 @@ impl Browser {
     }
 
     /// The type and the data of the next event; `None` at the end.
-    async fn next(&mut self) -> Option<(String, String)> {
+    pub(super) async fn next(&mut self) -> Option<(String, String)> {
         loop {
             while let Some((event, rest)) = self.text.split_once("\n\n") {
                 let (event, rest) = (event.to_owned(), rest.to_owned());
@@ -75,11 +75,20 @@ impl Browser {
         }
     }
 
-    async fn read(&mut self, count: usize) -> Vec<String> {
+    pub(super) async fn read(&mut self, count: usize) -> Vec<String> {
         let mut all = Vec::new();
         for _ in 0..count {
             let (kind, data) = self.next().await.unwrap();
             all.push(if kind == "message" { data } else { format!("{kind} {data}") });
+        }
+        all
+    }
+
+    /// Reads until nothing arrives for five seconds.
+    pub(super) async fn read_all(&mut self) -> Vec<String> {
+        let mut all = Vec::new();
+        while let Ok(next) = tokio::time::timeout(ms(5000), self.read(1)).await {
+            all.extend(next);
         }
         all
     }
@@ -108,15 +117,7 @@ async fn late_browser_gets_the_last_event_of_each_key() {
     }
     cluster.settle().await;
     let app = Gateway::new(&gateway).expose_events("State").router();
-    let mut first = Browser::open(&app, "/events/State", "").await;
-    // The first client may get an older state from one node before the newest state from another.
-    let mut seen = std::collections::BTreeMap::new();
     let last = [("lathe", true), ("press", false), ("saw", true)];
-    while !seen.iter().map(|(machine, on): (&String, _)| (&**machine, *on)).eq(last) {
-        let (_, data) = first.next().await.unwrap();
-        let State { machine, on } = serde_json::from_str(&data).unwrap();
-        seen.insert(machine, on);
-    }
     let mut late = Vec::new();
     for (path, expected) in [
         ("/events/State", &last[..]),
@@ -152,12 +153,6 @@ async fn reconnecting_browser_gets_missed_events_or_a_notification() {
     cluster.settle().await;
     let app = Gateway::new(&gateway).expose_events("Said").router();
     let mut browser = Browser::open(&app, "/events/Said?key=1", "").await;
-    // The subscription starts in the background.
-    let second = nebula::testing::ms(1000);
-    while tokio::time::timeout(second, browser.next()).await.is_err() {
-        hall.publish(said(1, "begin")).await.unwrap();
-    }
-    while tokio::time::timeout(second, browser.next()).await.is_ok() {}
     for number in 0..3 {
         hall.publish(said(1, number)).await.unwrap();
     }
@@ -198,4 +193,127 @@ async fn reconnecting_browser_gets_missed_events_or_a_notification() {
         hall.publish(said(4, wrong)).await.unwrap();
         assert!(browser.read(1).await[0].contains(wrong));
     }
+}
+
+/// Returns a publisher, a gateway's node and its router.
+async fn start(cluster: &mut Cluster) -> (TestNode, TestNode, Router) {
+    let hall = cluster.node("hall").start().await;
+    let gateway = cluster.node("gateway").start().await;
+    cluster.settle().await;
+    let app = Gateway::new(&gateway).expose_events("Said").router();
+    (hall, gateway, app)
+}
+
+#[event(name = "Said", version = 2, key = room)]
+#[derive(Debug, Deserialize, Serialize)]
+struct SaidV2 {
+    room: i8,
+    text: String,
+}
+
+#[tokio::test(start_paused = true)]
+async fn browser_gets_the_first_event_of_each_node_and_version_but_is_not_counted() {
+    let mut cluster = Cluster::new(9);
+    let (hall, gateway, app) = start(&mut cluster).await;
+    let second_router = Gateway::new(&gateway).expose_events("Said").router();
+    let mut browsers = Vec::new();
+    for app in [&app, &second_router] {
+        browsers.push(Browser::open(app, "/events/Said?key=1", "").await);
+    }
+    assert_eq!(hall.publish(said(1, 0)).await.unwrap().nodes, 0);
+    hall.publish(SaidV2 { room: 1, text: "1".into() }).await.unwrap();
+    gateway.publish(said(1, 2)).await.unwrap();
+    let script = cluster.node("script").start().await;
+    script.publish(said(1, 3)).await.unwrap();
+    cluster.shutdown(&script).await.unwrap();
+    for mut browser in browsers {
+        let mut events = browser.read_all().await;
+        events.sort();
+        assert_eq!(events, texts(1, 0..4));
+    }
+    tokio::time::sleep(ms(90_000)).await;
+    assert!(!gateway.local_services().iter().any(|it| it.name().starts_with("nebula.feed")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_lost_in_a_partition_are_counted_even_if_they_were_the_nodes_first() {
+    for earlier in [0, 1] {
+        let mut cluster = Cluster::new(10);
+        let (hall, gateway, app) = start(&mut cluster).await;
+        let mut browser = Browser::open(&app, "/events/Said?key=1", "").await;
+        for number in 0..earlier {
+            hall.publish(said(1, number)).await.unwrap();
+        }
+        assert_eq!(browser.read_all().await, texts(1, 0..earlier));
+        cluster.partition(&[&hall], &[&gateway]);
+        tokio::time::sleep(ms(30_000)).await;
+        for number in 0..5 {
+            hall.publish(said(1, number)).await.unwrap();
+        }
+        cluster.heal();
+        cluster.settle().await;
+        assert_eq!(browser.read_all().await, ["missed 5"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_of_another_key_costs_a_connected_or_resuming_browser_nothing() {
+    let mut cluster = Cluster::new(11);
+    let (hall, _gateway, app) = start(&mut cluster).await;
+    let mut quiet = Browser::open(&app, "/events/Said?key=1", "").await;
+    let mut noisy = Browser::open(&app, "/events/Said?key=2", "").await;
+    assert!(quiet.read_all().await.is_empty());
+    let start_id = quiet.last_id.clone();
+    // No reply arrives during the burst, so the publisher's queue overflows.
+    cluster.everywhere().delay(ms(5));
+    let mut dropped = 0;
+    for number in 0..10 {
+        dropped += hall.publish(said(1, number)).await.unwrap().dropped;
+        for _ in 0..1000 {
+            dropped += hall.publish(said(2, "x".repeat(1000))).await.unwrap().dropped;
+        }
+    }
+    let events = noisy.read_all().await;
+    let missed = Vec::from_iter(events.iter().filter_map(|it| it.strip_prefix("missed ")));
+    let reported: u64 = missed.iter().map(|count| count.parse::<u64>().unwrap()).sum();
+    let received = (events.len() - missed.len()) as u64;
+    assert!(dropped > 0 && received > 1024);
+    assert_eq!((reported, received), (dropped, 10_000 - dropped));
+    assert_eq!(quiet.read_all().await, texts(1, 0..10));
+    drop(quiet);
+    let mut resumed = Browser::open(&app, "/events/Said?key=1", &start_id).await;
+    assert_eq!(resumed.read_all().await, texts(1, 0..10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn overflow_by_many_keys_is_reported_unless_the_publisher_waits() {
+    for waits in [false, true] {
+        let mut cluster = Cluster::new(12);
+        let (hall, _gateway, app) = start(&mut cluster).await;
+        let mut browser = Browser::open(&app, "/events/Said?key=30", "").await;
+        cluster.everywhere().delay(ms(5));
+        for room in 0..300 {
+            let publish = hall.publish(said(room, "x".repeat(16 << 10)));
+            (if waits { publish.wait() } else { publish }).await.unwrap();
+        }
+        let events = browser.read_all().await;
+        assert_eq!((events.len(), events[0].starts_with("missed")), (1, !waits));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_gateway_taps_events_and_reports_when_a_tap_closes() {
+    let mut cluster = Cluster::new(13);
+    let _seed = cluster.node("seed").start().await;
+    let hall = cluster.node("hall").start().await;
+    hall.publish(said(1, 0)).await.unwrap();
+    cluster.settle().await;
+    let gateway = cluster.node("gateway").with(|node| node.hidden(true)).start().await;
+    let app = Gateway::new(&gateway).expose_events("Said").router();
+    let mut browser = Browser::open(&app, "/events/Said?key=1", "").await;
+    browser.read_all().await;
+    hall.publish(said(1, 1)).await.unwrap();
+    assert_eq!(browser.read_all().await, texts(1, [1]));
+    cluster.shutdown(&hall).await.unwrap();
+    assert_eq!(browser.read_all().await, ["missed unknown"]);
 }

@@ -10,6 +10,7 @@ mod openapi;
 mod proxy;
 mod requests;
 mod routes;
+mod scope;
 mod server;
 mod slow_schemas;
 mod streams;

@@ -52,7 +52,7 @@ async fn main() -> nebula::Result<()> {
         .title("Shop")
         .version("1.0.0")
         .expose("Orders", ["place", "find", "list", "track"])
-        .expose_events("OrderPlaced")
+        .expose_public_events("OrderPlaced")
         .tool(Tool::new("Orders", "place").destructive(false))
         .tool(Tool::new("Orders", "find").read_only())
         .tool(Tool::new("Orders", "track").read_only());

@@ -14,12 +14,6 @@ pub(crate) struct KnownFailure {
 
 pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
     KnownFailure {
-        fault: "a gateway without the service's contract treats no method as idempotent",
-        rule: Rule::Failover,
-        cells: &["idempotent/gateway/*crash,partition"],
-        sometimes: &["idempotent/gateway/restart"],
-    },
-    KnownFailure {
         fault: "a node that shuts down rejects the local calls of the handlers that it drains",
         rule: Rule::GracefulShutdown,
         cells: &["private/nested/caller_shutdown"],
@@ -30,18 +24,6 @@ pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
         rule: Rule::Isolation,
         cells: &["job/local/hot_row"],
         sometimes: &["job/*/hot_row"],
-    },
-    KnownFailure {
-        fault: "the gateway reads events from a diagnostic tap, which does not report gaps",
-        rule: Rule::NoSilentLoss,
-        cells: &["feed/gateway/shutdown,partition"],
-        sometimes: &["feed/gateway/restart,caller_freezes"],
-    },
-    KnownFailure {
-        fault: "the gateway's tap closes when a publisher starts to drain",
-        rule: Rule::GracefulShutdown,
-        cells: &["feed/gateway/shutdown"],
-        sometimes: &[],
     },
 ];
 

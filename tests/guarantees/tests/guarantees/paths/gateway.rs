@@ -7,7 +7,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use futures_util::{FutureExt as _, StreamExt as _};
 use nebula::Node;
-use nebula_gateway::Gateway;
+use nebula_gateway::{Gateway, Keys, Scope};
 use serde_json::{Value, from_str, json};
 use tower_service::Service as _;
 
@@ -43,7 +43,10 @@ async fn open(world: Arc<World>) -> Node {
         Some(method) => gateway.expose(service, [method]),
         None => gateway.expose_events("Update"),
     });
-    world.set(gateway.router());
+    let scope = Scope::none().events("Update", Keys::one(USER_KEY));
+    let grant = |scope: Scope, service| scope.service(service, Keys::all());
+    let scope = world.workloads.iter().map(|workload| workload.operation.name).fold(scope, grant);
+    world.set(gateway.scope(move |_| std::future::ready(Ok(scope.clone()))).router());
     node
 }
 
@@ -90,7 +93,7 @@ async fn subscribe(caller: Caller) {
     if method(&caller.service()).is_some() {
         return;
     }
-    let request = Request::get(format!("/events/Update?key={USER_KEY}")).body(Body::empty());
+    let request = Request::get("/events/Update").body(Body::empty());
     let mut router: Router = caller.world.get().unwrap();
     let mut events = router.call(request.unwrap()).await.unwrap().into_body().into_data_stream();
     let inbox = Inbox::new(&caller.workload, Process::default());

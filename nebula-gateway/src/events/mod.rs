@@ -1,0 +1,198 @@
+//! Streams events to browsers as server-sent events (SSE).
+//!
+//! The first client of an event type starts one subscription for all clients. `fanout.rs` appends
+//! each event to the replay logs (`log.rs`) of the clients whose filter (`filter.rs`) it passes.
+
+mod fanout;
+mod filter;
+mod log;
+
+use std::convert::Infallible;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::request::Parts;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures_util::{Stream, StreamExt as _, stream};
+use macula::sync::Mutex;
+use nebula::bridging::{FeedItem, event_feed};
+use nebula::{Node, Status};
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::time::{Instant, interval};
+
+use self::fanout::{Cursor, Fanout, IDLE_TIMEOUT};
+use self::filter::{EventKey, Filter};
+use self::log::Message;
+use crate::access::AccessControl;
+use crate::response::{CallFailure, unbuffered};
+
+/// The header in which a reconnecting browser sends the id of the last event it received.
+const LAST_EVENT_ID_HEADER: &str = "last-event-id";
+
+/// The route of one event type, identified by name.
+pub(crate) struct ExposedEvents {
+    node: Node,
+    name: String,
+    access: Arc<AccessControl>,
+    running: Mutex<Option<Arc<RunningFeed>>>,
+}
+
+/// Buffers events while there are clients.
+struct RunningFeed {
+    /// A random id that distinguishes this feed's events from those of another gateway or an
+    /// earlier run.
+    run_id: u64,
+    fanout: Mutex<Fanout>,
+    /// Whether the publishers know of the feed. Closed when the node stops.
+    is_subscribed: watch::Receiver<bool>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct EventQuery {
+    key: Option<String>,
+}
+
+pub(crate) async fn handle(
+    State(route): State<Arc<ExposedEvents>>,
+    Query(EventQuery { key }): Query<EventQuery>,
+    request: Parts,
+) -> Result<Response, CallFailure> {
+    let (_, scope) = route.access.admit(&request).await?;
+    let forbidden = || Status::forbidden("this client may not read these events");
+    let filter = Filter::new(scope.event_keys(&route.name).ok_or_else(forbidden)?, key.as_deref())?;
+    let feed = route.running();
+    // If the node has stopped, the stream is empty. After an error, a browser would not reconnect.
+    let _ = feed.is_subscribed.clone().wait_for(|is_subscribed| *is_subscribed).await;
+    let last_id = request.headers.get(LAST_EVENT_ID_HEADER).and_then(|id| id.to_str().ok());
+    let events = feed.stream(filter, last_id).take_until(scope.into_revoked());
+    let events = Sse::new(events.map(Ok::<_, Infallible>));
+    Ok(unbuffered(events.keep_alive(KeepAlive::default()).into_response()))
+}
+
+impl ExposedEvents {
+    pub(crate) fn new(node: Node, name: String, access: Arc<AccessControl>) -> Self {
+        Self { node, name, access, running: Mutex::default() }
+    }
+
+    /// Returns the running feed, starting it if necessary.
+    fn running(self: &Arc<Self>) -> Arc<RunningFeed> {
+        let mut running = self.running.lock();
+        let current = running.get_or_insert_with(|| {
+            let (subscribed, is_subscribed) = watch::channel(false);
+            let run_id = RandomState::new().build_hasher().finish();
+            let running = Arc::new(RunningFeed { run_id, fanout: Mutex::default(), is_subscribed });
+            tokio::spawn(Arc::clone(self).collect(Arc::clone(&running), subscribed));
+            running
+        });
+        Arc::clone(current)
+    }
+
+    /// Buffers events until the node stops, or no client can resume any more.
+    async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, subscribed: watch::Sender<bool>) {
+        let mut feed = event_feed(&self.node, &self.name);
+        let mut sweeps = interval(IDLE_TIMEOUT / 4);
+        loop {
+            tokio::select! {
+                items = feed.recv() => {
+                    let Some(items) = items else { break };
+                    for item in items {
+                        running.push(item, &subscribed);
+                        // Lets the clients keep up with a large batch.
+                        tokio::task::coop::consume_budget().await;
+                    }
+                }
+                _ = sweeps.tick() => {
+                    let mut current = self.running.lock();
+                    // This task and the route hold one reference each.
+                    let has_clients = Arc::strong_count(&running) > 2;
+                    if !running.fanout.lock().sweep(Instant::now()) && !has_clients {
+                        *current = None;
+                        return;
+                    }
+                }
+            }
+        }
+        *self.running.lock() = None;
+    }
+}
+
+impl RunningFeed {
+    fn push(&self, item: FeedItem, subscribed: &watch::Sender<bool>) {
+        match item {
+            FeedItem::Subscribed => subscribed.send_modify(|is_subscribed| *is_subscribed = true),
+            FeedItem::Event { key, json, published, is_replay } => {
+                let key = EventKey::from_json(key.unwrap_or_default());
+                self.fanout.lock().push_event(key, &json, published, is_replay);
+            }
+            // No client has connected yet.
+            FeedItem::Missed { .. } if !*subscribed.borrow() => {}
+            FeedItem::Missed { key, count } => {
+                self.fanout.lock().push_missed(key.map(EventKey::from_json), count);
+            }
+        }
+    }
+
+    /// A reconnecting client resumes where it left off. Other clients get the last event of each
+    /// key, if the event type retains it.
+    fn stream(
+        self: Arc<Self>,
+        filter: Filter,
+        last_id: Option<&str>,
+    ) -> impl Stream<Item = Event> + use<> {
+        let mut fanout = self.fanout.lock();
+        let resume_at = last_id.and_then(|id| self.position(id));
+        let resume_at = resume_at.filter(|position| *position <= fanout.position());
+        let mut first = Vec::new();
+        if resume_at.is_none() {
+            first.extend(last_id.map(|_| Message::Missed(None)));
+            first.extend(fanout.retained(&filter));
+        }
+        let position = resume_at.unwrap_or(fanout.position());
+        let cursor = fanout.join(filter, position);
+        drop(fanout);
+        let first = first.into_iter().map(|message| with_message(Event::default(), message));
+        // A browser remembers an id without data, but dispatches no event.
+        let first = stream::iter(first.chain([self.event_at(position)]));
+        first.chain(stream::unfold((self, cursor), |(feed, mut cursor)| async move {
+            Some((feed.next(&mut cursor).await?, (feed, cursor)))
+        }))
+    }
+
+    /// A client's next event. `None` when the node has stopped.
+    async fn next(&self, cursor: &mut Cursor) -> Option<Event> {
+        loop {
+            let found = self.fanout.lock().read(cursor);
+            if let Some((message, position)) = found {
+                return Some(with_message(self.event_at(position), message));
+            }
+            let mut until_closed = self.is_subscribed.clone();
+            tokio::select! {
+                biased;
+                changed = cursor.changes.changed() => changed.ok()?,
+                _ = until_closed.wait_for(|_| false) => return None,
+            }
+        }
+    }
+
+    /// An event whose id lets a client resume at this position.
+    fn event_at(&self, position: u64) -> Event {
+        Event::default().id(format!("{:016x}-{position}", self.run_id))
+    }
+
+    /// The position in an SSE id, if the id belongs to this feed.
+    fn position(&self, id: &str) -> Option<u64> {
+        let (run_id, position) = id.split_once('-')?;
+        position.parse().ok().filter(|_| u64::from_str_radix(run_id, 16) == Ok(self.run_id))
+    }
+}
+
+fn with_message(event: Event, message: Message) -> Event {
+    match message {
+        Message::Event(json) => event.data(json),
+        Message::Missed(Some(count)) => event.event("missed").data(count.to_string()),
+        Message::Missed(None) => event.event("missed").data("unknown"),
+    }
+}

@@ -1,0 +1,193 @@
+//! A client's scope applies to every route.
+
+use std::future::ready;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::Request;
+use nebula::diagnostics::IncidentKind;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, ms};
+use nebula::{Headers, Service, event};
+use nebula_gateway::{Gateway, Keys, Scope};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tower::ServiceExt as _;
+
+use super::events::Browser;
+
+#[event(key = doc, keep_last)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Changed {
+    doc: String,
+}
+
+#[event(key = account)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Billed {
+    account: Option<u64>,
+}
+
+#[service(global, keyed)]
+trait Doc {
+    #[api]
+    async fn read(&self) -> String;
+    #[api]
+    async fn purge(&self);
+}
+
+struct Document(String);
+
+impl Doc for Document {
+    async fn read(&self) -> String {
+        format!("text of {}", self.0)
+    }
+
+    async fn purge(&self) {}
+}
+
+async fn start(cluster: &mut Cluster) -> TestNode {
+    let load = async |key: String| Ok::<_, nebula::Error>(Document(key));
+    cluster.node("app").serve_fresh(move || Service::keyed(load)).start().await
+}
+
+fn gateway(node: &Node, scope: Scope) -> Router {
+    Gateway::new(node)
+        .expose("Doc", ["read", "purge"])
+        .expose_tools("Doc", ["read", "purge"])
+        .expose_events("Changed")
+        .expose_events("Billed")
+        .expose_public_events("News")
+        .scope(move |_| ready(Ok(scope.clone())))
+        .router()
+}
+
+fn acme() -> Scope {
+    let own = || Keys::prefix("acme.");
+    Scope::none().method("Doc", "read", own()).events("Changed", own())
+}
+
+async fn status(app: &Router, request: axum::http::request::Builder) -> u16 {
+    app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status().as_u16()
+}
+
+async fn text(app: &Router, request: Request<Body>) -> String {
+    let body = app.clone().oneshot(request).await.unwrap().into_body();
+    String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().into()).unwrap()
+}
+
+async fn docs(browser: &mut Browser) -> Vec<String> {
+    let events = browser.read_all().await;
+    events.iter().map(|json| serde_json::from_str::<Changed>(json).unwrap().doc).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_can_only_narrow_its_retained_live_and_resumed_events() {
+    let mut cluster = Cluster::new(1);
+    let node = start(&mut cluster).await;
+    let publish = async || {
+        for doc in ["acme.a", "other.a", "acme2.a", "acme", "acme.b", "#", ""] {
+            node.publish(Changed { doc: doc.into() }).await.unwrap();
+        }
+    };
+    publish().await;
+    let granting = |keys| Scope::none().events("Changed", keys);
+    for (scope, query, expected) in [
+        (acme(), "", &["acme.a", "acme.b"][..]),
+        (acme(), "?key=%23", &["acme.a", "acme.b"]),
+        (acme(), "?key=*.a", &["acme.a"]),
+        (acme(), "?key=acme.b", &["acme.b"]),
+        (acme(), "?key=other.*", &[]),
+        (acme().events("Changed", Keys::one("acme")), "", &["acme.a", "acme", "acme.b"]),
+        (granting(Keys::one("#")), "", &["#"]),
+        (granting(Keys::from_iter([""; 0])), "", &[]),
+        (Scope::all(), "?key=acme.%23", &["acme.a", "acme", "acme.b"]),
+    ] {
+        let app = gateway(&node, scope);
+        let path = format!("/events/Changed{query}");
+        let mut browser = Browser::open(&app, &path, "").await;
+        assert_eq!(docs(&mut browser).await, expected, "retained, {query}");
+        let before_all = format!("{}-0", browser.last_id.split_once('-').unwrap().0);
+        let mut resumed = Browser::open(&app, &path, &before_all).await;
+        assert_eq!(docs(&mut resumed).await, expected, "resumed, {query}");
+        publish().await;
+        assert_eq!(docs(&mut browser).await, expected, "live, {query}");
+    }
+    let app = gateway(&node, acme());
+    for (path, expected) in [("Changed?key=other.a", 403), ("Billed", 403), ("News", 200)] {
+        assert_eq!(status(&app, Request::get(format!("/events/{path}"))).await, expected, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn integer_keys_match_exactly_and_a_revoked_stream_closes() {
+    let mut cluster = Cluster::new(2);
+    let node = start(&mut cluster).await;
+    let scope = Scope::none().events("Billed", Keys::from_iter(["7", "null"]));
+    let scope = scope.events("Billed", Keys::prefix("7")).until(sleep(ms(20_000)));
+    let mut browser = Browser::open(&gateway(&node, scope), "/events/Billed", "").await;
+    for account in [Some(70), None, Some(7)] {
+        node.publish(Billed { account }).await.unwrap();
+    }
+    assert_eq!(browser.read_all().await, [r#"{"account":7}"#]);
+    assert_eq!(tokio::time::timeout(ms(20_000), browser.next()).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_tools_and_schemas_are_confined_however_the_actor_is_named() {
+    let mut cluster = Cluster::new(3);
+    let node = start(&mut cluster).await;
+    let app = gateway(&node, acme());
+    for (path, header, key, expected) in [
+        ("/Doc/read", "nebula-key", "acme.a", 200),
+        ("/Doc/read", "nebula-key-encoded", "acme%2Ea", 200),
+        ("/Doc/read", "nebula-key", "other.a", 403),
+        ("/Doc/read", "nebula-key-encoded", "other.a", 403),
+        ("/Doc/read", "unrelated", "acme.a", 403),
+        ("/Doc/purge", "nebula-key", "acme.a", 403),
+    ] {
+        let request = Request::post(path).header(header, key);
+        assert_eq!(status(&app, request).await, expected, "{path}, {header}: {key}");
+    }
+    let mcp = async |method: &str, params: Value| {
+        let body = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
+        let request = Request::post("/mcp").header("content-type", "application/json");
+        text(&app, request.body(body.to_string().into()).unwrap()).await
+    };
+    for (tool, key, expected) in [
+        ("Doc_read", "acme.a", "text of acme.a"),
+        ("Doc_read", "other.a", "forbidden"),
+        ("Doc_purge", "acme.a", "unknown tool"),
+    ] {
+        let params = json!({ "name": tool, "arguments": { "nebula-key": key } });
+        let reply = mcp("tools/call", params).await;
+        assert!(reply.contains(expected), "{reply}");
+    }
+    let tools = mcp("tools/list", json!({})).await;
+    assert!(tools.contains("Doc_read") && !tools.contains("purge"), "{tools}");
+    node.publish(Billed { account: None }).await.unwrap();
+    let api = text(&app, Request::get("/openapi.json").body(Body::empty()).unwrap()).await;
+    let listed = ["/Doc/read", "Changed", "News", "purge", "Billed"].map(|it| api.contains(it));
+    assert_eq!(listed, [true, true, true, false, false]);
+
+    let closed = Gateway::new(&node).scope(|_| ready(Err(Status::unauthorized("log in"))));
+    assert_eq!(status(&closed.router(), Request::get("/openapi.json")).await, 401);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_authenticated_events_without_a_scope_are_an_ongoing_incident() {
+    let mut cluster = Cluster::new(4);
+    let node = start(&mut cluster).await;
+    let authenticating = || Gateway::new(&node).caller(|_| ready(Ok(Headers::new())));
+    let _routers = [
+        Gateway::new(&node).expose_events("Anonymous"),
+        authenticating().expose_events("Scoped").scope(|_| ready(Ok(Scope::all()))),
+        authenticating().expose_events("Unscoped").expose_public_events("Public"),
+    ]
+    .map(Gateway::router);
+    sleep(ms(20_000)).await;
+    let mut incidents = node.mesh().incidents();
+    incidents.retain(|it| it.kind == IncidentKind::UnscopedEvents && it.last <= ms(1000));
+    assert_eq!(Vec::from_iter(incidents.iter().map(|it| &*it.subject)), ["Unscoped"]);
+}
