@@ -1,6 +1,7 @@
 //! Nodes of the mesh, with services that handle raw bytes. The tests in this file run on loopback.
 
 mod crashes;
+mod directory;
 mod fixture;
 mod hidden;
 mod idle;
