@@ -1,6 +1,7 @@
 //! Benchmarks of calls. See `bench/README.md`.
 
 mod calls;
+mod idle;
 mod instructions;
 mod overload;
 
@@ -11,6 +12,7 @@ const USAGE: &str = "\
 use one of
   calls [--workloads ID,…] [--only CANDIDATE,…] [--rounds 11] [--slice MS]
         [--baseline PROGRAM] [--output FILE]
+  idle [--nodes 10] [--seconds 60] [--local-discovery] [--baseline PROGRAM]
   instructions [--only PREFIX,…] [--accept]
   overload [--only pool|cpu|inline] [--chart FILE]";
 
@@ -22,6 +24,8 @@ fn main() -> Result<(), Failure> {
         Some("calls") | None => calls::run(args),
         Some("server") => calls::roles::server(args),
         Some("client") => calls::roles::client(args),
+        Some("idle") => idle::run(args),
+        Some("idle-node") => idle::node(args),
         Some("instructions") => instructions::run(args),
         Some("count") => instructions::count(args),
         Some("overload") => overload::run(args),
