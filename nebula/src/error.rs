@@ -159,6 +159,12 @@ impl From<ExtendError> for Error {
     }
 }
 
+impl From<std::env::VarError> for Error {
+    fn from(error: std::env::VarError) -> Self {
+        Self::from_display(&error).with_origin(error)
+    }
+}
+
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         Self::new(error)

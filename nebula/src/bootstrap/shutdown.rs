@@ -1,4 +1,7 @@
 //! Graceful shutdown of a node, on request or on a termination signal.
+//!
+//! Any handler may call any local service, so no service of the application closes before all
+//! admitted work has finished. Until then, those services accept only nested local calls.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,12 +14,13 @@ use nebula_util::wait::deadline_after;
 use tokio::select;
 use tokio::time::Instant;
 
+use crate::builtin::{is_application_service, others_serving};
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::error::{Error, Result};
 use crate::keyed::report::{ActorList, ErasedActors};
+use crate::lock::FencingToken;
 use crate::node::signals::nth_signal;
 use crate::node::{Node, SharedNodeState};
-#[cfg(feature = "testing")]
 use crate::service::instance::ServiceHandle;
 use crate::service::serving_node::ServingNode;
 
@@ -37,6 +41,11 @@ impl Node {
     /// stops. Outgoing calls that finish in the background
     /// ([`Stragglers::Finish`](crate::Stragglers::Finish)) get the same grace period, and are then
     /// cancelled.
+    ///
+    /// For the first 90 % of the grace period, handlers, queue group workers and periodic jobs in
+    /// flight can still call this node's services. A task that they have spawned needs a client
+    /// `within` their context for that. A global singleton closes immediately if there are other
+    /// nodes, so that a standby can take over.
     ///
     /// [Keyed](crate::keyed) services are drained first, within the same grace period, so that
     /// `on_leave` can still make calls and publish events.
@@ -82,8 +91,13 @@ impl Node {
             let _announcement_hold = mesh.hold_services();
             let managed = managed.close();
             let services = slots.all();
-            services.iter().for_each(|served| served.close());
-            // The plugins of a service stop as soon as its calls have finished.
+            self.restrict_to_nested_calls();
+            for served in &services {
+                if !served.is_restricted_to_nested() {
+                    served.close();
+                }
+            }
+            // The plugins of a service stop once it is closed and its calls have finished.
             let stopping = managed
                 .into_iter()
                 .map(|service| tokio::spawn(async move { service.stop().await }.boxed()));
@@ -93,6 +107,9 @@ impl Node {
                     drop(task.await);
                 }
             };
+            // The rest of the grace period is for the drain hooks of plugins.
+            self.admitted_work_finished(grace_left / 10 * 9).await;
+            services.iter().for_each(|served| served.close());
             let idle = async {
                 for served in &services {
                     served.idle().await;
@@ -146,6 +163,38 @@ impl Node {
         }))
     }
 
+    fn restrict_to_nested_calls(&self) {
+        let _announcement_hold = self.mesh().hold_services();
+        for service in self.local_services() {
+            if is_application_service(service.name()) && !self.may_have_standby(&service) {
+                service.restrict_to_nested();
+            }
+        }
+    }
+
+    /// Whether this is a singleton for which another node may be waiting.
+    fn may_have_standby(&self, service: &ServiceHandle) -> bool {
+        service.extensions().get::<FencingToken>().is_some()
+            && self.served(service.name()).is_some_and(|served| served.info().is_global())
+            && self.mesh().view().nodes().len() > 1
+    }
+
+    /// Waits up to `limit` until the application's closing services are idle at the same time.
+    async fn admitted_work_finished(&self, limit: Duration) {
+        let mut services = self.calls().slots.all();
+        services.retain(|it| it.is_closed() && is_application_service(it.info().service_name()));
+        let finished = async {
+            loop {
+                self.server().admitted.close_and_wait().await;
+                let Some(busy) = services.iter().find(|served| served.load() > 0) else { break };
+                busy.idle().await;
+                tokio::task::coop::consume_budget().await;
+            }
+        };
+        // Calls that remain are reported at the end of the grace period.
+        let _ = tokio::time::timeout_at(deadline_after(limit), finished).await;
+    }
+
     /// Deactivates all actors while the rest of the node still runs, because `on_leave` may use it.
     /// Returns the actors of each keyed service.
     async fn drain_keyed_services(&self, grace: Duration) -> Vec<Arc<dyn ErasedActors>> {
@@ -155,8 +204,17 @@ impl Node {
                 Some((service, actors))
             })
             .unzip();
+        let started_at = Instant::now();
+        let drain = async |service: ServiceHandle| {
+            // Without another provider, the calls in flight would find no actor.
+            if others_serving(self, service.name()).is_empty() {
+                self.restrict_to_nested_calls();
+                self.admitted_work_finished(grace - MIN_GRACE_LEFT.min(grace / 2)).await;
+            }
+            service.drain(grace.saturating_sub(started_at.elapsed())).await
+        };
         // The actors that a drain leaves behind are reported at the end of the shutdown.
-        join_all(services.iter().map(|service| service.drain(grace).boxed())).await;
+        join_all(services.into_iter().map(|service| drain(service).boxed())).await;
         actors
     }
 

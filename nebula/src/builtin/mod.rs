@@ -77,10 +77,13 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
+/// Queue group workers count as services of the application.
+pub(crate) fn is_application_service(name: &str) -> bool {
+    name.contains('@') || !is_internal_service(name)
+}
+
 /// Waits until all services of the application have stopped, while the node shuts down.
 pub(crate) async fn other_services_stopped(node: &Node) {
-    // Queue group workers count as services of the application.
-    let is_application_service = |name: &str| name.contains('@') || !is_internal_service(name);
     let mut changes = node.watch_local_services();
     while node.local_services().iter().any(|service| is_application_service(service.name())) {
         // `node` holds the sender, so the channel stays open.

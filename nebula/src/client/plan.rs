@@ -29,6 +29,7 @@ use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit};
 use crate::payload::types::TypesKey;
 use crate::routing::router::Router;
+use crate::service::admitted::AdmittedWork;
 use crate::service::served::ServedService;
 
 /// A call whose options are merged and whose deadline is fixed. Its values are in its
@@ -82,6 +83,8 @@ pub(crate) struct CallPlan {
     pub(crate) bridged_id: Option<u64>,
     /// The service whose handler makes the call.
     origin: Option<&'static str>,
+    /// Whether a handler or other admitted work makes the call.
+    pub(crate) is_nested: bool,
 }
 
 /// The options of a call with streams.
@@ -129,6 +132,7 @@ impl CallPlan {
         // Otherwise a remote cluster would activate a second actor for the key, for example while
         // the first actor is moving.
         let is_local_actor = policy.is_keyed() && !method.names().0.contains('@');
+        let origin = current_service();
         Self {
             method: method.clone(),
             // A call by name needs no signature key: the provider decodes the arguments into its
@@ -162,7 +166,8 @@ impl CallPlan {
                 || options.is_near_only()
                 || shared.options.is_near_only(),
             bridged_id: None,
-            origin: current_service(),
+            origin,
+            is_nested: origin.is_some() || shared.within.is_some() || AdmittedWork::is_current(),
             streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
                 let idle = options.idle_timeout().or(shared.options.idle_timeout());
                 let idle = idle.or(info.and_then(MethodInfo::idle_timeout));
@@ -213,7 +218,7 @@ impl CallPlan {
 
     /// The local service, if it accepts calls.
     pub(crate) fn open_local(&self) -> Option<&Arc<ServedService>> {
-        self.local.as_ref().filter(|served| !served.is_closed())
+        self.local.as_ref().filter(|served| served.accepts_local(self.is_nested))
     }
 
     /// Starts a report of why no node is eligible.

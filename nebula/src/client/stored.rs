@@ -46,6 +46,7 @@ use crate::payload::stored::STORED_HEADER;
 use crate::payload::streams::SentToMany;
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, CallValues, TypedPayload};
+use crate::remote_error::RemoteError;
 use crate::status::Status;
 
 /// A serializable call that can be stored, and made later by any node. The `nebula-jobs` crate
@@ -98,7 +99,21 @@ pub struct StoredCall {
     has_default_timeout: bool,
     #[serde(default, skip_serializing_if = "ConcurrencyLimits::is_unlimited")]
     max_concurrent: ConcurrencyLimits,
+    #[serde(skip)]
+    outer: OuterHeaders,
 }
+
+/// The headers of the handler that created a stored call. They are neither stored nor compared.
+#[derive(Clone, Default)]
+struct OuterHeaders(Headers);
+
+impl PartialEq for OuterHeaders {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for OuterHeaders {}
 
 /// The `max_concurrent` attributes that apply to a method, on each node that serves it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -210,6 +225,7 @@ impl StoredCall {
             inherits_timeout,
             has_default_timeout: inherits_timeout && contract.and_then(declared_timeout).is_none(),
             max_concurrent: contract.map(ConcurrencyLimits::from_contract).unwrap_or_default(),
+            outer: OuterHeaders(trace),
         })
     }
 
@@ -221,6 +237,22 @@ impl StoredCall {
             self.timeout_ms = timeout.min(TIMEOUT_MAX).as_millis() as u64;
         }
         self
+    }
+
+    /// Copies a header from the call whose handler created this one, unless this call sets it. It has
+    /// no effect on a call that was decoded.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the headers would exceed their size limit.
+    pub fn with_inherited_header(mut self, key: &str) -> Result<Self, StoreError> {
+        if let Some(value) = self.outer.0.get(key) {
+            self.headers.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+            let mut checked = Headers::new();
+            let fits = self.headers().try_for_each(|(key, value)| checked.insert(key, value));
+            fits.map_err(|error| StoreError(format!("header `{key}` does not fit: {error}")))?;
+        }
+        Ok(self)
     }
 
     /// The timeout under `contract`, which may be newer than the call.
@@ -258,6 +290,11 @@ impl StoredCall {
     /// The deadline of the handler that created the call is ignored.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
+    }
+
+    /// The header with this lowercase key.
+    pub fn header(&self, key: &str) -> Option<&str> {
+        self.headers.get(key).map(String::as_str)
     }
 
     /// The headers, sorted by key. A call that was created in a trace has `traceparent`.
@@ -378,6 +415,7 @@ impl CallPayload for StoredPayload {
 
 fn error_text(error: &[u8]) -> String {
     let mut text = decode::<String>(error, Format::Cbor)
+        .or_else(|_| decode::<RemoteError>(error, Format::Cbor).map(|error| format!("{error:#}")))
         .or_else(|_| decode::<Status>(error, Format::Cbor).map(|status| status.to_string()))
         .unwrap_or_else(|_| text_of(error));
     text.truncate(text.floor_char_boundary(MAX_TEXT));

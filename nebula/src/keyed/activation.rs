@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
 use super::actors::{
-    ActorTable, Actors, MailboxWaiter, not_hosted_here, placement_hash, take_slot,
+    ActorTable, Actors, MailboxWaiter, WaitingCall, not_hosted_here, placement_hash, take_slot,
 };
 use super::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
@@ -33,6 +33,10 @@ use crate::service::plugin::refusal::ACTIVATION_FAILED;
 
 /// The default timeout of an activation, unless a waiting call has more time left.
 const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest default timeout of an activation for which only background jobs wait.
+const MAX_JOB_TIMEOUT: Duration = Duration::from_secs(60);
+/// The header with which `nebula-jobs` marks its calls.
+const JOB_HEADER: &str = "nebula-job";
 /// The minimum interval between two log lines about failed activations of one service.
 pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -55,8 +59,19 @@ impl ActivationRequest {
     ) -> Self {
         let mut calls = waiters.filter_map(MailboxWaiter::call).peekable();
         let headers = calls.peek().map(|first| first.headers.clone()).unwrap_or_default();
-        Self { headers, latest_deadline: calls.map(|call| call.deadline).max() }
+        Self { headers, latest_deadline: calls.map(activation_deadline).max() }
     }
+}
+
+/// Until when a call lets an activation run. With a job's long timeout, one hung loader would block
+/// the key for all callers. So the time grows with each try, and a slow loader still finishes.
+fn activation_deadline(call: &WaitingCall) -> Instant {
+    if call.headers.get(JOB_HEADER).is_none() {
+        return call.deadline;
+    }
+    let now = Instant::now();
+    let waited = call.timeout.saturating_sub(call.deadline - now);
+    call.deadline.min(now + MAX_JOB_TIMEOUT.min(2 * waited))
 }
 
 /// The turn of an activation. Dropping it rejects the waiting calls if `rejection` is set, and

@@ -69,7 +69,7 @@ enum WaiterKind {
 #[derive(Clone)]
 pub(super) struct WaitingCall {
     method: u16,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     pub(super) deadline: Instant,
     /// The headers that nested calls inherit.
     pub(super) headers: Headers,

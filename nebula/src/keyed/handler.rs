@@ -170,9 +170,13 @@ impl<T: Send + 'static> KeyedHandler<T> {
                 );
             }
         };
+        let task = match self.actors.hosting().and_then(|hosting| hosting.host.node()) {
+            Some(node) => node.server().admitted.track(task.boxed()).boxed(),
+            None => task.boxed(),
+        };
         self.actors.spawn(match info.filter(|method| method.is_spawned()) {
             Some(method) => run_blocking_method(method.wire_id(), task).boxed(),
-            None => task.boxed(),
+            None => task,
         });
     }
 }

@@ -159,6 +159,7 @@ impl Service {
 
     /// Sets the timeout for activating an actor of a [keyed](Self::keyed) service, from 1 ms to 24
     /// hours. The default is 10 s, or the time that the waiting calls have left if that is longer.
+    /// A background job allows 10 s at first, then 20 s, and then 60 s.
     ///
     /// A loader that times out is dropped, and starts again if calls are still waiting.
     ///

@@ -58,7 +58,9 @@ where
     // A zero period would starve other tasks.
     let period = period.max(Duration::from_millis(1));
     let mut logged_error = None;
-    while !node.mesh().is_draining() {
+    let admitted = &node.server().admitted;
+    let is_stopping = || node.mesh().is_draining() || admitted.is_closed();
+    while !is_stopping() {
         let lock = match Acquire::new(&node, name.clone()).purpose(LockPurpose::Job).await {
             Ok(lock) => lock,
             Err(LockError::NodeStopped) => return,
@@ -99,12 +101,12 @@ where
                     () = sleep(wait) => {}
                 }
                 // A draining node finishes the current run, and leaves the next run to other nodes.
-                if node.mesh().is_draining() {
+                if is_stopping() {
                     break;
                 }
                 let current_run = LastRun::begin();
                 is_running.store(true, Ordering::Relaxed);
-                if let Err(error) = run(&job, lock.token()).await {
+                if let Err(error) = admitted.track(run(&job, lock.token())).await {
                     tracing::error!(
                         target: "nebula::lock::jobs",
                         job = name,

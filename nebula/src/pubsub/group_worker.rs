@@ -89,6 +89,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         super::schemas::register_type::<E>(self.node);
         let handle = Arc::new(handle);
         let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
+        let admitted = self.node.server().admitted.clone();
         let worker = WorkerService {
             slots: WorkerSlots::new(self.max_concurrent),
             event: E::INFO.name,
@@ -98,7 +99,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
                 let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
                 let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);
                 let handle = Arc::clone(&handle);
-                Ok(Box::pin(async move { handle(event).await.into_result() }))
+                Ok(Box::pin(admitted.track(async move { handle(event).await.into_result() })))
             }),
         };
         let name = group_service(&E::INFO.service(), &self.group);

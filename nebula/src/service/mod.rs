@@ -5,6 +5,7 @@
 //! ([`exported`]). In both cases [`running`] executes the call.
 
 pub(crate) mod activity;
+pub(crate) mod admitted;
 pub(crate) mod describe;
 pub(crate) mod events;
 pub(crate) mod exported;

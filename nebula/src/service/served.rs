@@ -21,8 +21,8 @@ use super::sequencer::{Sequencer, Ticket};
 use super::serve::Dispatch;
 use crate::context::Context;
 use crate::context::trace::KEY_HEADER;
-use crate::contract::ServiceInfo;
 use crate::contract::sticky_key::StickyKey;
+use crate::contract::{ServiceInfo, is_internal_service};
 use crate::payload::dropped_fields::DroppedFieldLog;
 
 /// The grace period of a service that has no node.
@@ -32,6 +32,8 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// being restarted. The two flags are independent.
 const CLOSED: u8 = 1;
 const HELD: u8 = 2;
+/// The node is shutting down, and the service accepts only the local calls of admitted work.
+const NESTED_ONLY: u8 = 4;
 
 /// A service with its admission gates and its plugins. When the plugins change, a new value is
 /// created with the same gates. Local and remote calls use the same gates.
@@ -52,7 +54,7 @@ pub(crate) struct ServiceCore {
     /// Orders the calls of a keyed service.
     sequencer: Option<Arc<Sequencer>>,
     activity: Arc<ServiceActivity>,
-    /// The flags [`CLOSED`] and [`HELD`].
+    /// The flags [`CLOSED`], [`HELD`] and [`NESTED_ONLY`].
     closed: AtomicU8,
     /// Notified when the service is closed.
     closing: Notify,
@@ -186,6 +188,26 @@ impl ServedService {
         self.core.closed.load(SeqCst) != 0
     }
 
+    /// Whether the service accepts a call from its own node. `is_nested` says that admitted work makes
+    /// the call. The backlog of a queue group is admitted work too.
+    pub(crate) fn accepts_local(&self, is_nested: bool) -> bool {
+        match self.core.closed.load(SeqCst) {
+            0 => true,
+            NESTED_ONLY => is_nested || is_internal_service(self.info.service_name()),
+            _ => false,
+        }
+    }
+
+    /// Permanently rejects all but [nested calls](Self::accepts_local).
+    pub(crate) fn restrict_to_nested(&self) {
+        self.core.closed.fetch_or(NESTED_ONLY, SeqCst);
+        self.core.closing.notify_waiters();
+    }
+
+    pub(crate) fn is_restricted_to_nested(&self) -> bool {
+        self.core.closed.load(SeqCst) & NESTED_ONLY != 0
+    }
+
     /// Whether the service is closed, as opposed to [held](Self::hold).
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.core.closed.load(SeqCst) & CLOSED != 0
@@ -197,11 +219,20 @@ impl ServedService {
         self.core.closing.notify_waiters();
     }
 
-    /// Waits until the service is closed.
+    /// Waits until the service is closed, or restricted to nested calls.
     pub(crate) async fn closed(&self) {
+        self.until_any(CLOSED | NESTED_ONLY).await;
+    }
+
+    /// Waits until the service is closed for nested calls too.
+    pub(crate) async fn withdrawn(&self) {
+        self.until_any(CLOSED).await;
+    }
+
+    async fn until_any(&self, flags: u8) {
         loop {
             let closing = self.core.closing.notified();
-            if self.core.closed.load(SeqCst) & CLOSED != 0 {
+            if self.core.closed.load(SeqCst) & flags != 0 {
                 return;
             }
             closing.await;

@@ -10,6 +10,7 @@ use macula::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::admitted::AdmittedWork;
 use super::instance::{ServiceError, ServiceHandle};
 use super::slot::ServiceSlots;
 use crate::cluster::callers::CallerDirectory;
@@ -34,6 +35,7 @@ pub(crate) struct ServingNode {
     pub(crate) events: Arc<ServiceEventBus>,
     /// The callers of exported services.
     pub(crate) callers: CallerDirectory,
+    pub(crate) admitted: AdmittedWork,
     pub(crate) grace: Duration,
     /// The end of the grace period, once the shutdown has closed the services.
     pub(crate) grace_end: OnceLock<Instant>,

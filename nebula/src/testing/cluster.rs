@@ -235,7 +235,8 @@ impl Cluster {
     }
 
     /// Restarts the node with the same key, address, services and seeds. If it is running, it is
-    /// [killed](Self::kill) first. Returns the handle of the restarted node.
+    /// [killed](Self::kill) first. Returns the handle of the restarted node. Services that were added
+    /// to the running node are gone, unless [`on_start`](TestNodeBuilder::on_start) adds them.
     ///
     /// Its seeds are the nodes that were running at its first start. Other nodes find it only after
     /// it has connected to a seed, or when they reconnect to lost members. If all of its seeds are
@@ -369,6 +370,11 @@ impl SimulatedCluster {
                 )
             };
             let node = builder.start().await?;
+            let mut unfinished = ShutdownOnDrop(Some(node.clone()));
+            for setup in self.machine(machine_index, |machine| machine.start_hooks.clone()) {
+                setup(node.clone()).await?;
+            }
+            unfinished.0 = None;
             self.machine(machine_index, |machine| machine.node = Some(node.clone()));
             self.notify();
             Ok(TestNode { node, machine_index, shared: self.clone() })
@@ -399,6 +405,17 @@ impl SimulatedCluster {
 
     fn notify(&self) {
         self.changed.send_replace(());
+    }
+}
+
+/// Stops a node whose start hooks have failed or were cancelled.
+struct ShutdownOnDrop(Option<Node>);
+
+impl Drop for ShutdownOnDrop {
+    fn drop(&mut self) {
+        if let Some(node) = self.0.take() {
+            crate::builtin::spawn(&node.clone(), async move { node.shutdown().await });
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use macula::MemoryNetwork;
 use macula::identity::SecretKey;
 use rand::rngs::StdRng;
@@ -73,6 +74,7 @@ impl fmt::Debug for TestNode {
 pub struct TestNodeBuilder {
     builder: NodeBuilder,
     services: Vec<ServiceFactory>,
+    start_hooks: Vec<StartHook>,
     machine_index: usize,
     shared: Arc<SimulatedCluster>,
 }
@@ -83,7 +85,7 @@ impl TestNodeBuilder {
         machine_index: usize,
         shared: Arc<SimulatedCluster>,
     ) -> Self {
-        Self { builder, services: Vec::new(), machine_index, shared }
+        Self { builder, services: Vec::new(), start_hooks: Vec::new(), machine_index, shared }
     }
 
     /// Adds a tag that selectors can match.
@@ -117,6 +119,33 @@ impl TestNodeBuilder {
         make: impl Fn() -> S + Send + Sync + 'static,
     ) -> Self {
         self.services.push(Arc::new(move |node| node.serve(make())));
+        self
+    }
+
+    /// Runs `setup` after each start of the node, like the rest of a program's `main`. Use it for
+    /// services, subscriptions and job runners that need the [`Node`], because a restart drops
+    /// whatever was added to the running node. If `setup` fails, the start fails.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Greeter { #[api] async fn name(&self) -> String; }
+    /// # struct Host(Node);
+    /// # impl Greeter for Host { async fn name(&self) -> String { self.0.name().into() } }
+    /// # nebula::testing::run(1, async |mut cluster| {
+    /// let app = cluster.node("app").on_start(|node| async move {
+    ///     node.serve(Host(node.clone())).await?;
+    ///     Ok(())
+    /// });
+    /// let app = cluster.restart(&app.start().await).await;
+    /// assert!(app.service("Greeter").is_some());
+    /// # });
+    /// ```
+    pub fn on_start<F>(mut self, setup: impl Fn(Node) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        self.start_hooks.push(Arc::new(move |node| Box::pin(setup(node))));
         self
     }
 
@@ -165,6 +194,7 @@ impl TestNodeBuilder {
         self.shared.machine(self.machine_index, |machine| {
             machine.base = self.builder;
             machine.services = self.services;
+            machine.start_hooks = self.start_hooks;
         });
         self.shared.launch(self.machine_index).await
     }
@@ -185,6 +215,8 @@ const PORT: u16 = 7000;
 /// Creates a service for each start of the node.
 pub(super) type ServiceFactory = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
 
+type StartHook = Arc<dyn Fn(Node) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
 /// A machine of the cluster, which runs at most one node at a time.
 pub(super) struct SimulatedMachine {
     pub(super) name: String,
@@ -196,6 +228,7 @@ pub(super) struct SimulatedMachine {
     /// The settings and services reused on every start.
     pub(super) base: NodeBuilder,
     pub(super) services: Vec<ServiceFactory>,
+    pub(super) start_hooks: Vec<StartHook>,
     /// The seeds of the node, set at its first start.
     seeds: Option<Vec<SocketAddr>>,
     rng: StdRng,
@@ -226,6 +259,7 @@ impl SimulatedMachine {
             draining: None,
             base,
             services,
+            start_hooks: Vec::new(),
             seeds: None,
             rng,
             key,

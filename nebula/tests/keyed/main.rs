@@ -9,4 +9,5 @@ mod lifecycle;
 mod order;
 mod overload;
 mod rebalancing;
+mod shutdown;
 mod timers;

@@ -32,6 +32,11 @@ pub const SERVICE: &str = "service";
 /// completion. The other futures may be dropped at any await. Each hook of a plugin has its own
 /// timeout, and its panics are caught.
 pub trait ManagedService: Send + Sync + 'static {
+    /// Whether the service belongs to nebula itself, so that its routine changes are logged at `debug`.
+    fn is_internal(&self) -> bool {
+        false
+    }
+
     /// Starts all plugins, bottom-up. If this fails, the driver calls `stop`, which stops the
     /// plugins that were started. `reporter` receives later failures.
     fn start(&self, reporter: FailureReporter) -> BoxFuture<'_, Result<(), FailureCause>>;

@@ -43,6 +43,12 @@ impl HookRunner {
                 service = %self.name,
                 "{new}"
             );
+        } else if self.managed.is_internal() || is_transitional(&new) {
+            tracing::debug!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "{new}"
+            );
         } else {
             tracing::info!(
                 target: "nebula::service::lifecycle::runner",
@@ -95,6 +101,13 @@ impl HookRunner {
             );
         }
     }
+}
+
+fn is_transitional(status: &ServiceStatus) -> bool {
+    matches!(
+        status.running,
+        ServiceState::Starting | ServiceState::Pausing | ServiceState::Stopping
+    )
 }
 
 /// The timeout of each readiness hook.

@@ -229,6 +229,7 @@ impl NodeBuilder {
                 callers,
                 grace: settings.grace,
                 grace_end: OnceLock::new(),
+                admitted: Default::default(),
                 has_overload_protection: settings.overload_protection,
                 node: OnceLock::new(),
             });

@@ -48,6 +48,7 @@ pub(super) struct UnadmittedCall {
     headers: Headers,
     codec: CallCodec,
     streams: Option<StreamOptions>,
+    is_nested: bool,
 }
 
 impl UnadmittedCall {
@@ -65,7 +66,18 @@ impl UnadmittedCall {
         let method = plan.method.clone();
         let time_budget = plan.time_budget;
         let streams = plan.streams;
-        Self { local_node, served, method, position, time_budget, headers, codec, streams }
+        let is_nested = plan.is_nested;
+        Self {
+            local_node,
+            served,
+            method,
+            position,
+            time_budget,
+            headers,
+            codec,
+            streams,
+            is_nested,
+        }
     }
 
     /// Returns the arguments in the method's types: taken from the payload, or else decoded.
@@ -74,7 +86,7 @@ impl UnadmittedCall {
         encoded: Option<(CallCodec, Bytes)>,
         payload: &mut dyn CallPayload,
     ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
-        if self.served.is_closed() {
+        if self.is_rejected() {
             return Err(RpcError::Draining.into());
         }
         if let Some(stored) = self.method.stored_signature() {
@@ -141,9 +153,16 @@ impl UnadmittedCall {
         deadline.watch(handler, executed).await
     }
 
+    fn is_rejected(&self) -> bool {
+        !self.served.accepts_local(self.is_nested)
+    }
+
     /// Resolves when the node shuts down, after which the queued call would be rejected anyway.
     async fn until_shutdown(&self) {
         self.served.closed().await;
+        if !self.is_rejected() {
+            self.served.withdrawn().await;
+        }
         if !self.local_node.as_ref().is_some_and(|local_node| local_node.mesh.is_draining()) {
             pending().await
         }
@@ -183,6 +202,6 @@ impl UnadmittedCall {
             self.served = current;
         }
         // The service may have been closed as idle after the lookup, before this permit was taken.
-        if self.served.is_closed() { Err(RpcError::Draining.into()) } else { Ok(permit) }
+        if self.is_rejected() { Err(RpcError::Draining.into()) } else { Ok(permit) }
     }
 }

@@ -101,6 +101,10 @@ pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
             inherited_headers.insert_optional(key, value);
         }
     }
+    // Nested calls do not send the other headers, but a stored call can ask for them.
+    for (key, value) in headers.iter().filter(|(key, _)| ![PARENT, STATE].contains(key)) {
+        inherited_headers.insert_optional(key, value);
+    }
     inherited_headers
 }
 

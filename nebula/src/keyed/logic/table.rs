@@ -253,7 +253,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             self.mark_busy(id);
             return Arrival::Turn(id, Some(actor));
         }
-        if leaving.is_some_and(LeaveReason::releases_key) {
+        // After `Stopped`, the service has resumed, so the call waits for a new activation.
+        if leaving == Some(LeaveReason::Moved) {
+            self.prioritize_deactivation(id);
             return Arrival::Moving;
         }
         if let Err(delay) = entry.mailbox.get_or_insert_default().admit(waiter(), capacity, now) {

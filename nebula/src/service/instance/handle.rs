@@ -197,6 +197,13 @@ impl ServiceHandle {
         self.stop_boxed().await
     }
 
+    /// Permanently withdraws the service, except for the local calls of admitted work.
+    pub(crate) fn restrict_to_nested(&self) {
+        self.instance.core().restrict_to_nested();
+        self.instance.set_advertised(false);
+        self.instance.notify_node();
+    }
+
     // Boxed, since the body of an `async fn` is compiled again in each crate that awaits it.
     fn stop_boxed(&self) -> BoxFuture<'_, Result<(), ServiceError>> {
         let instance = Arc::clone(&self.instance);

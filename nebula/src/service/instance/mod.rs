@@ -40,7 +40,7 @@ use super::served::ServedService;
 use super::serving_node::ServingNode;
 use super::slot::ServiceSlot;
 use crate::cluster::instances::ServiceInstance;
-use crate::contract::ServiceInfo;
+use crate::contract::{ServiceInfo, is_internal_service};
 pub use builder::Service;
 pub use error::ServiceError;
 pub use handle::ServiceHandle;
@@ -142,6 +142,12 @@ impl Instance {
         self.entries().iter().for_each(|entry| entry.abandon());
     }
 
+    /// Whether the node's shutdown decides when the service closes, because admitted work may call it.
+    fn is_closed_by_shutdown(&self) -> bool {
+        self.core().is_restricted_to_nested()
+            && self.node.upgrade().is_some_and(|node| node.services.is_closed())
+    }
+
     fn is_removed(&self) -> bool {
         self.removed.load(SeqCst)
     }
@@ -237,6 +243,10 @@ impl ManagedService for Instance {
 
     fn stop(&self, limit: Duration) -> BoxFuture<'_, ()> {
         async move {
+            if self.is_closed_by_shutdown() {
+                // The service has failed, or has a shorter grace period than its node.
+                self.core().close();
+            }
             let _guard = self.change_lock.lock().await;
             self.plugin_set.lock().reporter = None;
             for entry in self.entries() {
@@ -259,7 +269,9 @@ impl ManagedService for Instance {
     }
 
     fn withdraw(&self) {
-        self.core().close();
+        if !self.is_closed_by_shutdown() {
+            self.core().close();
+        }
         self.set_advertised(false);
         self.notify_node();
     }
@@ -287,6 +299,10 @@ impl ManagedService for Instance {
         .boxed()
     }
 
+    fn is_internal(&self) -> bool {
+        is_internal_service(&self.name)
+    }
+
     fn watches_readiness(&self) -> bool {
         self.entries().iter().any(|entry| entry.has(Hooks::READY))
     }
@@ -304,7 +320,13 @@ impl ManagedService for Instance {
     }
 
     fn idle(&self) -> BoxFuture<'_, ()> {
-        self.core().idle().boxed()
+        async move {
+            if self.is_closed_by_shutdown() {
+                self.core().withdrawn().await;
+            }
+            self.core().idle().await;
+        }
+        .boxed()
     }
 
     fn load(&self) -> (usize, usize) {
