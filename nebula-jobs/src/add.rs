@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use nebula::call::{StoreError, StoredCall};
+use nebula::call::{KEY_HEADER, StoreError, StoredCall};
 use nebula::codec::{self, Format};
 
 use crate::error::JobsError;
+use crate::flow::Flow;
 use crate::jobs::Queue;
 use crate::store::{Inserted, NewJob};
 use crate::transaction::Transaction;
@@ -64,15 +65,30 @@ pub(crate) struct JobDraft {
     pub(crate) priority: Priority,
     pub(crate) attempts: u32,
     pub(crate) at: Option<SystemTime>,
+    fairness_key: Option<String>,
 }
 
 impl JobDraft {
     pub(crate) fn new(call: Result<StoredCall, StoreError>) -> Self {
-        Self { call, priority: Priority::default(), attempts: DEFAULT_ATTEMPTS, at: None }
+        Self {
+            call,
+            priority: Priority::default(),
+            attempts: DEFAULT_ATTEMPTS,
+            at: None,
+            fairness_key: None,
+        }
     }
 
     pub(crate) fn encode(self, queue: &Queue) -> Result<NewJob, JobsError> {
-        let call = self.call?.with_default_timeout(queue.settings.default_timeout);
+        let settings = &queue.settings;
+        let mut call = self.call?.with_default_timeout(settings.default_timeout);
+        for header in &settings.inherited_headers {
+            call = call.with_inherited_header(header)?;
+        }
+        let from_header =
+            || Some(call.header(settings.fairness_header.as_ref()?).unwrap_or_default());
+        let fairness_key = self.fairness_key.as_deref().or_else(from_header);
+        let flow = Flow::new(call.service(), settings.actor_of(&call), fairness_key);
         let encoded = codec::encode_checked(&call, Format::Cbor);
         let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
         if encoded.len() > MAX_CALL_BYTES {
@@ -97,6 +113,8 @@ impl JobDraft {
             key: None,
             unique_key: None,
             unique_for: Duration::ZERO,
+            is_debounced: false,
+            flow,
             at: (self.at).map(|at| {
                 SystemTime::UNIX_EPOCH + storable_duration(since_epoch(at).unwrap_or_default())
             }),
@@ -129,6 +147,27 @@ pub(crate) fn check_method(method: &str) -> Result<(), JobsError> {
     }
 }
 
+/// How a job is deduplicated by its unique key.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Uniqueness {
+    PerMethod,
+    PerActor,
+    Debounced,
+}
+
+impl Uniqueness {
+    /// The key as it is stored. A control character sets the scoped keys apart from the others.
+    fn stored_key(self, key: String, actor: &str) -> String {
+        let kind = match self {
+            Self::PerMethod => return key,
+            Self::PerActor => "actor",
+            Self::Debounced => "debounce",
+        };
+        // An actor key may contain NUL bytes, which Postgres rejects.
+        format!("\x1f{kind} '{}' {key}", actor.as_bytes().escape_ascii())
+    }
+}
+
 /// Builder for a background job. Await it to enqueue the job: see [`Jobs::add`](crate::Jobs::add).
 ///
 /// # Cancel safety
@@ -140,7 +179,7 @@ pub struct AddJob<'a> {
     draft: JobDraft,
     after: Duration,
     key: Option<String>,
-    unique_key: Option<String>,
+    unique_key: Option<(Uniqueness, String)>,
     unique_for: Option<Duration>,
     within: Option<Transaction<'a>>,
 }
@@ -196,7 +235,75 @@ impl<'a> AddJob<'a> {
     /// [`unique_for`](Self::unique_for) after it was enqueued. If an open transaction has taken the
     /// key, `add` waits up to 10 s for it, or as long as it takes with [`within`](Self::within).
     pub fn unique(mut self, key: impl Into<String>) -> Self {
-        self.unique_key = Some(key.into());
+        self.unique_key = Some((Uniqueness::PerMethod, key.into()));
+        self
+    }
+
+    /// Like [`unique`](Self::unique), but each actor of a keyed service has its own keys.
+    ///
+    /// ```no_run
+    /// # use nebula::prelude::*;
+    /// # #[service(global, keyed)]
+    /// # pub trait Doc { #[api(idempotent)] async fn reindex(&mut self); }
+    /// # async fn example(jobs: nebula_jobs::Jobs, docs: DocClient) -> nebula::Result<()> {
+    /// for doc in ["a", "b", "a"] {
+    ///     jobs.add(docs.key(doc).reindex()).unique_per_actor("reindex").await?; // two jobs
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn unique_per_actor(mut self, key: impl Into<String>) -> Self {
+        self.unique_key = Some((Uniqueness::PerActor, key.into()));
+        self
+    }
+
+    /// Debounces the job: it runs with the newest arguments, once no job with the same method, actor
+    /// and `key` (1 to 256 bytes) has been enqueued for `delay`.
+    ///
+    /// If such a job is waiting, also for a retry, this job replaces it and keeps its id. If that job
+    /// is running, held or has failed, this job is added, so a run always starts after the last
+    /// change. The two runs can overlap unless they call an actor, and the earlier one may be retried.
+    ///
+    /// Constant changes postpone the job indefinitely. To bound the wait, pass a zero delay, and the
+    /// end of the current interval to [`at`](Self::at).
+    ///
+    /// This overrides [`after`](Self::after) and a unique key, and `add` fails if the job also has an
+    /// ordering key or `unique_for`. An open transaction delays other jobs with the key, as for
+    /// [`unique`](Self::unique). Until the table of an earlier release is migrated, no job is replaced.
+    ///
+    /// ```no_run
+    /// # use nebula::prelude::*;
+    /// # use std::time::Duration;
+    /// # #[service(global)]
+    /// # pub trait Search { #[api(idempotent)] async fn index(&self, doc: u64); }
+    /// # async fn example(jobs: nebula_jobs::Jobs, search: SearchClient) -> nebula::Result<()> {
+    /// jobs.add(search.index(7)).debounce("doc-7", Duration::from_secs(5)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn debounce(mut self, key: impl Into<String>, delay: Duration) -> Self {
+        self.unique_key = Some((Uniqueness::Debounced, key.into()));
+        self.after(delay)
+    }
+
+    /// Sets a fairness key, such as the tenant, so that the backlog of one key does not delay the
+    /// others. It overrides [`fair_by_header`](crate::JobsBuilder::fair_by_header).
+    ///
+    /// Among the due jobs of a method and priority, a free slot goes to the key with the fewest jobs
+    /// in flight, out of a random sample of at least 17 keys. A key that is alone gets all slots, so
+    /// the next key waits until a job finishes. Jobs without a key count as having none in flight.
+    ///
+    /// ```no_run
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # pub trait Mail { #[api(idempotent)] async fn send(&self, to: String); }
+    /// # async fn example(jobs: nebula_jobs::Jobs, mail: MailClient) -> nebula::Result<()> {
+    /// jobs.add(mail.send("ada".into())).fair_by("acme").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn fair_by(mut self, key: impl Into<String>) -> Self {
+        self.draft.fairness_key = Some(key.into());
         self
     }
 
@@ -223,13 +330,25 @@ impl<'a> AddJob<'a> {
     fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
         let Self { queue, draft, after, key, unique_key, unique_for, within } = self;
         key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
-        unique_key.as_deref().map_or(Ok(()), |key| check_name("unique key", key))?;
+        unique_key.as_ref().map_or(Ok(()), |(_, key)| check_name("unique key", key))?;
         if unique_key.is_none() && unique_for.is_some() {
             return Err(JobsError::Invalid("`unique_for` needs a key; add `.unique(key)`".into()));
         }
-        let unique_for = storable_duration(unique_for.unwrap_or(DEFAULT_UNIQUE_FOR));
+        let is_debounced = matches!(unique_key, Some((Uniqueness::Debounced, _)));
+        if is_debounced && (key.is_some() || unique_for.is_some()) {
+            let message = "`debounce` cannot be combined with `key` or `unique_for`; remove one";
+            return Err(JobsError::Invalid(message.into()));
+        }
+        let actor = draft.call.as_ref().ok().and_then(|call| call.header(KEY_HEADER));
+        let unique_key =
+            unique_key.map(|(kind, key)| kind.stored_key(key, actor.unwrap_or_default()));
+        let default_window = if is_debounced { Duration::ZERO } else { DEFAULT_UNIQUE_FOR };
+        let unique_for = storable_duration(unique_for.unwrap_or(default_window));
         let after = storable_duration(after);
-        Ok((NewJob { key, unique_key, unique_for, after, ..draft.encode(queue)? }, within))
+        Ok((
+            NewJob { key, unique_key, unique_for, is_debounced, after, ..draft.encode(queue)? },
+            within,
+        ))
     }
 }
 

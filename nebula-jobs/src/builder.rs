@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use nebula::Node;
+use nebula::{Headers, Node};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
@@ -119,7 +119,7 @@ impl JobsBuilder {
     /// Limits how many jobs of a method, such as `Mail.send`, this runner has in flight: at least 1.
     ///
     /// A limit of [`concurrency`](Self::concurrency) or more lets the method use the reserved slots
-    /// too.
+    /// too, and any number of slots for retries.
     pub fn method_concurrency(mut self, method: impl Into<String>, jobs: usize) -> Self {
         self.settings.method_limits.insert(method.into(), jobs);
         self
@@ -132,6 +132,44 @@ impl JobsBuilder {
     /// jobs of a lost runner count until their leases expire.
     pub fn cluster_concurrency(mut self, method: impl Into<String>, jobs: usize) -> Self {
         self.settings.cluster_limits.insert(method.into(), jobs);
+        self
+    }
+
+    /// Copies this header, such as `tenant`, from the call that a handler serves to the jobs that the
+    /// handler enqueues, unless their call sets it. Call it once for each header. Headers are stored
+    /// in the database, so do not inherit credentials.
+    ///
+    /// In a task that the handler has spawned, make the job's call with a client `within` its context.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let jobs = nebula_jobs::Jobs::connect(node, "postgres://shop@localhost/shop")
+    ///     .inherit_header("tenant")
+    ///     .fair_by_header("tenant")
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn inherit_header(mut self, key: impl Into<String>) -> Self {
+        self.settings.inherited_headers.push(key.into());
+        self
+    }
+
+    /// Uses this header of a job's call, which may be [inherited](Self::inherit_header), as its
+    /// [fairness key](crate::AddJob::fair_by). Jobs without the header share one key. Set it on the
+    /// nodes that enqueue jobs.
+    pub fn fair_by_header(mut self, key: impl Into<String>) -> Self {
+        self.settings.fairness_header = Some(key.into());
+        self
+    }
+
+    /// With `false`, treats the jobs of actors as 0.1.1 did: an actor can have many in flight, and a
+    /// denied call uses no attempt. Set it on the nodes that enqueue jobs and on the runners.
+    ///
+    /// By default, a `Status` of an actor's loader or plugins uses an attempt, unless its HTTP code
+    /// is 408, 429, 502, 503 or 504.
+    pub fn actor_scheduling(mut self, is_enabled: bool) -> Self {
+        self.settings.schedules_actors = is_enabled;
         self
     }
 
@@ -206,6 +244,10 @@ impl JobsBuilder {
         for (method, limit) in settings.method_limits.iter().chain(&settings.cluster_limits) {
             check_method(method)?;
             check(*limit > 0, "the concurrency of a method must be at least 1; use `pause` for 0")?;
+        }
+        for key in settings.inherited_headers.iter().chain(&settings.fairness_header) {
+            let invalid = |error| JobsError::Invalid(format!("invalid header {key:?}: {error}"));
+            Headers::new().insert(key, "").map_err(invalid)?;
         }
         schema.as_deref().map_or(Ok(()), |schema| check_name("schema name", schema))?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';

@@ -233,6 +233,10 @@ impl Jobs {
     ///   one job queues after a second. For a remote service, the runners share the limit times the
     ///   number of providers, and do not see ordinary calls. The timeout of a job that queues there
     ///   restarts when it is admitted.
+    /// - An actor has one job in flight in the whole cluster, and actors with due jobs are served in
+    ///   random order. This does not cover jobs that a release before 0.1.2 has enqueued.
+    /// - While many attempts of a method fail, its retries get a quarter of the runner's slots, so
+    ///   that new jobs still start. Jobs with an actor or a fairness key are isolated by those instead.
     /// - An overloaded service gets no jobs for the delay that it asks for, or for a second.
     /// - A method that no node serves is probed with one job per second, and its other jobs stay
     ///   due. If a provider rejects calls, for example because of a selector, each job is tried

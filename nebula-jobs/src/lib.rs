@@ -22,6 +22,8 @@ mod current;
 #[cfg(feature = "postgres")]
 mod error;
 #[cfg(feature = "postgres")]
+mod flow;
+#[cfg(feature = "postgres")]
 mod health;
 #[cfg(feature = "postgres")]
 mod jobs;

@@ -10,6 +10,7 @@ use crate::JobId;
 use crate::add::Priority;
 use crate::admin::{Change, Job, JobCount, JobFilter, LogEntry};
 use crate::error::JobsError;
+use crate::flow::Flow;
 use crate::postgres::PostgresStore;
 use crate::runner::logic::{History, Verdict};
 use crate::schedule::{Rescheduled, Schedule};
@@ -38,6 +39,9 @@ pub(crate) struct NewJob {
     pub(crate) key: Option<String>,
     pub(crate) unique_key: Option<String>,
     pub(crate) unique_for: Duration,
+    /// Whether the job replaces a waiting job with its unique key.
+    pub(crate) is_debounced: bool,
+    pub(crate) flow: Option<Flow>,
     pub(crate) at: Option<SystemTime>,
     pub(crate) after: Duration,
 }
@@ -88,6 +92,8 @@ pub(crate) struct Quota {
     pub(crate) cluster_limit: Option<usize>,
     /// Whether no node accepted most of the method's recent jobs.
     pub(crate) is_mostly_rejected: bool,
+    /// How many of the jobs without a [`Flow`] may be retries.
+    pub(crate) max_retries: Option<usize>,
 }
 
 pub(crate) struct Claim<'a> {

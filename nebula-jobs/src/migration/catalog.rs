@@ -5,6 +5,10 @@
 pub(crate) const HAS_COLUMNS: &str = "exists (select from pg_attribute
     where attrelid = to_regclass(target || '.nebula_jobs') and attname = 'next_run')";
 
+/// The columns of format 4 are added together, and never before those of format 2.
+pub(crate) const HAS_FAIR_COLUMNS: &str = "exists (select from pg_attribute
+    where attrelid = to_regclass(target || '.nebula_jobs') and attname = 'seen_due')";
+
 /// The source of `nebula_jobs_claim`, if all tables exist and the functions refer to their schema.
 /// The rows of `nebula_jobs_format` do not prove this, and a copy of the schema lacks them.
 pub(crate) const CLAIM_SOURCE: &str = "(select prosrc from pg_proc, unnest(proconfig) as setting
@@ -21,7 +25,7 @@ pub(crate) const IS_INHERITED: &str = "case max(version) when 1 then true
 /// The next statement that the indexes need, or null. An index gets its name only once it is valid,
 /// because the functions choose their queries by that name. The index of format 1 goes last: the
 /// planner might prefer it, and then read the backlog of other methods. Likewise, `coalesce` keeps
-/// it from using `nebula_jobs_ready` for the query of `nebula_jobs_unrefused`.
+/// it from using `nebula_jobs_ready` for the queries of the other indexes.
 pub(crate) const INDEX_STEP: &str = r#"coalesce(
     (select case
         when not built.indisvalid then format('drop index concurrently %s.%s', target, name)
@@ -34,7 +38,15 @@ pub(crate) const INDEX_STEP: &str = r#"coalesce(
         ('nebula_jobs_ready', '(method collate "C", priority, due) where has_turn and not held and not failed'),
         ('nebula_jobs_counted', '(method collate "C") where counted and lease is not null'),
         ('nebula_jobs_unrefused', '(method collate "C", priority, due) where coalesce(has_turn, false) '
-            'and not held and not failed and refused_since is null and token is null')
+            'and not held and not failed and refused_since is null and token is null'),
+        ('nebula_jobs_fair', '(method collate "C", priority, fair_key, actor, due, id) '
+            'where coalesce(has_turn and not held and not failed, false) and seen_due = due'),
+        ('nebula_jobs_upcoming', '(method collate "C", priority, due) '
+            'where coalesce(has_turn and not held and not failed, false) '
+            'and fair_key is not null and seen_due is distinct from due'),
+        ('nebula_jobs_plain', '(method collate "C", priority, least(attempts, 1), due) '
+            'where coalesce(has_turn and not held and not failed, false) and fair_key is null'),
+        ('nebula_jobs_leased', '(actor) where fair_key is not null and lease is not null')
     ) as wanted (name, definition)
     left join pg_index built on built.indexrelid = to_regclass(target || '.' || name)
     left join pg_index draft on draft.indexrelid = to_regclass(target || '.' || name || '_new')
@@ -43,7 +55,7 @@ pub(crate) const INDEX_STEP: &str = r#"coalesce(
      where to_regclass(target || '.nebula_jobs_due') is not null))"#;
 
 /// Two drops, a build and a rename for each new index, and a drop of the old one.
-pub(super) const MAX_INDEX_STEPS: usize = 13;
+pub(super) const MAX_INDEX_STEPS: usize = 29;
 
 /// A `from` clause: the locks of other sessions on the table.
 pub(super) const TABLE_LOCKS: &str = "pg_locks l
@@ -54,7 +66,7 @@ pub(super) const TABLE_LOCKS: &str = "pg_locks l
 pub(crate) fn is_current() -> String {
     format!(
         "exists (select from {CLAIM_SOURCE} as claim where prosrc like '%nebula_jobs_horizon%'
-    and (prosrc like '%nebula_jobs_isolate%') = {HAS_COLUMNS})"
+    and (prosrc like '%nebula_jobs_pick%') = {HAS_COLUMNS})"
     )
 }
 
@@ -76,7 +88,7 @@ pub(crate) fn blocker() -> String {
             'application ' || nullif(application_name, ''), 'open since ' || date_trunc('second', xact_start))) end
     from (
         select l.pid, l.mode = 'AccessShareLock' as is_reader from {TABLE_LOCKS}
-            and l.granted and not {HAS_COLUMNS}
+            and l.granted and not {HAS_FAIR_COLUMNS}
         union all
         select unnest(pg_blocking_pids(pid)), true from ({}) as maintainers
     ) as blockers left join pg_stat_activity using (pid)

@@ -12,7 +12,12 @@ alter table nebula_jobs
     add if not exists cron text,
     add if not exists time_zone text,
     -- Replaces the next run that the runner computes, if the schedule changed during the attempt.
-    add if not exists next_run timestamptz;
+    add if not exists next_run timestamptz,
+    -- The hashes of the fairness key and of the actor, which is 0 without one. Both are null if the job has neither.
+    add if not exists fair_key bigint,
+    add if not exists actor bigint,
+    -- Equals `due` once such a job is known to be due.
+    add if not exists seen_due timestamptz;
 alter table nebula_jobs alter counted set default false;
 
 do $$

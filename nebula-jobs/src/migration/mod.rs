@@ -15,10 +15,12 @@
 
 pub(crate) mod catalog;
 
-use self::catalog::{HAS_COLUMNS, INDEX_STEP, IS_INHERITED, MAX_INDEX_STEPS, TABLE_LOCKS};
+use self::catalog::{
+    HAS_COLUMNS, HAS_FAIR_COLUMNS, INDEX_STEP, IS_INHERITED, MAX_INDEX_STEPS, TABLE_LOCKS,
+};
 
 /// The newest format that this release knows.
-pub(crate) const CURRENT_FORMAT: i32 = 3;
+pub(crate) const CURRENT_FORMAT: i32 = 4;
 
 /// A `from` clause: the settings that could abort an index build. The last is new in Postgres 17.
 pub(crate) const TIMEOUTS: &str =
@@ -114,6 +116,7 @@ pub(crate) fn step(mode: Mode) -> String {
         },
         format = CURRENT_FORMAT,
         has_columns = HAS_COLUMNS,
+        has_fair_columns = HAS_FAIR_COLUMNS,
         index_step = INDEX_STEP,
         is_inherited = IS_INHERITED,
         table_locks = TABLE_LOCKS,
@@ -123,6 +126,7 @@ pub(crate) fn step(mode: Mode) -> String {
         columns = include_str!("columns.sql"),
         functions = include_str!("functions.sql"),
         runner = include_str!("runner.sql"),
+        fairness = include_str!("fairness.sql"),
         interim = include_str!("interim.sql"),
     )
 }

@@ -29,6 +29,7 @@ end $$;
 
 -- Leases due jobs. Each quota is an entry in the first four arrays, and gets at least one job however large.
 -- `quotas` may have a second entry for each, which older functions ignore: 1 if nodes refuse most of its jobs.
+-- A third entry limits how many of its jobs may be retries.
 create or replace function nebula_jobs_claim(
     methods text[], priorities smallint[], quotas int[], cluster_limits int[], quota_bytes bigint, spare int,
     seed bigint, taker text, lease_ms bigint, margin_ms bigint, backoff_ms bigint
@@ -49,6 +50,7 @@ declare
     has_losses boolean;
     has_refused boolean;
     overtaking bigint[];
+    picked bigint[];
     candidate record;
     weight int;
 begin
@@ -61,40 +63,47 @@ begin
             where j.counted and j.method collate "C" = methods[i] and j.lease > now();
             continue when most <= 0;
         end if;
-        horizon := nebula_jobs_horizon(priorities[i]);
-        select array_agg(p.ctid), array_agg(p.id), array_agg(p.due), sum(p.size), bool_or(p.was_lost), bool_or(p.was_refused)
-        into tids, ids, dues, bytes, has_losses, has_refused
-        from (
-            select j.ctid, j.id, j.due, octet_length(j.call) as size, j.token is not null or j.losses > 1 as was_lost,
-                j.refused_since is not null as was_refused
-            from nebula_jobs j
-            where j.has_turn and not j.held and not j.failed
-                and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
-            order by j.due limit most for update skip locked
-        ) p;
-        continue when ids is null;
-        -- Jobs that no node accepts must not delay the others, nor starve. So in half of the claims, others overtake
-        -- the refused jobs. In a quarter, the newest overtake a backlog that is still to be refused (adaptive LIFO).
-        overtaking := '{}';
-        if seed & 1 = 1 and has_refused and to_regclass('nebula_jobs_unrefused') is not null then
-            overtaking := array(
-                select j.id from nebula_jobs j
-                where coalesce(j.has_turn, false) and not j.held and not j.failed
-                    and j.refused_since is null and j.token is null
+        picked := nebula_jobs_pick(methods[i], priorities[i], most, quotas[2 * cardinality(methods) + i]);
+        continue when picked = '{}';
+        if picked is null then
+            horizon := nebula_jobs_horizon(priorities[i]);
+            select array_agg(p.ctid), array_agg(p.id), array_agg(p.due), sum(p.size), bool_or(p.was_lost), bool_or(p.was_refused)
+            into tids, ids, dues, bytes, has_losses, has_refused
+            from (
+                select j.ctid, j.id, j.due, octet_length(j.call) as size, j.token is not null or j.losses > 1 as was_lost,
+                    j.refused_since is not null as was_refused
+                from nebula_jobs j
+                where j.has_turn and not j.held and not j.failed
                     and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
                 order by j.due limit most for update skip locked
-            );
-        elsif seed & 3 = 2 and quotas[cardinality(methods) + i] = 1 and to_regclass('nebula_jobs_unrefused') is not null then
-            overtaking := array(
-                select j.id from nebula_jobs j
-                where coalesce(j.has_turn, false) and not j.held and not j.failed
-                    and j.refused_since is null and j.token is null
-                    and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
-                order by j.due desc limit most for update skip locked
-            );
+            ) p;
+            continue when ids is null;
+            -- Jobs that no node accepts must not delay the others, nor starve. So in half of the claims, others overtake
+            -- the refused jobs. In a quarter, the newest overtake a backlog that is still to be refused (adaptive LIFO).
+            overtaking := '{}';
+            if seed & 1 = 1 and has_refused and to_regclass('nebula_jobs_unrefused') is not null then
+                overtaking := array(
+                    select j.id from nebula_jobs j
+                    where coalesce(j.has_turn, false) and not j.held and not j.failed
+                        and j.refused_since is null and j.token is null
+                        and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
+                    order by j.due limit most for update skip locked
+                );
+            elsif seed & 3 = 2 and quotas[cardinality(methods) + i] = 1 and to_regclass('nebula_jobs_unrefused') is not null then
+                overtaking := array(
+                    select j.id from nebula_jobs j
+                    where coalesce(j.has_turn, false) and not j.held and not j.failed
+                        and j.refused_since is null and j.token is null
+                        and j.method collate "C" = methods[i] and j.priority = priorities[i] and j.due <= horizon
+                    order by j.due desc limit most for update skip locked
+                );
+            end if;
+            if overtaking <> '{}' then
+                picked := (overtaking || array(select other from unnest(ids) as other where other <> all(overtaking)))[:most];
+            end if;
         end if;
-        if overtaking <> '{}' then
-            ids := (overtaking || array(select other from unnest(ids) as other where other <> all(overtaking)))[:most];
+        if picked is not null then
+            ids := picked;
             select array_agg(j.ctid), array_agg(j.due order by array_position(ids, j.id)), sum(octet_length(j.call)),
                 bool_or(j.token is not null or j.losses > 1)
             into tids, dues, bytes, has_losses from nebula_jobs j where j.id = any(ids);

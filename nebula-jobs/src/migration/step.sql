@@ -37,7 +37,7 @@ begin
         end if;
         exit when mode = 'prepare' or to_regclass(target || '.nebula_jobs') is null
             or exists (select from nebula_jobs_format where version > {format})
-            or {has_columns} and (mode <> 'atomic' or {index_step} is null);
+            or {has_fair_columns} and (mode <> 'atomic' or {index_step} is null);
         begin
             -- This lock blocks no reader or writer.
             lock table nebula_jobs in share update exclusive mode;
@@ -135,6 +135,7 @@ begin
 {functions}$sql$;
             if {has_columns} then
                 execute $sql$
+{fairness}
 {runner}$sql$;
             else
                 -- With the usual path on `nebula_jobs_claim`, release 0.1.1 would take the columns for granted.
@@ -151,7 +152,8 @@ begin
                     select 'function nebula_jobs_' || name, coalesce(proacl, acldefault('f', proowner))
                     from (values ('add_unique', 'add'), ('heads', 'take'), ('heads', 'next_due'), ('horizon', 'take'),
                         ('horizon', 'next_due'), ('horizon', 'heads'), ('claim', 'take'), ('isolate', 'take'),
-                        ('finish', 'end')) as pair (name, model)
+                        ('finish', 'end'), ('enqueue', 'add'), ('pick', 'take'), ('pick', 'claim'), ('sample', 'take'),
+                        ('sample', 'claim')) as pair (name, model)
                     join pg_proc on oid = to_regproc('nebula_jobs_' || model)
                     where to_regproc('nebula_jobs_' || name) is not null
                 )
@@ -162,9 +164,10 @@ begin
                 select format('grant %s (%I) on nebula_jobs to %s', privilege_type, name,
                     case when grantee = 0 then 'public' else grantee::regrole::text end)
                 from (values ('losses', 'attempts'), ('failures', 'attempts'), ('counted', 'lease'), ('revoked', 'token'),
-                    ('cron', 'period_ms'), ('time_zone', 'period_ms'), ('next_run', 'due')) as pair (name, model)
+                    ('cron', 'period_ms'), ('time_zone', 'period_ms'), ('next_run', 'due'), ('fair_key', 'method'),
+                    ('actor', 'method'), ('seen_due', 'due')) as pair (name, model)
                 join pg_attribute on attrelid = 'nebula_jobs'::regclass and attname = model, aclexplode(attacl)
-                where {has_columns}
+                where name in (select attname from pg_attribute where attrelid = 'nebula_jobs'::regclass)
                 union all
                 select format('alter %s owner to %s', object, relowner::regrole) from added, pg_class
                 where oid = 'nebula_jobs'::regclass and has_schema_privilege(relowner, relnamespace, 'create')
@@ -179,6 +182,9 @@ begin
             insert into nebula_jobs_format
             select 3, 1, case when is_inherited then identity else gen_random_uuid() end
             from nebula_jobs_format where version = 1 on conflict do nothing;
+        end if;
+        if {has_fair_columns} then
+            insert into nebula_jobs_format (version, needs) values (4, 1) on conflict do nothing;
         end if;
     end if;
     perform set_config('search_path', caller_path, true), set_config('lock_timeout', caller_lock_timeout, true);

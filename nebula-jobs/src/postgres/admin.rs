@@ -61,7 +61,7 @@ fn job_from_row(row: &Row) -> Job {
 impl PostgresStore {
     pub(crate) async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
         let stage = self.migrator.stage().await?;
-        let failures = if stage == Stage::Full { "failures" } else { "attempts - 1" };
+        let failures = if stage >= Stage::Fifo { "failures" } else { "attempts - 1" };
         let paused =
             if stage >= Stage::Interim { "select method from @.nebula_jobs_paused" } else { "''" };
         // Grouped by state directly, the planner expects a group per job, and sorts them on disk.

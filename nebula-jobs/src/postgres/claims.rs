@@ -72,8 +72,9 @@ impl PostgresStore {
     pub(crate) async fn claim(&self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
         let quotas = claim.quotas;
         let to_i32 = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
-        let mut sizes_and_flags = column(quotas, |it| to_i32(it.jobs));
-        sizes_and_flags.extend(quotas.iter().map(|it| i32::from(it.is_mostly_rejected)));
+        let mut sizes_and_flags = column(quotas, |it| Some(to_i32(it.jobs)));
+        sizes_and_flags.extend(quotas.iter().map(|it| Some(i32::from(it.is_mostly_rejected))));
+        sizes_and_flags.extend(quotas.iter().map(|it| it.max_retries.map(to_i32)));
         let params: &Params<'_> = &[
             (&column(quotas, |it| &*it.method), Type::TEXT_ARRAY),
             (&column(quotas, |it| it.priority as i16), Type::INT2_ARRAY),

@@ -14,6 +14,8 @@ const INSERT_SQL: &str =
     "select *, true from @.nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8) order by id";
 const INSERT_UNIQUE_SQL: &str =
     "select * from @.nebula_jobs_add_unique($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+const INSERT_FLOWS_SQL: &str = "select * from @.nebula_jobs_enqueue(
+    $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)";
 
 /// The statement and its parameters: one array per column.
 pub(crate) struct Insert<'a> {
@@ -27,6 +29,14 @@ pub(crate) struct Insert<'a> {
     at_ms: Vec<Option<i64>>,
     after_ms: Vec<i64>,
     unique: Option<UniqueKeys<'a>>,
+    /// Set only together with `unique`.
+    flows: Option<Flows>,
+}
+
+struct Flows {
+    keys: Vec<Option<i64>>,
+    actors: Vec<Option<i64>>,
+    debounces: Vec<bool>,
 }
 
 struct UniqueKeys<'a> {
@@ -43,15 +53,30 @@ impl<'a> Insert<'a> {
         lock_timeout: Option<Duration>,
     ) -> Self {
         let all = || jobs.iter().copied();
-        let unique = all().any(|job| job.unique_key.is_some()).then(|| UniqueKeys {
-            keys: all().map(|job| job.unique_key.as_deref()).collect(),
-            windows_ms: all().map(|job| millis(job.unique_for)).collect(),
-            lock_timeout_ms: lock_timeout.map(|lock_timeout| millis(lock_timeout) as i32),
+        let has_flows =
+            all().any(|job| job.flow.is_some() || job.is_debounced) && store.has_fair_columns();
+        let flows = has_flows.then(|| Flows {
+            keys: all().map(|job| job.flow.map(|flow| flow.key)).collect(),
+            actors: all().map(|job| job.flow.map(|flow| flow.actor)).collect(),
+            debounces: all().map(|job| job.is_debounced).collect(),
         });
+        // As an ordinary unique job, a debounced job would lose its arguments.
+        let unique_key =
+            |job: &'a NewJob| job.unique_key.as_deref().filter(|_| has_flows || !job.is_debounced);
+        let unique =
+            (has_flows || all().any(|job| unique_key(job).is_some())).then(|| UniqueKeys {
+                keys: all().map(unique_key).collect(),
+                windows_ms: all().map(|job| millis(job.unique_for)).collect(),
+                lock_timeout_ms: lock_timeout.map(|lock_timeout| millis(lock_timeout) as i32),
+            });
         let since_epoch =
             |at: SystemTime| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
         Self {
-            sql: store.qualify(if unique.is_some() { INSERT_UNIQUE_SQL } else { INSERT_SQL }),
+            sql: store.qualify(match (&flows, &unique) {
+                (Some(_), _) => INSERT_FLOWS_SQL,
+                (None, Some(_)) => INSERT_UNIQUE_SQL,
+                (None, None) => INSERT_SQL,
+            }),
             method: all().map(|job| job.method.as_str()).collect(),
             call: all().map(|job| job.call.as_slice()).collect(),
             timeout_ms: all().map(|job| millis(job.timeout)).collect(),
@@ -61,6 +86,7 @@ impl<'a> Insert<'a> {
             at_ms: all().map(|job| job.at.map(since_epoch)).collect(),
             after_ms: all().map(|job| millis(job.after)).collect(),
             unique,
+            flows,
         }
     }
 
@@ -79,6 +105,11 @@ impl<'a> Insert<'a> {
             params.push((&unique.keys, Type::TEXT_ARRAY));
             params.push((&unique.windows_ms, Type::INT8_ARRAY));
             params.push((&unique.lock_timeout_ms, Type::INT4));
+        }
+        if let Some(flows) = &self.flows {
+            params.push((&flows.keys, Type::INT8_ARRAY));
+            params.push((&flows.actors, Type::INT8_ARRAY));
+            params.push((&flows.debounces, Type::BOOL_ARRAY));
         }
         params
     }
@@ -109,6 +140,9 @@ impl<'a> Insert<'a> {
             .bind(self.after_ms);
         if let Some(unique) = self.unique {
             query = query.bind(unique.keys).bind(unique.windows_ms).bind(unique.lock_timeout_ms);
+        }
+        if let Some(flows) = self.flows {
+            query = query.bind(flows.keys).bind(flows.actors).bind(flows.debounces);
         }
         Ok(collect(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
     }

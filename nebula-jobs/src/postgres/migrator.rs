@@ -16,7 +16,7 @@ use tokio_postgres::types::Type;
 use super::connection::Connection;
 use super::single_row;
 use crate::error::JobsError;
-use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_COLUMNS, INDEX_STEP};
+use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_COLUMNS, HAS_FAIR_COLUMNS, INDEX_STEP};
 use crate::migration::{CURRENT_FORMAT, Mode, step};
 use crate::store::LOCK_NOT_AVAILABLE;
 
@@ -31,6 +31,8 @@ pub(super) enum Stage {
     AddOnly,
     /// Everything that needs no column of format 2.
     Interim,
+    /// Everything that needs no column of format 4.
+    Fifo,
     Full,
 }
 
@@ -151,7 +153,7 @@ impl Migrator {
         }
         self.report(Some(self.activity(is_owner).await));
         // The owner may take months to migrate a table that works.
-        Ok(if !is_owner && stage == Stage::Full { 10 * POLL_INTERVAL } else { POLL_INTERVAL })
+        Ok(if !is_owner && stage >= Stage::Fifo { 10 * POLL_INTERVAL } else { POLL_INTERVAL })
     }
 
     /// Two concurrent builds would deadlock, and a pooler rules out a session lock. So nodes decide
@@ -209,7 +211,7 @@ impl Migrator {
         let schema = &self.schema;
         let sql = format!(
             "select {HAS_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
-                {} as is_current, {INDEX_STEP} as index_step,
+                {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {INDEX_STEP} as index_step,
                 to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
                 (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
                 pg_has_role(relowner, 'usage') is true as is_owner
@@ -227,7 +229,8 @@ impl Migrator {
         };
         let stage = match (version, flag("has_functions"), flag("has_columns")) {
             _ if version > CURRENT_FORMAT => Stage::Full,
-            (1.., true, true) => Stage::Full,
+            (1.., true, true) if flag("has_fair_columns") => Stage::Full,
+            (1.., true, true) => Stage::Fifo,
             (1.., true, false) => Stage::Interim,
             // The functions of format 1 look for the table on their caller's path.
             (1.., false, false) if flag("is_on_path") => Stage::AddOnly,
@@ -235,7 +238,7 @@ impl Migrator {
         };
         let next = match stage {
             _ if version > CURRENT_FORMAT => None,
-            Stage::Interim if flag("is_current") => Some(Step::AddColumns),
+            Stage::Interim | Stage::Fifo if flag("is_current") => Some(Step::AddColumns),
             Stage::Full if flag("is_current") && version == CURRENT_FORMAT => {
                 row.get::<_, Option<String>>("index_step").map(Step::Index)
             }
@@ -287,6 +290,11 @@ impl Migrator {
     /// Why the migration is unfinished.
     pub(super) fn status(&self) -> Option<String> {
         Some(self.status.lock().clone()?.unwrap_or_else(|error| error.to_string()))
+    }
+
+    /// The stage at the last look at the catalog, which [`finish`](Self::finish) repeats.
+    pub(super) fn known_stage(&self) -> Stage {
+        *self.stage.lock()
     }
 
     /// Until the last stage, this queries the catalog, because another node may have advanced.

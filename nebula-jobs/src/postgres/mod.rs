@@ -91,11 +91,16 @@ impl PostgresStore {
 
     /// Waits until the table has the columns of cron jobs.
     pub(crate) async fn require_columns(&self) -> Result<(), JobsError> {
-        self.migrator.require(Stage::Full).await
+        self.migrator.require(Stage::Fifo).await
     }
 
     async fn has_columns(&self) -> Result<bool, JobsError> {
-        Ok(self.migrator.stage().await? == Stage::Full)
+        Ok(self.migrator.stage().await? >= Stage::Fifo)
+    }
+
+    /// Without these columns, jobs are stored without their flow and are not debounced.
+    fn has_fair_columns(&self) -> bool {
+        self.migrator.known_stage() == Stage::Full
     }
 
     /// Replaces each `@` by the schema, so that no statement depends on the `search_path`.
@@ -163,13 +168,18 @@ impl PostgresStore {
             is_same_schedule = "(j.period_ms, j.origin) is not distinct from ($7, $10)";
             (columns, values, updates) = Default::default();
         }
+        let (flow_columns, flow_values, flow_updates) = if self.has_fair_columns() {
+            ("fair_key, actor,", "$13, $14,", "fair_key = $13, actor = $14, seen_due = null,")
+        } else {
+            Default::default()
+        };
         let sql = format!(
             "insert into @.nebula_jobs as j (method, call, timeout_ms, priority, max_attempts,
-                has_turn, name, period_ms, {columns} origin, due)
-            values ($1, $2, $3, $4, $5, true, $6, $7, {values} $10, $11)
+                has_turn, name, period_ms, {columns} {flow_columns} origin, due)
+            values ($1, $2, $3, $4, $5, true, $6, $7, {values} {flow_values} $10, $11)
             on conflict (name) where name is not null do update set
                 method = $1, call = $2, timeout_ms = $3, priority = $4, max_attempts = $5,
-                period_ms = $7, {updates} origin = $10,
+                period_ms = $7, {updates} {flow_updates} origin = $10,
                 attempts = case when j.token is null then least(j.attempts, $5 - 1) else j.attempts end,
                 due = case
                     when {is_same_schedule} or j.token is not null or greatest(j.due, $10) <= now() then j.due
@@ -194,6 +204,8 @@ impl PostgresStore {
             (&schedule.origin, Type::TIMESTAMPTZ),
             (first, Type::TIMESTAMPTZ),
             (next, Type::TIMESTAMPTZ),
+            (&job.flow.map(|flow| flow.key), Type::INT8),
+            (&job.flow.map(|flow| flow.actor), Type::INT8),
         ];
         single_row(&self.admin_query(&sql, params).await?).map(|row| row.get(0))
     }

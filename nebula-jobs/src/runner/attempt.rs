@@ -134,7 +134,12 @@ impl Attempt {
             },
         };
         match (
-            Outcome::from_call(&result, reply_headers.get(JOB_HEADER), call.is_fallible()),
+            Outcome::from_call(
+                &result,
+                reply_headers.get(JOB_HEADER),
+                call,
+                &runner.queue.settings,
+            ),
             result,
         ) {
             (Outcome::Done, _) => (Outcome::Done, String::new()),

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::call::Outcome as CallOutcome;
+use nebula::call::{KEY_HEADER, Outcome as CallOutcome, StoredCall};
 use nebula::{CallError, Executed};
 use nebula_util::backoff::{Backoff, jitter};
 
@@ -24,6 +24,8 @@ const MAX_REJECTED_BACKOFF: Duration = Duration::from_secs(60);
 pub(super) const MIN_BUSY_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum size of an error in a job's log, in bytes.
 const MAX_ERROR_BYTES: usize = 1024;
+/// The HTTP statuses that ask for a retry.
+const TRANSIENT_STATUSES: [u16; 5] = [408, 429, 502, 503, 504];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -35,6 +37,9 @@ pub(crate) struct Settings {
     pub(crate) initial_backoff: Duration,
     pub(crate) give_up_after: Duration,
     pub(crate) poll_interval: Duration,
+    pub(crate) schedules_actors: bool,
+    pub(crate) inherited_headers: Vec<String>,
+    pub(crate) fairness_header: Option<String>,
 }
 
 impl Default for Settings {
@@ -48,7 +53,17 @@ impl Default for Settings {
             initial_backoff: Duration::from_secs(1),
             give_up_after: Duration::from_secs(86_400),
             poll_interval: Duration::from_secs(1),
+            schedules_actors: true,
+            inherited_headers: Vec::new(),
+            fairness_header: None,
         }
+    }
+}
+
+impl Settings {
+    /// The actor key of a job, unless actors are to be ignored.
+    pub(crate) fn actor_of<'c>(&self, call: &'c StoredCall) -> Option<&'c str> {
+        call.header(KEY_HEADER).filter(|_| self.schedules_actors)
     }
 }
 
@@ -65,7 +80,7 @@ pub(crate) fn exponential_backoff(initial: Duration, nth: u32) -> Duration {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Outcome {
     Done,
-    /// The handler returned an error or panicked.
+    /// The handler returned an error or panicked, or its actor's loader returned a permanent error.
     Failed,
     Discarded,
     Snoozed(Duration),
@@ -87,7 +102,8 @@ impl Outcome {
     pub(crate) fn from_call(
         result: &Result<(), CallError<String>>,
         decision: Option<&str>,
-        is_fallible: bool,
+        call: &StoredCall,
+        settings: &Settings,
     ) -> Self {
         if decision == Some(DISCARD) {
             return Self::Discarded;
@@ -102,14 +118,17 @@ impl Outcome {
                 Self::Busy(*retry_after)
             }
             (CallError::Deadline(_), Executed::No, _) => Self::Busy(Duration::ZERO),
+            // This is how a loader reports, for example, that its actor was deleted.
+            (.., Some(CallOutcome::Denied(Some(status))))
+                if settings.actor_of(call).is_some()
+                    && !TRANSIENT_STATUSES.contains(&status.http()) =>
+            {
+                Self::Failed
+            }
             (_, Executed::No, _) => Self::Rejected,
             // Providers omit the value since 0.1.1, so the reply of a `Result` was its error.
             (.., Some(CallOutcome::ReplyTooLarge | CallOutcome::ReplyUnwritable(_))) => {
-                if is_fallible {
-                    Self::Failed
-                } else {
-                    Self::Done
-                }
+                if call.is_fallible() { Self::Failed } else { Self::Done }
             }
             (.., Some(CallOutcome::Stopped)) => Self::Released,
             (CallError::Deadline(_), ..) => Self::TimedOut,

@@ -23,7 +23,7 @@ use nebula::plugin::{Host, Plugin};
 use nebula::pubsub::KeyedEvent;
 use nebula::{Children, Restart, plugin};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -93,7 +93,10 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
     };
     let background = async {
         tokio::join!(
-            runner.listen::<JobsChanged>(|| runner.has_work.notify_one()),
+            runner.listen::<JobsChanged>(|| {
+                runner.scheduler.lock().record_enqueued(Instant::now());
+                runner.has_work.notify_one();
+            }),
             runner.listen::<JobsCancelled>(|| runner.leases.renew_now()),
             runner.release_after_grace(),
             runner.maintain(),

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::logic::Outcome;
 use super::scheduler::Slot;
 use super::{RETRY_DELAY, Runner};
 use crate::error::JobsError;
@@ -147,8 +146,7 @@ impl Runner {
         self.leases.remove(attempts.iter().map(|attempt| attempt.result.token));
         let mut scheduler = self.scheduler.lock();
         for FinishedAttempt { result, slot, .. } in attempts {
-            let has_run = !matches!(result.verdict.outcome, Outcome::Rejected | Outcome::Busy(_));
-            scheduler.release(slot, has_run);
+            scheduler.release(slot, result.verdict.outcome);
         }
         drop(scheduler);
         self.has_capacity.notify_one();

@@ -6,18 +6,23 @@
 //! jobs in flight, by a threshold that falls as the reserve fills, so that slow methods always
 //! leave slots for another one. After no node has accepted a job, its method and priority go last
 //! in the next claim, so that jobs that cannot run do not starve less urgent ones.
+//!
+//! A failing method has a retry budget, because jobs that time out repeatedly would otherwise
+//! fill its slots. The store chooses among the tenants and actors of a method.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::call::ConcurrencyLimits;
+use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 
 use super::isolation;
-use super::logic::{MIN_BUSY_BACKOFF, Settings};
+use super::logic::{MIN_BUSY_BACKOFF, Outcome, Settings};
 use crate::add::Priority;
 use crate::store::{ClaimedJob, Head, Quota};
 
@@ -26,6 +31,12 @@ use crate::store::{ClaimedJob, Head, Quota};
 pub(super) const CONTENDED_DELAY: Duration = Duration::from_millis(10);
 /// Polling interval while other runners use up a cluster-wide limit.
 const CLUSTER_LIMIT_DELAY: Duration = Duration::from_millis(200);
+/// Polling intervals while due jobs cannot be claimed, as when their actors are busy.
+const BLOCKED_BACKOFF: Backoff = Backoff::new(CONTENDED_DELAY, CLUSTER_LIMIT_DELAY);
+/// A failed attempt outweighs this many successful ones.
+const FAILURE_WEIGHT: u8 = 8;
+/// The failure score from which a method has a retry budget. The score is capped at twice this.
+const RETRY_BUDGET_THRESHOLD: u8 = 64;
 /// Polling interval while ordinary calls use up the capacity of a local service.
 const SATURATED_DELAY: Duration = Duration::from_millis(50);
 /// After this time without capacity, one job queues with the ordinary calls, so it cannot starve.
@@ -58,6 +69,7 @@ pub(super) struct Slot {
     pub(super) method: Arc<str>,
     priority: Priority,
     weight: u32,
+    is_retry: bool,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +86,11 @@ struct MethodState {
     deprioritized: [bool; 3],
     /// A saturating counter of rejections minus runs.
     rejections: u8,
+    /// Weighted failures minus successes.
+    failure_score: u8,
+    retries_in_flight: usize,
+    /// By priority: the claims in a row that got no job, and the time of the next one.
+    blocked: [Option<(u32, Instant)>; 3],
     delayed_until: Option<Instant>,
     saturated_since: Option<Instant>,
     /// Since when, and for how long before that, calls were rejected for lack of a provider.
@@ -176,7 +193,9 @@ impl Scheduler {
                 state.delayed_until = None;
             }
             let due_in = Duration::try_from_secs_f64(head.due_in.max(0.0)).unwrap_or(Duration::MAX);
-            let delay = state.delayed_until.map(|until| until - now).unwrap_or_default();
+            let blocked_until = state.blocked[head.priority.index()].map(|(_, until)| until);
+            let delay =
+                state.delayed_until.max(blocked_until).map(|until| until - now).unwrap_or_default();
             match delay.max(due_in.saturating_sub(age)) {
                 Duration::ZERO => {
                     let level = head.priority.index();
@@ -199,12 +218,14 @@ impl Scheduler {
                 let method = Arc::clone(&head.method);
                 let priority = head.priority;
                 let is_mostly_rejected = self.methods[&method].rejections >= REJECTION_THRESHOLD;
+                let max_retries = self.spare_retries(&method);
                 plan.quotas.push(Quota {
                     method,
                     priority,
                     jobs,
                     cluster_limit,
                     is_mostly_rejected,
+                    max_retries,
                 });
             }
         }
@@ -214,12 +235,27 @@ impl Scheduler {
         plan
     }
 
+    /// Whether the user allows the method to take all slots.
+    fn is_exempt(&self, method: &str) -> bool {
+        self.settings
+            .method_limits
+            .get(method)
+            .is_some_and(|limit| *limit >= self.settings.concurrency)
+    }
+
+    /// What is left of the method's retry budget, if it has one.
+    fn spare_retries(&self, method: &str) -> Option<usize> {
+        let state = &self.methods[method];
+        (state.failure_score >= RETRY_BUDGET_THRESHOLD && !self.is_exempt(method))
+            .then(|| self.settings.concurrency.div_ceil(4).saturating_sub(state.retries_in_flight))
+    }
+
     /// How many of the free slots `head` gets, if `peers` heads, itself included, are waiting.
     fn share(&self, head: &Head, peers: usize, plan: &Plan) -> usize {
-        let Settings { concurrency, method_limits, .. } = &self.settings;
+        let concurrency = self.settings.concurrency;
         let state = &self.methods[&head.method];
-        let is_exempt = method_limits.get(&*head.method).is_some_and(|limit| limit >= concurrency);
-        let reserve = if is_exempt || *concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
+        let is_exempt = self.is_exempt(&head.method);
+        let reserve = if is_exempt || concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
         let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
         let unreserved = free.saturating_sub(reserve);
         // Less urgent jobs do not count, so an urgent job can pass slow jobs of its own method.
@@ -303,12 +339,24 @@ impl Scheduler {
     ) {
         self.round_robin_counter += 1;
         let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
-        state.last_served = self.round_robin_counter;
         state.batch = if jobs < quota.jobs { jobs } else { state.batch.max(4 * jobs) };
-        if jobs == 0 && is_first {
+        let blocked = &mut state.blocked[quota.priority.index()];
+        if jobs > 0 {
+            state.last_served = self.round_robin_counter;
+            *blocked = None;
+        } else if is_first {
+            let claims = blocked.map_or(0, |(claims, _)| claims);
             let is_limited = quota.cluster_limit.is_some();
-            let delay = if is_limited { CLUSTER_LIMIT_DELAY } else { CONTENDED_DELAY };
-            state.delayed_until = Some(now + delay);
+            let delay =
+                if is_limited { CLUSTER_LIMIT_DELAY } else { BLOCKED_BACKOFF.delay(claims) };
+            *blocked = Some((claims.saturating_add(1), now + delay));
+        }
+    }
+
+    /// Shortens the backoff of blocked methods, because a job was enqueued.
+    pub(super) fn record_enqueued(&mut self, now: Instant) {
+        for (_, until) in self.methods.values_mut().flat_map(|it| it.blocked.iter_mut().flatten()) {
+            *until = (*until).min(now + SATURATED_DELAY);
         }
     }
 
@@ -336,7 +384,12 @@ impl Scheduler {
         state.starting += 1;
         self.in_flight += 1;
         self.weight += job.history.weight();
-        (Slot { method, priority, weight: job.history.weight() }, state.no_provider_for(now))
+        let is_retry = job.history.attempts > 1;
+        state.retries_in_flight += usize::from(is_retry);
+        (
+            Slot { method, priority, weight: job.history.weight(), is_retry },
+            state.no_provider_for(now),
+        )
     }
 
     /// Records that a job is about to make its call. Returns whether this allows more claims.
@@ -370,12 +423,27 @@ impl Scheduler {
     }
 
     /// Frees the slot of a job whose result was stored or dropped.
-    pub(super) fn release(&mut self, slot: &Slot, has_run: bool) {
+    pub(super) fn release(&mut self, slot: &Slot, outcome: Outcome) {
         self.in_flight -= 1;
         self.weight -= slot.weight;
+        // The job's actor is now free for all methods of its service.
+        let service = service_of(&slot.method);
+        let from_service =
+            self.methods.range_mut::<str, _>((Bound::Included(service), Bound::Unbounded));
+        for (_, sibling) in from_service.take_while(|(method, _)| method.starts_with(service)) {
+            sibling.blocked = [None; 3];
+        }
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
         state.in_flight[slot.priority.index()] -= 1;
-        if has_run {
+        state.retries_in_flight -= usize::from(slot.is_retry);
+        state.failure_score = match outcome {
+            Outcome::Done => state.failure_score.saturating_sub(1),
+            Outcome::Failed | Outcome::TimedOut => {
+                (state.failure_score + FAILURE_WEIGHT).min(2 * RETRY_BUDGET_THRESHOLD)
+            }
+            _ => state.failure_score,
+        };
+        if !matches!(outcome, Outcome::Rejected | Outcome::Busy(_)) {
             state.rejections = state.rejections.saturating_sub(1);
             state.no_provider = None;
             state.delayed_until = None;
@@ -472,7 +540,7 @@ mod tests {
                 let is_served = methods.iter().all(|n| slots_for(*n) > 0);
                 assert!(is_served || slots.len() == concurrency, "seed {seed}");
                 for slot in slots.extract_if(.., |_| random.random()) {
-                    scheduler.release(&slot, true);
+                    scheduler.release(&slot, Outcome::Done);
                 }
             }
         }

@@ -62,15 +62,18 @@ impl Table {
         Ok(claimed)
     }
 
-    fn candidates(&self, quota: &Quota, seed: i64, now: SystemTime) -> Vec<JobId> {
+    fn candidates(&mut self, quota: &Quota, seed: i64, now: SystemTime) -> Vec<JobId> {
         if self.paused.contains(&*quota.method) {
             return Vec::new();
         }
-        let counted = self.counted.iter().map(|id| &self.rows[id]);
+        let counted = self.leased.iter().map(|id| &self.rows[id]).filter(|row| row.counted);
         let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
         let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
         let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
         let limit = quota.jobs.min(allowed);
+        if let Some(picked) = self.pick(quota, limit, seed) {
+            return picked;
+        }
         let due = key(SystemTime::UNIX_EPOCH, 0)..=key(now, JobId::MAX);
         let mut oldest =
             Vec::from_iter(self.ready.range(due.clone()).take(limit).map(|(.., id)| *id));

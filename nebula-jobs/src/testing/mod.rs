@@ -33,6 +33,7 @@
 
 mod admin;
 mod claims;
+mod fairness;
 mod table;
 
 use std::fmt;
@@ -200,9 +201,8 @@ impl MemoryStore {
     }
 }
 
-fn identity(call: &StoredCall) -> (&str, &str, &[u8], Option<(&str, &str)>) {
-    let actor = call.headers().find(|(name, _)| *name == KEY_HEADER);
-    (call.service(), call.method(), call.args(), actor)
+fn identity(call: &StoredCall) -> (&str, &str, &[u8], Option<&str>) {
+    (call.service(), call.method(), call.args(), call.header(KEY_HEADER))
 }
 
 fn describe(call: &StoredCall) -> String {

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use tokio::time::Instant;
 
+use super::fairness::FlowEntry;
 use crate::JobId;
 use crate::add::storable_duration;
 use crate::admin::LogEntry;
@@ -37,6 +38,9 @@ pub(super) struct Row {
     pub(super) name: Option<String>,
     pub(super) schedule: Option<Schedule>,
     pub(super) next_run: Option<SystemTime>,
+    pub(super) seen_due: Option<SystemTime>,
+    /// Whether an open transaction replaces the job.
+    is_locked: bool,
 }
 
 /// The method, priority, due time and id of a job that runners may claim.
@@ -65,6 +69,8 @@ impl Row {
             name: None,
             schedule: None,
             next_run: None,
+            seen_due: None,
+            is_locked: false,
         }
     }
 
@@ -87,8 +93,8 @@ impl Row {
         self.log.truncate(MAX_LOG_ENTRIES);
     }
 
-    fn ready_key(&self) -> Option<ReadyKey> {
-        (self.has_turn && !self.held && !self.failed)
+    pub(super) fn ready_key(&self) -> Option<ReadyKey> {
+        (self.has_turn && !self.held && !self.failed && !self.is_locked)
             .then(|| (self.job.method.as_str().into(), self.job.priority as i16, self.due, self.id))
     }
 }
@@ -111,8 +117,9 @@ pub(crate) struct Table {
     pub(super) ready: BTreeSet<ReadyKey>,
     /// The unclaimed jobs in `ready` whose last attempt, if any, a node has accepted.
     pub(super) unrefused: BTreeSet<ReadyKey>,
-    /// The jobs whose leases count against a cluster-wide limit.
-    pub(super) counted: BTreeSet<JobId>,
+    pub(super) flows: BTreeSet<FlowEntry>,
+    /// The jobs whose leases count against a cluster-wide limit or a flow.
+    pub(super) leased: BTreeSet<JobId>,
     pub(super) paused: BTreeSet<String>,
     by_ordering_key: BTreeMap<String, BTreeSet<JobId>>,
     /// By method and key.
@@ -130,7 +137,8 @@ impl Table {
             rows: BTreeMap::new(),
             ready: BTreeSet::new(),
             unrefused: BTreeSet::new(),
-            counted: BTreeSet::new(),
+            flows: BTreeSet::new(),
+            leased: BTreeSet::new(),
             paused: BTreeSet::new(),
             by_ordering_key: BTreeMap::new(),
             unique_keys: BTreeMap::new(),
@@ -147,7 +155,10 @@ impl Table {
         if row.refused_since.is_none() && row.token.is_none() {
             self.unrefused.extend(row.ready_key());
         }
-        self.counted.extend((row.counted && row.lease.is_some()).then_some(row.id));
+        self.flows.extend(row.flow_entry());
+        if row.lease.is_some() && (row.counted || row.job.flow.is_some()) {
+            self.leased.insert(row.id);
+        }
         self.rows.insert(row.id, row);
     }
 
@@ -157,7 +168,10 @@ impl Table {
             self.ready.remove(&key);
             self.unrefused.remove(&key);
         }
-        self.counted.remove(&id);
+        if let Some(entry) = row.flow_entry() {
+            self.flows.remove(&entry);
+        }
+        self.leased.remove(&id);
         Some(row)
     }
 
@@ -207,22 +221,39 @@ impl Table {
                     || key.until > now
                     || self.rows.contains_key(&key.job)
             });
-            if let Some(taken) = taken {
-                return Inserted { id: taken.job, is_new: false };
+            let taken = taken.map(|key| key.job);
+            if let Some(id) = taken.filter(|_| !job.is_debounced) {
+                return Inserted { id, is_new: false };
             }
-            self.last_ids.0 += 1;
-            let id = self.last_ids.0;
+            let is_waiting = |row: &Row| row.token.is_none() && !row.held && !row.failed;
+            let replaced = taken.filter(|id| self.rows.get(id).is_none_or(is_waiting));
+            let id = replaced.unwrap_or_else(|| {
+                self.last_ids.0 += 1;
+                self.last_ids.0
+            });
+            self.update(id, |row| row.is_locked = true);
             let until = now + job.unique_for;
             let taken = UniqueKey { job: id, until, transaction };
             self.unique_keys.extend(unique_key(job).map(|key| (key, taken)));
             self.uncommitted.entry(transaction).or_default().push(Row::new(id, job, now));
-            Inserted { id, is_new: true }
+            Inserted { id, is_new: replaced.is_none() }
         };
         Ok(jobs.iter().map(stage).collect())
     }
 
     pub(super) fn commit(&mut self, transaction: TransactionId) {
         for mut row in self.uncommitted.remove(&transaction).unwrap_or_default() {
+            if let Some(replaced) = self.take(row.id) {
+                let due = replaced.lease.unwrap_or(row.due).max(row.due);
+                row = Row {
+                    job: row.job,
+                    due,
+                    attempts: 0,
+                    refused_since: None,
+                    is_locked: false,
+                    ..replaced
+                };
+            }
             if let Some(key) = &row.job.key {
                 let waiting = self.by_ordering_key.entry(key.clone()).or_default();
                 row.has_turn = waiting.is_empty();
@@ -233,8 +264,9 @@ impl Table {
     }
 
     pub(super) fn roll_back(&mut self, transaction: TransactionId) {
-        for Row { job, .. } in self.uncommitted.remove(&transaction).unwrap_or_default() {
-            if let Some(key) = job.unique_key {
+        for Row { id, job, .. } in self.uncommitted.remove(&transaction).unwrap_or_default() {
+            let is_stored = self.update(id, |row| row.is_locked = false).is_some();
+            if let Some(key) = job.unique_key.filter(|_| !is_stored) {
                 self.unique_keys.remove(&(job.method, key));
             }
         }

@@ -22,7 +22,7 @@ async fn table_is_created_once_when_many_nodes_start_together() {
         jobs.unwrap().add(site.work.step("a".into())).await.unwrap();
     }
     let counts = "select (select count(*) from nebula_jobs_format), count(*) from nebula_jobs";
-    assert_eq!(server.sql("together", counts), "3|16");
+    assert_eq!(server.sql("together", counts), "4|16");
 }
 
 #[tokio::test]

@@ -88,9 +88,9 @@ impl<'a> OldTable<'a> {
 
     pub(crate) async fn until_migrated(&self) {
         self.until(
-            "(select max(version) from nebula_jobs_format) = 3 and (
+            "(select max(version) from nebula_jobs_format) = 4 and (
                 select bool_and(indisvalid) and string_agg(substr(name, 13), ' ' order by name)
-                    = 'counted name pkey ready turn unrefused unseen waiting'
+                    = 'counted fair leased name pkey plain ready turn unrefused unseen upcoming waiting'
                 from pg_index, concat(indexrelid::regclass) as name where indrelid = 'nebula_jobs'::regclass)",
         )
         .await;
@@ -431,4 +431,27 @@ async fn old_runner_keeps_the_schedules_of_new_nodes_and_does_not_poll_for_cron_
     assert_eq!(table.sql("select nebula_jobs_next_due()"), "");
     site.add("behind the cron job").await.unwrap();
     assert_eq!(table.sql("select nebula_jobs_next_due() <= 0"), "t");
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn table_of_format_3_works_while_it_waits_for_the_columns_of_format_4() {
+    let server = shared_server();
+    let table = OldTable { server, name: "format_3", url: server.database("format_3") };
+    table.sql(include_str!("../stored/jobs-3.sql"));
+    table.sql("truncate nebula_jobs");
+    let reader = table.open(READER).await;
+    let site = table.connect().await;
+    until_status(&site, "application backup").await;
+    assert_new_node_works(&site).await;
+    site.jobs.cron("cron", "@yearly", "UTC", site.work.step("cron".into())).await.unwrap();
+    let debounce = async || site.add("a").fair_by("t").debounce("k", HOUR).await.unwrap();
+    assert_ne!(debounce().await, debounce().await);
+
+    drop(reader);
+    table.until_migrated().await;
+    eventually("the status", async || status(&site).await.is_none().then_some(())).await;
+    assert_eq!(debounce().await, debounce().await);
+    site.add("for a runner of format 1").fair_by("t").await.unwrap();
+    assert_eq!(table.sql(OLD_RUN), "1");
 }

@@ -1,6 +1,7 @@
 //! Background jobs that call keyed services, and so act as timers for actors.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nebula::Service;
@@ -8,7 +9,9 @@ use nebula::call::StoredCall;
 use nebula::prelude::*;
 use nebula::testing::Cluster;
 use nebula_jobs::Jobs;
+use nebula_jobs::testing::MemoryStore;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::calls::stored;
 use crate::fixture::{HOUR, Runs, TestQueue, WorkClient, shared_server};
@@ -119,4 +122,42 @@ async fn timer_calls_the_actor_that_added_it() {
     site.runs.expect("mail").await.succeed();
     // A job runs at least once.
     assert!(ada.remind().timeout(HOUR).await.unwrap() > 1);
+}
+
+#[service(global, keyed)]
+trait Archive {
+    #[api(idempotent)]
+    async fn save(&mut self) -> std::io::Result<()>;
+}
+
+struct FullDisk;
+
+impl Archive for FullDisk {
+    async fn save(&mut self) -> std::io::Result<()> {
+        Err(std::io::Error::other("disk full"))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_restarts_a_hung_loader_and_waits_for_a_slow_one() {
+    for (load_time, total) in [(0, 10), (15, 10 + 15), (50, 10 + 20 + 50)] {
+        let node = Cluster::new(1).node("a").start().await;
+        let is_first = AtomicBool::new(true);
+        let load = move |_: String| {
+            let hangs = is_first.swap(false, Ordering::Relaxed);
+            async move {
+                tokio::time::sleep(if hangs { HOUR } else { Duration::from_secs(load_time) }).await;
+                Ok::<_, String>(FullDisk)
+            }
+        };
+        node.serve(Service::keyed(load)).await.unwrap();
+        let store = MemoryStore::new();
+        let jobs = store.connect(&node).await.unwrap();
+        jobs.run().await.unwrap();
+        let start = Instant::now();
+        jobs.add(ArchiveClient::new(&node).key("a").save()).attempts(1).await.unwrap();
+        store.until_idle().await;
+        assert_eq!(start.elapsed().as_secs(), total);
+        assert_eq!(store.enqueued()[0].job.error.as_deref(), Some("disk full"));
+    }
 }

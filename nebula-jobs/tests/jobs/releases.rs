@@ -121,11 +121,11 @@ async fn write_sample(path: &str) {
     let runner = jobs.run().await.unwrap();
     site.job_in(jobs.add(send("failed")).attempts(1).await.unwrap(), JobState::Failed).await;
     runner.stop().await.unwrap();
-    jobs.add(send("lost")).await.unwrap();
+    jobs.add(send("lost")).fair_by("acme").await.unwrap();
     let server = shared_server();
     server.sql("sample_source", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
     jobs.change(Change::Hold, &[jobs.add(send("held")).await.unwrap()]).await.unwrap();
-    jobs.add(send("later")).after(100 * 8760 * HOUR).await.unwrap();
+    jobs.add(send("later")).debounce("later", 100 * 8760 * HOUR).await.unwrap();
     jobs.add(send("first").header("tenant", "acme").on(sel!(@node-1))).key("k").await.unwrap();
     jobs.add(send("second")).key("k").priority(Priority::High).await.unwrap();
     jobs.every("report", 100 * 8760 * HOUR, send("recurring")).await.unwrap();
@@ -156,9 +156,10 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn stored_jobs_of_formats_2_and_3_run_with_a_later_contract() {
+async fn stored_jobs_of_formats_2_to_4_run_with_a_later_contract() {
     run_later_sample("sample_2", include_str!("../stored/jobs-2.sql")).await;
     run_later_sample("sample_3", include_str!("../stored/jobs-3.sql")).await;
+    run_later_sample("sample_4", include_str!("../stored/jobs-4.sql")).await;
 }
 
 async fn run_later_sample(database: &str, dump: &str) {

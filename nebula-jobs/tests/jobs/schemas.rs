@@ -74,8 +74,9 @@ async fn second_role_needs_only_the_migration_script_and_its_grants() {
         String::from_iter(script.lines().filter_map(|line| line.strip_prefix("--   grant")).map(
             |grant| format!("grant{}", grant.replace("public", "owner").replace(" app", " worker")),
         ));
+    sql(&format!("set role owner; {script}"));
     assert_eq!(
-        sql(&format!("set role owner; {script} {script} {grants} show search_path")),
+        sql(&format!("set role owner; {script} {grants} show search_path")),
         "\"$user\", public"
     );
     assert_works(&TestQueue::at(url, |jobs| jobs).await).await;

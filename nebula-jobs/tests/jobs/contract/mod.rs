@@ -23,6 +23,7 @@ macro_rules! on_both_stores {
 
 mod adding;
 mod basics;
+mod fairness;
 mod handlers;
 mod scheduling;
 

@@ -12,20 +12,7 @@ pub(crate) struct KnownFailure {
     pub(crate) sometimes: &'static [&'static str],
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
-    KnownFailure {
-        fault: "a node that shuts down rejects the local calls of the handlers that it drains",
-        rule: Rule::GracefulShutdown,
-        cells: &["private/nested/caller_shutdown"],
-        sometimes: &[],
-    },
-    KnownFailure {
-        fault: "jobs that wait for a hot row take all slots that the runner gives their method",
-        rule: Rule::Isolation,
-        cells: &["job/local/hot_row"],
-        sometimes: &["job/*/hot_row"],
-    },
-];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
 
 impl KnownFailure {
     pub(crate) fn is_expected_in(&self, cell: Cell) -> bool {

@@ -33,7 +33,7 @@ async fn run_jobs(queue: JobsBuilder, shop: &ShopClient) -> Outcome {
 /// Stores jobs with extreme times, and lists them.
 async fn add_jobs(jobs: &Jobs, shop: &ShopClient, x: Extreme) -> Outcome {
     jobs.add(shop.work(1)).after(x.time()).unique("key").unique_for(x.time()).await?;
-    jobs.add(shop.work(1)).at(x.date()).await?;
+    jobs.add(shop.work(1)).at(x.date()).debounce("key", x.time()).await?;
     jobs.every("report", MINUTE, shop.work(1)).at(x.date()).await?;
     jobs.cron("digest", "@daily", "UTC", shop.work(1)).at(x.date()).await?;
     let mut filter = JobFilter::default();
@@ -91,7 +91,8 @@ pub(super) fn rows() -> Vec<Case> {
             run_jobs(queue(&node), &ShopClient::new(&node)).await
         }),
         row(
-            "AddJob::after AddJob::at AddJob::unique_for AddRecurring::at JobFilter::limit",
+            "AddJob::after AddJob::at AddJob::debounce AddJob::unique_for AddRecurring::at \
+             JobFilter::limit",
             [WORKS; 2],
             async |w, x| add_jobs(&queue(&w.web).await?, &w.shop, x).await,
         ),
