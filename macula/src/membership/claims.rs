@@ -50,6 +50,7 @@ pub(crate) struct Packet<'p> {
     pub(super) from: Member,
     /// The recipient, if the packet notifies it that it was declared dead.
     pub(super) accused: Option<Member>,
+    pub(super) message: Message<Member>,
     has_claim_count: bool,
     /// The claims of the sender about other nodes.
     pub(super) claims: Vec<MemberClaim>,
@@ -164,6 +165,29 @@ impl<'p> Packet<'p> {
         Some(header.src.id)
     }
 
+    /// Encodes a packet that foca has no function to send. The sender's incarnation is the lowest,
+    /// which overrides nothing.
+    pub(super) fn compose(
+        src: Member,
+        dst: Member,
+        message: Message<Member>,
+        claims: Vec<MemberClaim>,
+    ) -> Vec<u8> {
+        let header = Header { src, src_incarnation: 0, dst, message: message.clone() };
+        // Encoding into memory does not fail for any value of this type.
+        let header = &postcard::to_allocvec(&header).unwrap_or_default();
+        Packet {
+            header,
+            from: src,
+            accused: None,
+            message,
+            has_claim_count: true,
+            claims,
+            tail: &[],
+        }
+        .write(false)
+    }
+
     /// Rewrites the destination, if the packet is not specific to its recipient: gossip, or a
     /// request for the member list.
     pub(crate) fn redirected(packet: &[u8], to: Member) -> Option<Vec<u8>> {
@@ -175,6 +199,20 @@ impl<'p> Packet<'p> {
         let mut packet = postcard::to_allocvec(&Header { dst: to, ..header }).ok()?;
         packet.extend(rest);
         (packet.len() < limits::DATAGRAM).then_some(packet)
+    }
+
+    /// Rewrites the destination of a packet for an earlier generation of this node, which foca would
+    /// discard with its updates. A death notice applies only to the generation that it names.
+    pub(super) fn for_current_generation(packet: &[u8], me: Member) -> Option<Vec<u8>> {
+        let mut rest = packet;
+        let header: Header<Member> = PostcardCodec.decode_header(&mut rest).ok()?;
+        let is_outdated = header.dst.id == me.id && header.dst.generation < me.generation;
+        if !is_outdated || header.message == Message::TurnUndead {
+            return None;
+        }
+        let mut packet = postcard::to_allocvec(&Header { dst: me, ..header }).ok()?;
+        packet.extend(rest);
+        Some(packet)
     }
 
     /// Returns the updates piggybacked on a ping as a gossip packet, if there are any.
@@ -228,6 +266,7 @@ impl<'p> Packet<'p> {
             header: packet.get(..header_len)?,
             from: header.src,
             accused,
+            message: header.message,
             has_claim_count,
             claims,
             tail: rest,

@@ -7,6 +7,8 @@
 mod belief;
 mod gossip;
 mod probe;
+mod redial;
+mod sweep;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +18,13 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::claims::{ClaimFilter, HintForwarder, HintInbox};
-use super::{Member, MembershipInput, MembershipOutput, REDIAL_INTERVAL, config_for};
+use super::claims::{ClaimFilter, HintForwarder, HintInbox, MemberClaim};
+use super::{Member, MembershipInput, MembershipOutput, config_for};
 use crate::identity::NodeId;
 use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};
 pub(crate) use belief::read_members;
+use probe::PendingProbe;
+use sweep::Sweep;
 
 /// A timer this late indicates that the process was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
@@ -51,10 +55,15 @@ pub(crate) struct MembershipMachine {
     departed: BTreeMap<NodeId, u64>,
     /// This node has just changed its identity after it was declared dead.
     renewed: bool,
-    /// The number of attempts to contact members that are down, for round-robin selection.
-    contact_attempts: usize,
+    /// The cursor for redialling lost members in the order of their ids.
+    last_redialled: NodeId,
     /// The number of probes.
     probes: usize,
+    pending_probe: Option<PendingProbe>,
+    sweep: Sweep,
+    rng: StdRng,
+    /// The time of the last packet, connection or answer from any peer.
+    received_at: Option<Instant>,
     /// Whether this node probes other members. It answers their probes regardless.
     sends_probes: bool,
     /// Rate-limits log lines about peers.
@@ -84,8 +93,12 @@ impl MembershipMachine {
             expired_suspicions: BTreeMap::new(),
             departed: BTreeMap::new(),
             renewed: false,
-            contact_attempts: 0,
+            last_redialled: me.id,
             probes: 0,
+            pending_probe: None,
+            sweep: Sweep::default(),
+            rng: StdRng::seed_from_u64(!seed),
+            received_at: None,
             sends_probes: true,
             log: PeerLogThrottle::default(),
             deferred: Vec::new(),
@@ -106,7 +119,9 @@ impl MembershipMachine {
 
     /// Returns the time of the next timer.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.timers.first_key_value().map(|((at, _), _)| *at)
+        let timer = self.timers.first_key_value().map(|((at, _), _)| *at);
+        let ping = self.pending_probe.as_ref().and_then(|probe| probe.ping_at);
+        timer.into_iter().chain(ping).min()
     }
 
     /// Handles expired timers. `is_preferred` returns whether a member is preferred as a probe
@@ -114,6 +129,7 @@ impl MembershipMachine {
     /// afterwards.
     pub(crate) fn handle_timers(&mut self, now: Instant, is_preferred: &dyn Fn(&NodeId) -> bool) {
         self.extend_timers(now);
+        self.ping_if_unacknowledged(now);
         while let Some(entry) = self.timers.first_entry() {
             if entry.key().0 > now {
                 return;
@@ -122,37 +138,22 @@ impl MembershipMachine {
             match timer {
                 Timer::ChangeSuspectToDown { .. } => self.ping_suspect(timer),
                 Timer::ProbeRandomMember(_) if !self.sends_probes => {}
-                Timer::ProbeRandomMember(_) => self.probe(&timer, is_preferred),
+                Timer::ProbeRandomMember(token) => self.probe(token, now, is_preferred),
                 Timer::PeriodicGossip(_) => self.gossip(timer, now),
-                Timer::PeriodicAnnounceDown(_) => {
-                    let target = self.next_lost_member();
-                    match self.foca.num_members() {
-                        0 => self.contact_when_alone(target, timer, now),
-                        _ => self.forward_timer(timer),
-                    }
-                }
+                Timer::PeriodicAnnounceDown(_) => self.redial_periodically(timer, now),
                 _ => self.forward_timer(timer),
             }
         }
     }
 
-    /// Contacts a down member when no member is alive. In that state foca sends nothing, so other
-    /// nodes would never learn that this node has since changed its identity.
-    fn contact_when_alone(&mut self, target: Option<Member>, timer: Timer<Member>, now: Instant) {
-        if let Some(target) = target
-            && let Err(error) = self.foca.announce(target, &mut self.outputs)
-        {
-            tracing::debug!(
-                target: "macula::membership::machine",
-                %error,
-                "cannot contact down member"
-            );
-        }
-        let is_redial = |timer: &Timer<Member>| matches!(timer, Timer::PeriodicAnnounceDown(_));
-        if !self.timers.values().any(is_redial) {
-            self.timer_number += 1;
-            self.timers.insert((now + REDIAL_INTERVAL, self.timer_number), timer);
-        }
+    fn schedule(&mut self, timer: Timer<Member>, at: Instant) {
+        self.timer_number += 1;
+        self.timers.insert((at, self.timer_number), timer);
+    }
+
+    /// Returns the state of this generation of a node, unless it is unknown or superseded.
+    fn state_of(&self, member: &Member) -> Option<&MemberClaim> {
+        self.foca.iter_membership_state().find(|known| known.id() == member)
     }
 
     fn forward_timer(&mut self, timer: Timer<Member>) {
@@ -202,23 +203,6 @@ impl MembershipMachine {
         self.departed.get(&member.id) == Some(&member.generation)
     }
 
-    /// Selects a lost member to contact. Two nodes that declared each other dead normally reconnect
-    /// through mutual peers, which is impossible if all those peers have restarted since. Nodes
-    /// that left are not contacted.
-    fn next_lost_member(&mut self) -> Option<Member> {
-        let known = self.foca.iter_membership_state();
-        let down = known.filter(|known| known.state() == foca::State::Down);
-        let left = |down: &Member| self.has_left(down);
-        let (departed, lost): (Vec<Member>, Vec<Member>) =
-            down.map(|known| *known.id()).partition(left);
-        self.departed = departed.iter().map(|member| (member.id, member.generation)).collect();
-        self.contact_attempts = self.contact_attempts.wrapping_add(1);
-        let index = self.contact_attempts.checked_rem(lost.len());
-        let target = index.and_then(|index| lost.get(index)).copied();
-        self.deferred.extend(target.map(MembershipOutput::Redial));
-        target
-    }
-
     /// Processes an input. The caller must call [`flush`](Self::flush) afterwards.
     pub(crate) fn handle_input(
         &mut self,
@@ -226,6 +210,14 @@ impl MembershipMachine {
         now: Instant,
         emit: &mut impl FnMut(MembershipOutput),
     ) {
+        if matches!(
+            input,
+            MembershipInput::Datagram(_)
+                | MembershipInput::Alive(_)
+                | MembershipInput::Pinged(_, true)
+        ) {
+            self.received_at = Some(now);
+        }
         let result = match input {
             MembershipInput::Datagram(packet) => {
                 let Some(packet) = self.filter_packet(packet, now) else { return };
@@ -249,6 +241,7 @@ impl MembershipMachine {
                 let alive = [foca::Member::alive(member)].into_iter();
                 let applied = self.foca.apply_many(alive, true, &mut self.outputs);
                 if !self.foca.iter_members().any(|known| *known.id() == member) {
+                    self.redial_after_false_death();
                     // The member was declared dead in this generation. The announcement notifies
                     // the member, so that it starts a new generation.
                     self.foca.announce(member, &mut self.outputs)
@@ -277,6 +270,7 @@ impl MembershipMachine {
                 self.foca.apply_many(table.into_iter(), false, &mut self.outputs)
             }
             MembershipInput::Verified(claimed, is_true) => self.settle(&claimed, is_true, now),
+            MembershipInput::Pinged(member, has_answered) => self.on_pinged(member, has_answered),
             MembershipInput::RaiseGeneration(generation) => {
                 let me = *self.foca.identity();
                 self.renew(Member { generation: generation.max(me.generation), ..me }, emit)
@@ -358,8 +352,7 @@ impl MembershipMachine {
                 Timer::RemoveDown(member) if self.has_left(member) => DEPARTED_RETENTION,
                 _ => after,
             };
-            self.timer_number += 1;
-            self.timers.insert((now + after, self.timer_number), timer);
+            self.schedule(timer, now + after);
         }
         self.evict_surplus();
         while let Some(notification) = self.outputs.to_notify() {
@@ -375,6 +368,7 @@ impl MembershipMachine {
                     }
                 }
                 OwnedNotification::Rejoin(me) => {
+                    self.redial_after_false_death();
                     self.renewed = true;
                     emit(MembershipOutput::Renewed(me));
                 }

@@ -4,6 +4,13 @@
 //! down within a few probe periods. A restarted node has a higher generation, which distinguishes
 //! it from its earlier run. Views may differ between nodes while updates propagate. Third-party
 //! claims are verified before they are accepted (see `claims`).
+//!
+//! The extensions follow memberlist and Lifeguard (Dadgar et al., 2018):
+//! - An unacknowledged probe is repeated as a reliable ping, so packet loss causes no suspicion.
+//! - Local health: a node that receives nothing does not gossip the deaths that it declares.
+//! - Buddy system: a suspect that answers a ping is told of the suspicion, so that it can refute it.
+//!
+//! After a mass failure, the survivors also ping many members concurrently (see `machine::sweep`).
 
 mod claims;
 mod driver;
@@ -48,6 +55,8 @@ pub(crate) enum MembershipInput {
     /// The result of [`Verify`](MembershipOutput::Verify) for this generation of a node: whether the
     /// claim was true.
     Verified(Member, bool),
+    /// The result of [`Ping`](MembershipOutput::Ping): whether the member answered.
+    Pinged(Member, bool),
     /// This node must continue in this generation or a higher one.
     RaiseGeneration(u64),
     /// This node has a new address, and changes its identity. Completion is signalled on the
@@ -86,27 +95,52 @@ pub(crate) enum MembershipOutput {
     Verify {
         claimed: Member,
         known: u64,
-        dead: bool,
+        /// Set if the claim is a death, which an answer to this ping refutes.
+        ping: Option<PingTimeouts>,
         from: Option<NodeId>,
     },
+    /// Ping this member within [`PingTimeouts::PROBE`]. Answer with
+    /// [`Pinged`](MembershipInput::Pinged).
+    Ping(Member),
     /// The member table of a peer has been processed.
     Introduced,
     /// There are no more events for now.
     Idle,
 }
 
+/// The timeouts of a reliable ping, which QUIC retransmits, unlike the datagram of a probe.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct PingTimeouts {
+    /// For the answer on an existing connection, or six round trips if that is longer.
+    pub(crate) ping: Duration,
+    /// For the dial that replaces the ping if there is no connection. `None` forbids the dial.
+    pub(crate) dial: Option<Duration>,
+}
+
+impl PingTimeouts {
+    /// Before a member is suspected. The result arrives within the same probe period.
+    pub(crate) const PROBE: Self = Self::from_millis(750, 750);
+    /// After a suspicion has expired. Long enough to outlast a brief network glitch.
+    pub(crate) const SUSPECT: Self = Self::from_millis(1500, 1500);
+    /// After another member has claimed the death of a suspect.
+    pub(crate) const CLAIM: Self = Self::from_millis(400, 400);
+    /// The same for a member that is not suspected, with enough time to dial another continent.
+    pub(crate) const UNEXPECTED_CLAIM: Self = Self::from_millis(400, 1500);
+    /// After another member has claimed a departure, which lost packets cannot cause.
+    pub(crate) const DEPARTURE: Self = Self { dial: None, ..Self::CLAIM };
+
+    const fn from_millis(ping: u64, dial: u64) -> Self {
+        Self { ping: Duration::from_millis(ping), dial: Some(Duration::from_millis(dial)) }
+    }
+}
+
 /// Minimum number of times that each node retransmits an update.
 const MIN_TRANSMISSIONS: u8 = 10;
-/// How long a suspect has to answer a ping on its connection, after the suspicion expires and
-/// before it is declared dead. Long enough to outlast a brief network glitch.
-pub(crate) const SUSPECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a node has to answer after other members claim that it is dead, or six round trips if
-/// that is longer.
-pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_millis(400);
 /// The share of SWIM's suspicion timeout reserved for pings: first the suspecting node pings, then
 /// the nodes that receive and forward its claim. Most nodes learn of a death from a forwarded
 /// claim.
-const PING_TIME: Duration = SUSPECT_TIMEOUT.saturating_add(CLAIM_TIMEOUT.saturating_mul(2));
+const PING_TIME: Duration =
+    PingTimeouts::SUSPECT.ping.saturating_add(PingTimeouts::CLAIM.ping.saturating_mul(2));
 /// Interval between requests for a random node's member list.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
 /// Interval between attempts to contact a down member.

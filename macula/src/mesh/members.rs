@@ -18,7 +18,9 @@ use super::reporter::Reporter;
 use super::verify::ClaimVerifier;
 use crate::directory::replica::NodeRecordVersion;
 use crate::identity::NodeId;
-use crate::membership::{Member, MembershipInput, MembershipOutput, Packet, RecordVersionHint};
+use crate::membership::{
+    Member, MembershipInput, MembershipOutput, Packet, PingTimeouts, RecordVersionHint,
+};
 use crate::rpc::channel::Channel;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
@@ -139,11 +141,18 @@ impl MemberTracker {
                     record.addrs = self.reach.addrs(&me);
                 });
             }
-            MembershipOutput::Verify { claimed, known, dead, from } => {
+            MembershipOutput::Verify { claimed, known, ping, from } => {
                 let this = self.clone();
                 self.local.tasks.spawn(async move {
-                    let is_true = this.verifier.verify(claimed, known, dead, from).await;
+                    let is_true = this.verifier.verify(claimed, known, ping, from).await;
                     this.local.membership.send(MembershipInput::Verified(claimed, is_true)).await;
+                });
+            }
+            MembershipOutput::Ping(member) => {
+                let this = self.clone();
+                self.local.tasks.spawn(async move {
+                    let is_alive = this.verifier.is_alive(&member.id, PingTimeouts::PROBE).await;
+                    this.local.membership.send(MembershipInput::Pinged(member, is_alive)).await;
                 });
             }
             MembershipOutput::Hint { hint, from } => self.on_hint(&hint, from),

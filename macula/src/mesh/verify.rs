@@ -1,11 +1,12 @@
 //! Verifies gossiped membership claims: that a node is dead, or that it has a new generation (which
 //! increases when a node restarts or rejoins).
 //!
-//! A claim that a node is dead is checked with a ping on the existing connection to that node. A
-//! response refutes the claim; without a connection or a response, the claim is accepted. A claim
+//! A claim that a node is dead is checked with a ping, or with a dial if there is no connection. A
+//! response refutes the claim, so a member with a faulty network cannot get others evicted. A claim
 //! of a new generation is accepted only with a directory record that the node signed for that
 //! generation. The record is pulled from the member that sent the claim.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::connections::Connections;
 use super::dial::Dialler;
 use super::local::LocalNode;
 use crate::identity::NodeId;
-use crate::membership::{CLAIM_TIMEOUT, Member, SUSPECT_TIMEOUT};
+use crate::membership::{Member, PingTimeouts};
 use crate::rpc::client::ChannelProvider;
 use crate::wire::Message;
 
@@ -51,28 +52,27 @@ impl ClaimVerifier {
     }
 
     /// Returns whether the claim about `claimed` is true. A generation later than `known` requires
-    /// a signed record. If the claim is that the node is `dead`, the node must also fail to answer
-    /// a ping. `from` is the member that sent the claim, or `None` for a local suspicion.
+    /// a signed record. If the claim is that the node is dead, the node must also fail to answer
+    /// the `ping`. `from` is the member that sent the claim, or `None` for a local suspicion.
     pub(super) async fn verify(
         &self,
         claimed: Member,
         known: u64,
-        dead: bool,
+        ping: Option<PingTimeouts>,
         from: Option<NodeId>,
     ) -> bool {
         let later = claimed.generation > known;
-        let is_true = (!later || self.has_signed_generation(&claimed, from).await)
-            && !(dead
-                && self
-                    .responds_to_ping(&claimed.id, from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT))
-                    .await);
+        let mut is_true = !later || self.has_signed_generation(&claimed, from).await;
+        if is_true && let Some(timeouts) = ping {
+            is_true = !self.is_alive(&claimed.id, timeouts).await;
+        }
         if !is_true {
             tracing::debug!(
                 target: "macula::mesh::verify",
                 node = %claimed.id,
                 teller = from.map(tracing::field::debug),
                 later,
-                dead,
+                dead = ping.is_some(),
                 "membership claim rejected after verification"
             );
         }
@@ -104,6 +104,34 @@ impl ClaimVerifier {
             true
         };
         timeout(RECORD_TIMEOUT, arrived).await.unwrap_or(false)
+    }
+
+    /// Returns whether a member answers a ping. If there is no connection, or it is closed or
+    /// replaced during the ping, a new connection counts as the answer.
+    pub(super) async fn is_alive(&self, node: &NodeId, timeouts: PingTimeouts) -> bool {
+        if let Some(pinged) = self.connections.channel(node) {
+            // If only this connection has failed, its health check has it replaced.
+            pinged.check_peer();
+            if self.responds_to_ping(node, timeouts.ping).await {
+                return true;
+            }
+            if let Some(current) = self.connections.channel(node) {
+                return !Arc::ptr_eq(&current, &pinged);
+            }
+        }
+        // A node in a partial mesh dials only its neighbours.
+        let Some(mut remaining) = timeouts.dial.filter(|_| !self.local.is_partial) else {
+            return false;
+        };
+        let Some(member) = self.cluster.member(node) else { return false };
+        let mut dial = pin!(self.dialler.channel_to(member.id, member.addr));
+        while !remaining.is_zero() {
+            if let Ok(result) = timeout(TIMEOUT_STEP, &mut dial).await {
+                return result.is_ok();
+            }
+            remaining = remaining.saturating_sub(TIMEOUT_STEP);
+        }
+        false
     }
 
     /// Returns whether the node is reachable now: by a ping, or by a dial if there is no

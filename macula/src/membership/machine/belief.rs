@@ -1,20 +1,24 @@
 //! Filters received membership claims, and verifies suspicions before a node is declared dead.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
-use foca::Timer;
+use foca::{Message, Runtime, Timer};
 use tokio::time::Instant;
 
 use super::{LEFT_INCARNATION, MembershipMachine};
 use crate::directory::encoding::{ListCodecError, decode_list};
 use crate::identity::NodeId;
 use crate::membership::claims::{ClaimVerdict, MemberClaim, Packet};
-use crate::membership::{Member, MembershipOutput, config_for};
+use crate::membership::{Member, MembershipOutput, PingTimeouts, config_for};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The smallest size of a claim: an id, an address, and four small numbers.
 const MIN_CLAIM_BYTES: usize = 41;
+/// A node that has received nothing for this long may itself be at fault. It is less than the time
+/// from a failed probe to a death, and more than from the answers to the sweep after that probe.
+const ISOLATION_TIME: Duration = Duration::from_secs(4);
 
 /// Returns up to `limit` live members from a node's member table, by id.
 pub(crate) fn read_members(
@@ -38,12 +42,15 @@ pub(super) enum ClaimSource {
 impl MembershipMachine {
     /// Strips unaccepted claims from a packet. Returns `None` if the whole packet is dropped.
     pub(super) fn filter_packet(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
+        let me = *self.foca.identity();
+        let packet = Packet::for_current_generation(&packet, me).map_or(packet, Bytes::from);
         let mut read = Packet::read(&packet)?;
         if !self.has_capacity_for(&read.from) {
             return None;
         }
         self.forget_unconfirmed_generation(&read.from);
-        let accused = read.accused.is_some_and(|accused| accused == *self.foca.identity());
+        self.note_acknowledgement(&read);
+        let accused = read.accused == Some(me);
         if accused && !self.claims.may_renew(now) {
             return None;
         }
@@ -129,11 +136,17 @@ impl MembershipMachine {
             }
             ClaimVerdict::Drop => false,
             ClaimVerdict::Verify => {
+                let is_suspect = known.is_some_and(|it| it.state() == foca::State::Suspect);
                 let known = known.map_or(0, |known| known.id().generation);
-                let dead = claim.state() == foca::State::Down;
+                let ping = match (claim.state(), claim.incarnation()) {
+                    (foca::State::Down, LEFT_INCARNATION) => Some(PingTimeouts::DEPARTURE),
+                    (foca::State::Down, _) if is_suspect => Some(PingTimeouts::CLAIM),
+                    (foca::State::Down, _) => Some(PingTimeouts::UNEXPECTED_CLAIM),
+                    _ => None,
+                };
                 let claimed = *claim.id();
                 let from = Some(sender);
-                self.deferred.push(MembershipOutput::Verify { claimed, known, dead, from });
+                self.deferred.push(MembershipOutput::Verify { claimed, known, ping, from });
                 false
             }
         }
@@ -181,8 +194,7 @@ impl MembershipMachine {
         self.foca.apply_many([foca::Member::alive(member)].into_iter(), false, &mut self.outputs)
     }
 
-    /// Handles an expired suspicion. Probes are datagrams, and each may be lost. So the node is
-    /// pinged once more on its connection, which is reliable, before it is declared dead.
+    /// Handles an expired suspicion: the node is pinged once more before it is declared dead.
     pub(super) fn ping_suspect(&mut self, timer: Timer<Member>) {
         let Timer::ChangeSuspectToDown { member_id, .. } = &timer else { return };
         if self.is_refuted(&timer) {
@@ -191,7 +203,8 @@ impl MembershipMachine {
         let claimed = *member_id;
         let known = member_id.generation;
         self.expired_suspicions.insert(claimed.id, timer);
-        self.deferred.push(MembershipOutput::Verify { claimed, known, dead: true, from: None });
+        let ping = Some(PingTimeouts::SUSPECT);
+        self.deferred.push(MembershipOutput::Verify { claimed, known, ping, from: None });
     }
 
     /// Applies the result of a verification: whether the claim or the suspicion about this
@@ -202,25 +215,41 @@ impl MembershipMachine {
         is_true: bool,
         now: Instant,
     ) -> Result<(), foca::Error> {
-        let expired_suspicions = self.expired_suspicions.get(&claimed.id).and_then(suspected);
-        let expired_suspicions =
-            expired_suspicions.filter(|(member, _)| member.generation == claimed.generation);
-        match expired_suspicions.and_then(|_| self.expired_suspicions.remove(&claimed.id)) {
-            Some(timer) if is_true && !self.is_refuted(&timer) => self.forward_timer(timer),
-            // Give the node more time to learn of the suspicion and refute it. Each probe that
-            // failed in the meantime has already started such a timer.
-            Some(timer) if !is_true && !self.is_pending(&timer) => {
-                let after = config_for(self.configured_size).suspect_to_down_after;
-                self.timer_number += 1;
-                self.timers.insert((now + after, self.timer_number), timer);
+        let suspicion = self.expired_suspicions.get(&claimed.id).and_then(suspected);
+        if let Some((suspect, incarnation)) = suspicion
+            && suspect.generation == claimed.generation
+            && let Some(timer) = self.expired_suspicions.remove(&claimed.id)
+            && !self.is_refuted(&timer)
+        {
+            if !is_true {
+                let suspicion = MemberClaim::new(suspect, incarnation, foca::State::Suspect);
+                self.ask_to_refute(suspicion, timer, now);
+            } else if self.received_at.is_none_or(|at| at + ISOLATION_TIME <= now) {
+                // This node may be at fault, so neither the suspect nor other members are told.
+                let down = [MemberClaim::down(suspect)].into_iter();
+                self.foca.apply_many(down, false, &mut self.outputs)?;
+            } else {
+                self.forward_timer(timer);
             }
-            _ => {}
         }
         let claim = self.claims.settle(claimed, is_true);
         if let Some(claim) = &claim {
             self.note_left(claim);
         }
         self.foca.apply_many(claim.into_iter(), true, &mut self.outputs)
+    }
+
+    /// Sends a suspicion to a suspect that is alive but has missed the gossip, and extends the
+    /// timeout. The acknowledgement carries the refutation.
+    fn ask_to_refute(&mut self, suspicion: MemberClaim, timer: Timer<Member>, now: Instant) {
+        let suspect = *suspicion.id();
+        let me = *self.foca.identity();
+        let packet = Packet::compose(me, suspect, Message::Ping(0), vec![suspicion]);
+        self.outputs.send_to(suspect, &packet);
+        // Each probe that failed in the meantime has already started such a timer.
+        if !self.is_pending(&timer) {
+            self.schedule(timer, now + config_for(self.configured_size).suspect_to_down_after);
+        }
     }
 
     /// Returns whether another timer is pending for the same suspicion.

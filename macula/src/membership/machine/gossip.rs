@@ -41,8 +41,7 @@ impl MembershipMachine {
         {
             let phase = (now - fired_at).as_nanos() % GOSSIP_INTERVAL.as_nanos();
             let due = now + (GOSSIP_INTERVAL - Duration::from_nanos_u128(phase));
-            self.timer_number += 1;
-            self.timers.insert((due, self.timer_number), timer);
+            self.schedule(timer, due);
         }
     }
 

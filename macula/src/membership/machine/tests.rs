@@ -1,4 +1,5 @@
 mod forgetting;
+mod lifeguard;
 
 use bytes::Bytes;
 
@@ -191,7 +192,7 @@ fn pause_of_this_process_delays_the_expiry_of_suspicions() {
 fn asks_for(outputs: &MembershipOutput, member: &Member) -> bool {
     matches!(
         outputs,
-        MembershipOutput::Verify { claimed, dead: true, from: None, .. } if claimed == member
+        MembershipOutput::Verify { claimed, ping: Some(_), from: None, .. } if claimed == member
     )
 }
 
@@ -263,7 +264,7 @@ fn verification_of_one_claim_does_not_settle_another() {
     let table = postcard::to_allocvec([foca::Member::alive(invented)].as_slice()).unwrap();
     let told = run(&mut one, Some(MembershipInput::Table(member(3).id, table.into())), now, now);
     let pending = |output: &MembershipOutput| match output {
-        MembershipOutput::Verify { claimed, dead: false, .. } => *claimed == invented,
+        MembershipOutput::Verify { claimed, ping: None, .. } => *claimed == invented,
         _ => false,
     };
     assert!(told.iter().any(pending));
@@ -290,7 +291,7 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     let input = MembershipInput::Table(member(3).id, table.into());
     let mut doubts = run(&mut one, Some(input), now, now);
     doubts.retain(|output| matches!(output, MembershipOutput::Verify { .. }));
-    let [MembershipOutput::Verify { claimed, dead: true, from, .. }] = &doubts[..] else {
+    let [MembershipOutput::Verify { claimed, ping: Some(_), from, .. }] = &doubts[..] else {
         panic!("{doubts:?}");
     };
     assert_eq!((*claimed, *from), (member(2), Some(member(3).id)));

@@ -38,6 +38,20 @@ async fn two() -> (Mesh, Mesh, Arc<Channel>) {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn death_claim_about_an_unconnected_member_is_verified_with_a_dial() {
+    for is_dead in [false, true] {
+        let (one, other, channel) = two().await;
+        channel.link.close();
+        if is_dead {
+            other.abort();
+        }
+        let claimed = channel.link.peer;
+        let ping = Some(PingTimeouts::CLAIM);
+        assert_eq!(one.0.verifier.verify(claimed, claimed.generation, ping, None).await, is_dead);
+    }
+}
+
 /// The health check of calls also sends a `Ping`, whose `Pong` arrives later.
 #[tokio::test(start_paused = true)]
 async fn ping_answer_is_not_confused_with_that_of_the_health_check() {
@@ -50,7 +64,8 @@ async fn ping_answer_is_not_confused_with_that_of_the_health_check() {
             channel.link.lane.push(&Message::Ping(0)).unwrap();
         }
     });
-    let responds_to_ping = one.0.verifier.responds_to_ping(&other.id(), CLAIM_TIMEOUT).await;
+    let responds_to_ping =
+        one.0.verifier.responds_to_ping(&other.id(), PingTimeouts::CLAIM.ping).await;
     asks.abort();
     assert!(responds_to_ping, "the node answered every ping");
 }
@@ -62,7 +77,8 @@ async fn simultaneous_pings_each_get_their_answer() {
     let (one, other, _channel) = two().await;
     let id = other.id();
     let responds_to_ping =
-        join_all((0..8).map(|_| one.0.verifier.responds_to_ping(&id, CLAIM_TIMEOUT))).await;
+        join_all((0..8).map(|_| one.0.verifier.responds_to_ping(&id, PingTimeouts::CLAIM.ping)))
+            .await;
     assert_eq!(responds_to_ping, [true; 8], "the node answered every ping");
 }
 
@@ -70,10 +86,9 @@ async fn simultaneous_pings_each_get_their_answer() {
 #[tokio::test(start_paused = true)]
 async fn local_process_pause_does_not_make_the_pinged_node_unresponsive() {
     let (one, other, _channel) = two().await;
-    let asking =
-        tokio::spawn(
-            async move { one.0.verifier.responds_to_ping(&other.id(), SUSPECT_TIMEOUT).await },
-        );
+    let asking = tokio::spawn(async move {
+        one.0.verifier.responds_to_ping(&other.id(), PingTimeouts::SUSPECT.ping).await
+    });
     sleep(MS).await;
     advance(Duration::from_secs(5)).await;
     assert!(asking.await.unwrap(), "the answer is received after the pause");
@@ -129,7 +144,7 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
             };
             let (id, asking) = (other.id(), &one.0.verifier);
             let (responds_to_ping, ()) =
-                tokio::join!(asking.responds_to_ping(&id, SUSPECT_TIMEOUT), ending);
+                tokio::join!(asking.responds_to_ping(&id, PingTimeouts::SUSPECT.ping), ending);
             if !responds_to_ping {
                 wrong.push(round);
             }

@@ -17,6 +17,7 @@ pub(super) use views::views_agree;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ViewChange {
     pub(super) at: Time,
+    pub(super) observer: usize,
     pub(super) subject: usize,
     pub(super) up: bool,
 }

@@ -57,6 +57,11 @@ pub(super) enum Event {
     Resume {
         node: usize,
     },
+    /// A node resends a ping, unless it has been answered.
+    PingDue {
+        node: usize,
+        question: u64,
+    },
     /// A node receives a ping. `PingResult` is the sender receiving the answer, or timing out.
     PingReceived {
         from: usize,
@@ -213,7 +218,7 @@ impl Cluster {
             | Event::Goodbye { to, .. }
             | Event::Closed { to, .. } => *to,
             Event::Dialled { from, .. } => *from,
-            Event::Seeds { node, .. } => *node,
+            Event::Seeds { node, .. } | Event::PingDue { node, .. } => *node,
             Event::Wake { node } => return self.wake(*node),
             Event::Resume { node } => return self.resume(*node),
         };
@@ -245,6 +250,7 @@ impl Cluster {
                 self.dialled(from, to, works);
             }
             Event::Seeds { node, life } if self.nodes[node].life == life => self.seeds(node),
+            Event::PingDue { node, question } => self.send_ping(node, question),
             Event::PingReceived { from, to, lives, question } if self.nodes[to].life == lives.1 => {
                 self.on_ping(from, to, lives, question);
             }

@@ -1,15 +1,14 @@
-//! Applies membership events to links, dials, seeds and pings. Mirrors `connections.rs`,
-//! `connections/pool.rs`, `join.rs` and `verify.rs` in `mesh/`.
+//! Applies membership events to links, dials and seeds. Mirrors `members.rs`, `connections/pool.rs`
+//! and `join.rs` in `mesh/`.
 
 use bytes::Bytes;
-use rand::{Rng, RngExt};
+use rand::RngExt;
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, Event};
 use super::node::{Link, id_of, index_of};
 use super::records::PendingClaim;
-use crate::membership::{Member, MembershipInput, MembershipOutput, Packet};
-use crate::mesh::verify::PING_INTERVAL;
+use crate::membership::{Member, MembershipInput, MembershipOutput, Packet, PingTimeouts};
 use crate::sim::invariants::{self, ViewChange};
 use crate::sim::world::{MS, SECOND, Time};
 
@@ -49,7 +48,7 @@ impl Cluster {
                     .line(now, format_args!("{index} up {subject}.{} {new}", member.generation));
                 let reason = invariants::rises(&mut node.highest, &member);
                 self.note(reason);
-                self.view_changes.push(ViewChange { at: now, subject, up: true });
+                self.view_changes.push(ViewChange { at: now, observer: index, subject, up: true });
             }
             MembershipOutput::Down(member) => {
                 let subject = index_of(&member.id);
@@ -69,7 +68,7 @@ impl Cluster {
                     node.links.remove(&subject);
                     self.close(index, subject, link.life);
                 }
-                self.view_changes.push(ViewChange { at: now, subject, up: false });
+                self.view_changes.push(ViewChange { at: now, observer: index, subject, up: false });
             }
             MembershipOutput::Redial(member) => {
                 let subject = index_of(&member.id);
@@ -83,8 +82,11 @@ impl Cluster {
                 self.nodes[index].me = me;
                 self.update_record(index);
             }
-            MembershipOutput::Verify { claimed, known, dead, from } => {
-                self.verify_claim(index, PendingClaim { claimed, dead, from }, known);
+            MembershipOutput::Verify { claimed, known, ping, from } => {
+                self.verify_claim(index, PendingClaim { claimed, ping, from }, known);
+            }
+            MembershipOutput::Ping(member) => {
+                self.ping(index, member, PingTimeouts::PROBE, MembershipInput::Pinged);
             }
             MembershipOutput::Introduced => self.nodes[index].introduced = true,
             MembershipOutput::Hint { hint, from } => self.on_hint(index, &hint, from),
@@ -109,11 +111,7 @@ impl Cluster {
             link.unanswered.get_or_insert(now);
             let lives = (node.life, link.life);
             // Packets that wait for a dial are sent after it has succeeded.
-            let bytes = packet.len() as u64 + 1;
-            for sum in [&mut node.sent, node.purposes.entry(Packet::purpose(&packet)).or_default()]
-            {
-                *sum = (sum.0 + 1, sum.1 + bytes);
-            }
+            node.count_packet(Packet::purpose(&packet), packet.len() as u64 + 1);
             let trips = self.network.packet_delays(from, peer, now, &mut self.world.rng);
             for after in trips.into_iter().flatten() {
                 let packet = packet.clone();
@@ -148,14 +146,14 @@ impl Cluster {
         }
     }
 
-    fn dial(&mut self, from: usize, to: usize, packet: Option<Bytes>) {
+    pub(super) fn dial(&mut self, from: usize, to: usize, packet: Option<Bytes>) {
         let now = self.world.now();
         let node = &mut self.nodes[from];
         if let Some(waiting) = node.dials.get_mut(&to) {
             waiting.extend(packet);
             return;
         }
-        if packet.is_some() && node.pauses.get(&to).is_some_and(|(_, until)| now < *until) {
+        if packet.is_some() && node.is_backing_off(to, now) {
             return;
         }
         node.dials.insert(to, packet.into_iter().collect());
@@ -186,6 +184,7 @@ impl Cluster {
             let pause = self.nodes[from].pauses.entry(to).or_insert((0, 0));
             let longest = (BACKOFF.0 << pause.0.min(16)).min(BACKOFF.1);
             *pause = (pause.0 + 1, now + longest / 2 + longest * half / 2000);
+            self.finish_pings_of(from, to, false);
             return self.nodes[from].seed_failed(to, now, SEED_ROUND, SEED_LONGEST);
         }
         self.nodes[from].seed_met(to, now + SEED_ROUND);
@@ -220,44 +219,10 @@ impl Cluster {
         for packet in waiting {
             self.send(from, mes[1], packet);
         }
+        self.finish_pings_of(from, to, true);
         self.close_surplus(from);
         self.close_surplus(to);
         self.settle(to);
-    }
-
-    /// Pings a node on the existing connection.
-    pub(super) fn ping(&mut self, from: usize, claimed: Member, max_wait: Time) {
-        let to = index_of(&claimed.id);
-        let (now, question) = (self.world.now(), self.world.rng.next_u64());
-        let node = &mut self.nodes[from];
-        let Some(link) = node.links.get(&to).copied() else {
-            return self.take(from, MembershipInput::Verified(claimed, true));
-        };
-        node.questions.insert(question, claimed);
-        let (life, lives) = (node.life, (node.life, link.life));
-        let end = Event::PingResult { to: from, life, question, alive: false };
-        self.world.plan(now + max_wait, end);
-        for again in (0..max_wait).step_by(PING_INTERVAL.as_micros() as usize) {
-            let asked = self.network.message_delay(from, to, now + again, &mut self.world.rng);
-            if let Some(after) = asked {
-                let question = Event::PingReceived { from, to, lives, question };
-                self.world.plan(now + again + after, question);
-            }
-        }
-    }
-
-    pub(super) fn on_ping(&mut self, from: usize, to: usize, lives: (u32, u32), question: u64) {
-        let now = self.world.now();
-        if let Some(after) = self.network.message_delay(to, from, now, &mut self.world.rng) {
-            let answer = Event::PingResult { to: from, life: lives.0, question, alive: true };
-            self.world.plan(now + after, answer);
-        }
-    }
-
-    pub(super) fn on_ping_result(&mut self, to: usize, question: u64, alive: bool) {
-        if let Some(claimed) = self.nodes[to].questions.remove(&question) {
-            self.take(to, MembershipInput::Verified(claimed, !alive));
-        }
     }
 
     pub(super) fn plan_seeds(&mut self, node: usize, after: Time) {

@@ -43,7 +43,7 @@ pub(super) enum StopKind {
     Leave,
 }
 
-fn settled(count: usize, seed: u64, conditions: &Conditions) -> Result<Cluster, String> {
+pub(super) fn settled(count: usize, seed: u64, conditions: &Conditions) -> Result<Cluster, String> {
     let good = Conditions { kept_links: conditions.kept_links, ..Conditions::good() };
     let mut cluster = Cluster::new(count, seed, good, Trace::default());
     cluster.run(WARM_UP / 2)?;
@@ -109,7 +109,7 @@ pub(super) fn ends(
 
 /// Returns how many nodes, excluding the given set, were declared dead by any node. None of the
 /// counted nodes had left.
-fn false_deaths(cluster: &Cluster, beside: &BTreeSet<usize>) -> usize {
+pub(super) fn false_deaths(cluster: &Cluster, beside: &BTreeSet<usize>) -> usize {
     let deaths = cluster
         .view_changes
         .iter()

@@ -8,6 +8,8 @@ mod glue;
 mod heal;
 mod measure;
 mod node;
+mod outages;
+mod pings;
 mod records;
 mod targets;
 mod verdicts;

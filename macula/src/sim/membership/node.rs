@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::cluster::{Event, machine};
+use super::pings::PendingPing;
 use super::records::PendingClaim;
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipMachine};
@@ -29,7 +30,7 @@ pub(super) struct Node {
     /// By seed: the number of failed dials, and the time of the next one.
     pub(super) seeds: BTreeMap<usize, (u32, Time)>,
     /// Outstanding pings.
-    pub(super) questions: BTreeMap<u64, Member>,
+    pub(super) questions: BTreeMap<u64, PendingPing>,
     /// By node: the latest generation for which this node has the signed record.
     pub(super) records: BTreeMap<usize, u64>,
     /// Claims about later generations whose records have not arrived.
@@ -83,6 +84,16 @@ impl Node {
             renewals: 0,
             highest: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn count_packet(&mut self, purpose: &'static str, bytes: u64) {
+        for sum in [&mut self.sent, self.purposes.entry(purpose).or_default()] {
+            *sum = (sum.0 + 1, sum.1 + bytes);
+        }
+    }
+
+    pub(super) fn is_backing_off(&self, peer: usize, now: Time) -> bool {
+        self.pauses.get(&peer).is_some_and(|(_, until)| now < *until)
     }
 
     /// Records the answer of a peer, if it is a seed.

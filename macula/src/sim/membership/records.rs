@@ -8,9 +8,7 @@ use rand::Rng;
 use super::cluster::{Cluster, Event};
 use super::node::{id_of, index_of};
 use crate::identity::NodeId;
-use crate::membership::{
-    CLAIM_TIMEOUT, Member, MembershipInput, RecordVersionHint, SUSPECT_TIMEOUT,
-};
+use crate::membership::{Member, MembershipInput, PingTimeouts, RecordVersionHint};
 use crate::mesh::verify::RECORD_TIMEOUT;
 use crate::sim::world::Time;
 
@@ -19,7 +17,7 @@ use crate::sim::world::Time;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingClaim {
     pub(super) claimed: Member,
-    pub(super) dead: bool,
+    pub(super) ping: Option<PingTimeouts>,
     pub(super) from: Option<NodeId>,
 }
 
@@ -48,10 +46,10 @@ impl Cluster {
 
     /// Continues a verification once the claimed generation is known to exist. That generation may
     /// have died since.
-    fn has_begun(&mut self, index: usize, PendingClaim { claimed, dead, from }: PendingClaim) {
-        if dead {
-            let max_wait = from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT);
-            self.ping(index, claimed, max_wait.as_micros() as Time);
+    fn has_begun(&mut self, index: usize, PendingClaim { claimed, ping, .. }: PendingClaim) {
+        if let Some(timeouts) = ping {
+            let report = |member, is_alive: bool| MembershipInput::Verified(member, !is_alive);
+            self.ping(index, claimed, timeouts, report);
         } else {
             self.take(index, MembershipInput::Verified(claimed, true));
         }

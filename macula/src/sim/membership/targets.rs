@@ -176,6 +176,7 @@ fn live_nodes_are_not_declared_dead_under_loss_or_with_paused_peers() {
     for conditions in [Conditions::good(), Conditions::lossy(100), bursts(false)] {
         let quiet = run_idle(10, 1, &conditions, 200, None).unwrap();
         assert_eq!((quiet.false_deaths, quiet.renewals), (0, 0), "{conditions:?}: {quiet:?}");
+        assert!(conditions.bursts.is_some() || quiet.load().0 <= 4.0, "{conditions:?}: {quiet:?}");
     }
     let (packets, bytes) = run_idle(20, 1, &Conditions::good(), 60, None).unwrap().load();
     assert!(packets < 3.5 && bytes < 1200.0, "{packets} packets of {bytes} bytes");

@@ -2,16 +2,7 @@
 
 /// Case, metric and upper bound of each measurement that is known to miss its target.
 /// `tests/results.md` gives the reasons.
-const KNOWN_GAPS: [(&str, &str, f64); 8] = [
-    ("N = 100, bursts, nodes", "false deaths", 160.0),
-    ("N = 100, 0 % loss, pauses up to 12000 ms", "false deaths", 1.0),
-    ("N = 10, 10 % loss", "packets", 6.0),
-    ("N = 100, 5 % loss", "packets", 6.0),
-    ("N = 100, 10 % loss", "packets", 14.0),
-    ("N = 100, 10 % loss", "bytes", 2000.0),
-    ("N = 1000, 10 % loss", "packets", 27.0),
-    ("N = 1000, 10 % loss", "bytes", 14_000.0),
-];
+const KNOWN_GAPS: [(&str, &str, f64); 1] = [("N = 100, bursts, nodes", "false deaths", 160.0)];
 
 /// Collects the missed targets of a long run, so that one miss does not hide later measurements.
 #[derive(Default)]
@@ -45,20 +36,20 @@ impl Verdicts {
 
 fn misses(case: &str, figure: f64, samples: u64) -> bool {
     let mut verdicts = Verdicts::default();
-    verdicts.check(case, "packets", figure, 4.0, samples);
+    verdicts.check(case, "false deaths", figure, 4.0, samples);
     !verdicts.misses.is_empty()
 }
 
 #[test]
 fn metric_within_its_target_or_a_known_gap_passes() {
     assert!(!misses("N = 10, no loss", 4.0, 1));
-    assert!(!misses("N = 10, 10 % loss", 6.0, 1));
+    assert!(!misses(KNOWN_GAPS[0].0, KNOWN_GAPS[0].2, 1));
 }
 
 #[test]
 fn metric_beyond_its_target_and_any_known_gap_is_a_miss() {
     assert!(misses("N = 10, no loss", 4.1, 1));
-    assert!(misses("N = 10, 10 % loss", 6.1, 1));
+    assert!(misses(KNOWN_GAPS[0].0, KNOWN_GAPS[0].2 + 0.1, 1));
 }
 
 #[test]

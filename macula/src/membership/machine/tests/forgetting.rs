@@ -1,7 +1,6 @@
 //! Tests which nodes the membership state machine retains, and for how long.
 
 use super::super::*;
-use crate::membership::claims::MemberClaim;
 
 const MAX_MEMBERS: usize = 8;
 
