@@ -6,7 +6,7 @@
 
 pub(crate) mod call_history;
 pub(crate) mod callers;
-mod cpu_quota;
+mod cgroup;
 pub(crate) mod gauge;
 pub(crate) mod instances;
 pub(crate) mod live;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 use tokio::runtime::Handle;
 
-use super::cpu_quota::CpuQuotaSampler;
+use super::cgroup::CgroupSampler;
 use super::logic::runtime::Runtime;
 
 /// Keeps the previous measurement as the baseline for the next.
@@ -22,7 +22,7 @@ pub(crate) struct UsageSampler {
     /// `None` if the system is not supported.
     system: Option<System>,
     measures_cpu: bool,
-    quota: CpuQuotaSampler,
+    cgroup: CgroupSampler,
     parallelism: u16,
     machine: Box<str>,
     started: Instant,
@@ -59,7 +59,7 @@ impl UsageSampler {
         Self {
             system: system.ok(),
             measures_cpu,
-            quota: CpuQuotaSampler::new(),
+            cgroup: CgroupSampler::new(),
             parallelism,
             machine: machine().into(),
             started: Instant::now(),
@@ -90,14 +90,12 @@ impl UsageSampler {
             sample.cpu_permille = ((system.global_cpu_usage() * 10.0).round() as u16).min(1000);
             sample.memory_used = system.used_memory();
             sample.memory_total = system.total_memory();
-            // In a container, the limits of the container apply.
-            if let Some(limits) = system.cgroup_limits()
-                && (1..sample.memory_total).contains(&limits.total_memory)
-            {
-                sample.memory_total = limits.total_memory;
-                sample.memory_used = limits.total_memory.saturating_sub(limits.free_memory);
+            self.cgroup.refresh_limits(sample.memory_total, now);
+            if let Some((working_set, limit)) = self.cgroup.memory() {
+                sample.memory_used = working_set;
+                sample.memory_total = limit;
             }
-            if let Some(used) = self.quota.used_permille(now) {
+            if let Some(used) = self.cgroup.cpu_permille(now) {
                 sample.cpu_permille = used;
             }
         }
@@ -133,8 +131,7 @@ fn utilization_permille(busy: Duration, elapsed: Duration, workers: usize) -> u1
 /// `statm` counts pages, whose size is not available without unsafe code.
 #[cfg(target_os = "linux")]
 fn process_memory() -> u64 {
-    std::fs::read_to_string("/proc/self/status")
-        .ok()
+    super::cgroup::read_kernel_file("/proc/self/status")
         .and_then(|s| parse_resident_bytes(&s))
         .unwrap_or(0)
 }

@@ -26,11 +26,12 @@ const MAX_ERROR_RATE: u32 = (1 << 21) - 1;
 #[non_exhaustive]
 pub struct Runtime {
     /// The CPU usage of the machine since the previous sample, in thousandths of all processors (0
-    /// to 1000).
+    /// to 1000). Under a cgroup CPU quota, it is the used share of that quota.
     pub cpu_permille: u16,
-    /// The memory in use on the machine, in bytes.
+    /// The memory in use on the machine, in bytes. Under a cgroup memory limit, as in a container or
+    /// a systemd unit, it is the working set of that cgroup: its usage without inactive page cache.
     pub memory_used: u64,
-    /// The memory of the machine, in bytes.
+    /// The memory of the machine, or the lowest cgroup limit on the process, in bytes.
     pub memory_total: u64,
     /// The resident memory of the process, in bytes. Known on Linux only.
     pub process_memory: u64,
@@ -88,7 +89,7 @@ type UsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
 type CallMetricsWire = (u32, u32, u32, u32);
 
 impl Runtime {
-    /// The memory in use, in thousandths of the machine's memory (0 to 1000), or `None` if the
+    /// The memory in use, in thousandths of `memory_total` (0 to 1000), or `None` if the
     /// machine could not be measured.
     pub fn memory_permille(&self) -> Option<u32> {
         let permille =

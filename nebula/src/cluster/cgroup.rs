@@ -1,0 +1,305 @@
+//! Measures memory and CPU usage against the limits of the process's control group (`cgroups(7)`),
+//! version 1 or 2.
+//!
+//! The lowest limit of the group and its ancestors applies, such as that of a systemd slice, and
+//! usage is that of the group which has this limit. Memory usage is the working set as Kubernetes
+//! defines it: without inactive page cache, which the kernel reclaims first.
+//!
+//! Limits: the hierarchies must be mounted in `/sys/fs/cgroup`.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Limits change rarely: when a pod is resized, or the process is moved.
+const LIMIT_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Caches the limits, and keeps the previous CPU measurement as the baseline for the next.
+#[derive(Debug, Default)]
+pub(super) struct CgroupSampler {
+    /// The root of the file system.
+    root: PathBuf,
+    refreshed_at: Option<Instant>,
+    /// In bytes.
+    memory_limit: Option<(Group, u64)>,
+    /// In processors.
+    cpu_quota: Option<(Group, f64)>,
+    /// The time of the last measurement, the CPU time used until then, and the last result.
+    last_cpu: Option<(Instant, Duration, u16)>,
+}
+
+impl CgroupSampler {
+    pub(super) fn new() -> Self {
+        Self { root: "/".into(), ..Self::default() }
+    }
+
+    /// Rereads the limits, if that is due. A limit of `machine_memory` bytes or more is ignored.
+    pub(super) fn refresh_limits(&mut self, machine_memory: u64, now: Instant) {
+        if self.refreshed_at.is_some_and(|at| now < at + LIMIT_REFRESH_INTERVAL) {
+            return;
+        }
+        self.refreshed_at = Some(now);
+        let membership = read_kernel_file(self.root.join("proc/self/cgroup")).unwrap_or_default();
+        let mount = self.root.join("sys/fs/cgroup");
+        self.memory_limit = groups(&mount, &membership, "memory")
+            .filter_map(|group| group.memory_limit().map(|limit| (group, limit)))
+            .filter(|(_, limit)| (1..machine_memory).contains(limit))
+            .min_by_key(|(_, limit)| *limit);
+        let cpu_quota = groups(&mount, &membership, "cpu")
+            .filter_map(|group| group.cpu_quota().map(|quota| (group, quota)))
+            .min_by(|(_, one), (_, other)| one.total_cmp(other));
+        if cpu_quota != self.cpu_quota {
+            self.cpu_quota = cpu_quota;
+            self.last_cpu = None;
+        }
+    }
+
+    /// The working set and the memory limit, in bytes; `None` without a limit.
+    pub(super) fn memory(&self) -> Option<(u64, u64)> {
+        let (group, limit) = self.memory_limit.as_ref()?;
+        Some((group.working_set()?.min(*limit), *limit))
+    }
+
+    /// The quota utilization since the last measurement, in permille and capped at 1000; `None`
+    /// without a quota.
+    pub(super) fn cpu_permille(&mut self, now: Instant) -> Option<u16> {
+        let (group, processors) = self.cpu_quota.as_ref()?;
+        let used = group.cpu_time()?;
+        let utilization = match self.last_cpu {
+            Some((sampled_at, previously_used, _)) if now > sampled_at => {
+                let allowed = (now - sampled_at).as_secs_f64() * processors;
+                let utilization = used.saturating_sub(previously_used).as_secs_f64() / allowed;
+                // The cast saturates, and converts NaN to 0.
+                ((utilization * 1000.0).round() as u16).min(1000)
+            }
+            Some((_, _, utilization)) => utilization,
+            None => 0,
+        };
+        self.last_cpu = Some((now, used, utilization));
+        Some(utilization)
+    }
+}
+
+/// Lists the groups that may limit the process, outermost first. `membership` has a line
+/// `id:controllers:path` for each hierarchy, without controllers in version 2.
+fn groups(mount: &Path, membership: &str, controller: &str) -> impl Iterator<Item = Group> {
+    let mut groups = Vec::new();
+    for line in membership.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { continue };
+        let (version, hierarchy) = if controllers.is_empty() {
+            (Version::V2, mount.to_owned())
+        } else if controllers.split(',').any(|name| name == controller) {
+            (Version::V1, mount.join(controller))
+        } else {
+            continue;
+        };
+        // A container without a cgroup namespace sees the host's path, but mounts only a subtree.
+        let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | "..")).collect();
+        let mut suffixes = (0..names.len()).map(|skipped| PathBuf::from_iter(&names[skipped..]));
+        let own = suffixes.find(|suffix| hierarchy.join(suffix).is_dir()).unwrap_or_default();
+        let group = |path: &Path| Group { version, mount: mount.into(), path: path.into() };
+        groups.extend(own.ancestors().map(group));
+    }
+    groups.into_iter().rev()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Version {
+    V1,
+    V2,
+}
+
+#[derive(Debug, PartialEq)]
+struct Group {
+    version: Version,
+    mount: PathBuf,
+    path: PathBuf,
+}
+
+impl Group {
+    fn memory_limit(&self) -> Option<u64> {
+        match self.version {
+            // The first includes ancestors that a container cannot see.
+            Version::V1 => self
+                .field("memory.stat", "hierarchical_memory_limit")
+                .or_else(|| self.number("memory.limit_in_bytes")),
+            Version::V2 => self.number("memory.max"),
+        }
+    }
+
+    fn working_set(&self) -> Option<u64> {
+        let (usage, inactive) = match self.version {
+            Version::V1 => ("memory.usage_in_bytes", "total_inactive_file"),
+            Version::V2 => ("memory.current", "inactive_file"),
+        };
+        Some(self.number(usage)?.saturating_sub(self.field("memory.stat", inactive).unwrap_or(0)))
+    }
+
+    fn cpu_quota(&self) -> Option<f64> {
+        // No quota is written as `-1` or `max`, neither of which parses.
+        let (quota, period) = match self.version {
+            Version::V1 => (self.number("cpu.cfs_quota_us")?, self.number("cpu.cfs_period_us")?),
+            Version::V2 => {
+                let max = self.read("cpu.max")?;
+                let (quota, period) = max.trim().split_once(' ')?;
+                (quota.parse().ok()?, period.parse().ok()?)
+            }
+        };
+        (quota > 0 && period > 0).then(|| quota as f64 / period as f64)
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        match self.version {
+            Version::V1 => self.number("cpuacct.usage").map(Duration::from_nanos),
+            Version::V2 => self.field("cpu.stat", "usage_usec").map(Duration::from_micros),
+        }
+    }
+
+    fn number(&self, file: &str) -> Option<u64> {
+        self.read(file)?.trim().parse().ok()
+    }
+
+    fn field(&self, file: &str, name: &str) -> Option<u64> {
+        self.read(file)?
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
+    fn read(&self, file: &str) -> Option<String> {
+        // Version 1 has a hierarchy for each controller, which is the prefix of its file names.
+        let hierarchy = match self.version {
+            Version::V1 => file.split_once('.')?.0,
+            Version::V2 => "",
+        };
+        read_kernel_file(self.mount.join(hierarchy).join(&self.path).join(file))
+    }
+}
+
+/// Reads a file in `/proc` or `/sys`. These report no size, so `fs::read_to_string` would make many
+/// small reads.
+pub(super) fn read_kernel_file(path: impl AsRef<Path>) -> Option<String> {
+    let mut content = String::with_capacity(4096);
+    File::open(path).ok()?.take(1 << 20).read_to_string(&mut content).ok()?;
+    Some(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const MACHINE_MEMORY: u64 = 4096;
+    type Files = &'static [(&'static str, &'static str)];
+    const MEMORY_V1: Files = &[
+        ("memory.limit_in_bytes", "256\n"),
+        ("memory.usage_in_bytes", "250\n"),
+        ("memory.stat", "inactive_file 1\ntotal_inactive_file 240\n"),
+    ];
+    const MEMORY_V2: Files = &[
+        ("memory.max", "256\n"),
+        ("memory.current", "250\n"),
+        ("memory.stat", "anon 10\nactive_file 0\ninactive_file 240\n"),
+    ];
+
+    struct Host(TempDir);
+
+    impl Host {
+        fn new(membership: &str) -> Self {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join("proc/self")).unwrap();
+            fs::write(root.path().join("proc/self/cgroup"), membership).unwrap();
+            Self(root)
+        }
+
+        fn write(&self, group: &str, files: Files) -> &Self {
+            let group = self.0.path().join("sys/fs/cgroup").join(group);
+            fs::create_dir_all(&group).unwrap();
+            for (name, content) in files {
+                fs::write(group.join(name), content).unwrap();
+            }
+            self
+        }
+
+        fn sampler(&self) -> CgroupSampler {
+            let mut sampler = CgroupSampler { root: self.0.path().into(), ..CgroupSampler::new() };
+            sampler.refresh_limits(MACHINE_MEMORY, Instant::now());
+            sampler
+        }
+    }
+
+    #[test]
+    fn memory_is_the_working_set_of_the_own_group() {
+        for (membership, group, files) in [
+            ("0::/", "", MEMORY_V2),
+            ("0::/system.slice/shop.service", "system.slice/shop.service", MEMORY_V2),
+            ("0::/../moved", "", MEMORY_V2),
+            ("5:cpu,cpuacct:/\n4:memory:/shop.service\n0::/", "memory/shop.service", MEMORY_V1),
+            ("4:memory:/docker/1f", "memory", MEMORY_V1),
+            ("4:memory:/docker/1f/shop.service", "memory/shop.service", MEMORY_V1),
+        ] {
+            let memory = Host::new(membership).write(group, files).sampler().memory();
+            assert_eq!(memory, Some((10, 256)), "{membership}");
+        }
+    }
+
+    #[test]
+    fn lowest_limit_among_the_ancestors_applies_and_is_reread() {
+        let host = Host::new("0::/slice/unit");
+        host.write("slice/unit", &[("memory.max", "max"), ("memory.current", "4")]);
+        let mut sampler = host.write("slice", MEMORY_V2).sampler();
+        assert_eq!(sampler.memory(), Some((10, 256)));
+        host.write("slice/unit", &[("memory.max", "64")]);
+        sampler.refresh_limits(MACHINE_MEMORY, Instant::now() + LIMIT_REFRESH_INTERVAL);
+        assert_eq!(sampler.memory(), Some((4, 64)));
+    }
+
+    #[test]
+    fn limit_of_an_invisible_ancestor_applies_in_version_1() {
+        let host = Host::new("4:memory:/task/container");
+        host.write("memory", MEMORY_V1);
+        host.write("memory", &[("memory.stat", "hierarchical_memory_limit 252\n")]);
+        assert_eq!(host.sampler().memory(), Some((250, 252)));
+    }
+
+    #[test]
+    fn cpu_share_is_relative_to_the_quota() {
+        let start = Instant::now();
+        for membership in ["0::/unit", "3:cpu,cpuacct:/unit"] {
+            let host = Host::new(membership);
+            host.write(
+                "unit",
+                &[("cpu.max", "50000 100000\n"), ("cpu.stat", "usage_usec 1000000")],
+            );
+            host.write("cpu/unit", &[("cpu.cfs_quota_us", "500"), ("cpu.cfs_period_us", "1000")]);
+            let mut sampler =
+                host.write("cpuacct/unit", &[("cpuacct.usage", "1000000000")]).sampler();
+            assert_eq!(sampler.cpu_permille(start), Some(0));
+            host.write("unit", &[("cpu.stat", "usage_usec 1250000")]);
+            host.write("cpuacct/unit", &[("cpuacct.usage", "1250000000")]);
+            // 0.25 s of CPU time in one second, with a quota of half a processor.
+            assert_eq!(sampler.cpu_permille(start + SECOND), Some(500));
+            assert_eq!(sampler.cpu_permille(start + SECOND), Some(500));
+            assert_eq!(sampler.cpu_permille(start + 2 * SECOND), Some(0));
+        }
+    }
+
+    #[test]
+    fn nothing_is_measured_without_a_limit() {
+        for membership in ["", "malformed", "0::/", "2:memory:/\n1:cpu:/"] {
+            let host = Host::new(membership);
+            host.write("", MEMORY_V2).write("", &[("memory.max", "max")]);
+            host.write("", &[("cpu.max", "max 100000"), ("cpu.stat", "usage_usec 1")]);
+            host.write("memory", MEMORY_V1);
+            host.write("memory", &[("memory.limit_in_bytes", "9223372036854771712")]);
+            host.write("cpu", &[("cpu.cfs_quota_us", "-1"), ("cpu.cfs_period_us", "1000")]);
+            let mut sampler = host.write("cpuacct", &[("cpuacct.usage", "1")]).sampler();
+            assert_eq!((sampler.memory(), sampler.cpu_permille(Instant::now())), (None, None));
+        }
+    }
+}
