@@ -164,9 +164,16 @@ impl Mesh {
         self.0.core.join_status.watch_joining()
     }
 
-    /// Whether this node has joined its cluster.
+    /// Whether this node has joined its cluster, or runs [standalone](Self::is_standalone).
     pub fn has_joined(&self) -> bool {
         self.0.core.join_status.has_joined()
+    }
+
+    /// Whether this node has [stopped waiting](MeshBuilder::bootstrap_timeout) for its other seeds,
+    /// and has found no peer since. Those seeds may be running behind a partition, so the view says
+    /// nothing about the size of the cluster. [`joining`](Self::joining) signals each change.
+    pub fn is_standalone(&self) -> bool {
+        self.0.core.join_status.is_standalone()
     }
 
     /// Returns the control traffic that this node has sent so far.

@@ -113,7 +113,7 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
 async fn joined(node: &Node) {
     let mut joining = node.mesh().joining();
     let mut views = node.mesh().watch_view();
-    let _ = joining.wait_for(|joining| joining.joined).await;
+    let _ = joining.wait_for(|joining| joining.joined && !node.mesh().is_standalone()).await;
     while !node.mesh().view().is_complete() && views.changed().await.is_ok() {}
 }
 

@@ -37,6 +37,7 @@ pub(crate) struct JoinRetries {
     /// The time of the next attempt if a known member is at these addresses.
     recheck_at: Instant,
     outcome: Option<(IncidentCause, String)>,
+    was_rejected: bool,
     /// The failure has been logged.
     is_logged: bool,
     /// A member was known at this seed before. After a restart it usually answers the next attempt,
@@ -57,6 +58,8 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) reason: Option<String>,
     /// The cause of the first failure in dialling a seed.
     pub(crate) cause: Option<IncidentCause>,
+    /// A node is running at one of the addresses, but the handshake with it was rejected.
+    pub(crate) was_rejected: bool,
 }
 
 /// The live nodes among the known seeds and local nodes.
@@ -98,6 +101,7 @@ impl JoinRetries {
             retry_at: now,
             recheck_at: now,
             outcome: None,
+            was_rejected: false,
             is_logged: false,
             was_member: false,
             in_progress: false,
@@ -150,6 +154,16 @@ impl JoinRetries {
         self.outcome.as_ref().filter(|_| self.coverage(known_members) == MemberCoverage::None)
     }
 
+    /// Returns whether the last attempt found no other node, not even one that rejects this node.
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.outcome.is_some() && !self.was_rejected
+    }
+
+    /// Returns whether one of the addresses belongs to this node.
+    pub(crate) fn includes_node(&self, me: NodeId) -> bool {
+        self.known_addrs.values().any(|node| *node == Some(me))
+    }
+
     /// Returns whether all the addresses belong to this node.
     pub(crate) fn is_only_node(&self, me: NodeId) -> bool {
         !self.known_addrs.is_empty() && self.known_addrs.values().all(|node| *node == Some(me))
@@ -180,6 +194,7 @@ impl JoinRetries {
         random: f64,
     ) -> bool {
         self.in_progress = false;
+        self.was_rejected = result.was_rejected;
         if let Some(addrs) = result.addrs {
             let known = std::mem::take(&mut self.known_addrs);
             let known_node = |addr| (addr, known.get(&addr).copied().flatten());
@@ -262,6 +277,7 @@ mod tests {
 
     fn result(addrs: &[u8], answered: &[(u8, u8)], unresponsive: &[u8]) -> JoinAttemptResult {
         JoinAttemptResult {
+            was_rejected: false,
             addrs: Some(addrs.iter().map(|n| addr(*n)).collect()),
             answered: answered.iter().map(|(at, node)| (addr(*at), id(*node))).collect(),
             unresponsive: unresponsive.iter().map(|n| addr(*n)).collect(),

@@ -52,7 +52,7 @@ pub use seed::{AddrError, DEFAULT_PORT, SeedError, check_seed, parse_advertise, 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Joining {
     /// The node has found a peer, or there is none to find: it has no seeds, and no known local
-    /// node has answered.
+    /// node has answered. A [standalone](crate::Mesh::is_standalone) node also counts as joined.
     pub joined: bool,
     /// Another node has been a member at some point, however briefly.
     pub met: bool,

@@ -167,6 +167,51 @@ async fn name_is_looked_up_at_each_attempt() {
     reach(&[&moved, &b], 2).await;
 }
 
+/// A headless Service that lists three pods.
+fn pods() -> Site {
+    Site::new(FakeResolver::default().host("pods", &["10.0.0.1", "10.0.0.2", "10.0.0.3"]))
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_among_unresponsive_seeds_runs_standalone_and_merges_later() {
+    for seeds in [&["pods:9443"][..], &["10.0.0.1:9443", "10.0.0.2:9443", "unknown:9443"]] {
+        let site = pods();
+        let node = site.start(1, seeds).await;
+        assert!(!node.has_joined());
+        let mut joining = node.joining();
+        timeout(7 * SECOND, joining.wait_for(|joining| joining.joined)).await.unwrap().unwrap();
+        assert!(node.has_joined() && node.is_standalone());
+        assert_eq!(node.refresh(SECOND).await, [node.id()], "the view is not known to be complete");
+
+        // This node has no seeds, so the first one must dial.
+        let late = site.start(2, &[]).await;
+        timeout(20 * SECOND, joining.wait_for(|_| !node.is_standalone())).await.unwrap().unwrap();
+        reach(&[&node, &late], 2).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_keeps_waiting_if_it_is_no_seed_or_has_no_bootstrap_timeout() {
+    for (host, wait) in [(9, Duration::ZERO), (1, Duration::MAX)] {
+        let site = pods();
+        let node = site.node(host).seed("pods:9443").bootstrap_timeout(wait).start().await.unwrap();
+        tokio::time::sleep(30 * SECOND).await;
+        assert!(!node.has_joined() && !node.is_standalone());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_keeps_waiting_while_a_seed_rejects_it() {
+    let site = pods();
+    let cookie = Cookie::new(&b"of another test"[..]).unwrap();
+    let rejecting = site.node(3).cookie(cookie).start().await.unwrap();
+    let node = site.start(1, &["pods:9443"]).await;
+    tokio::time::sleep(20 * SECOND).await;
+    assert!(!node.has_joined());
+    rejecting.abort();
+    timeout(30 * SECOND, node.joining().wait_for(|joining| joining.joined)).await.unwrap().unwrap();
+}
+
 /// CL-5: members are not dialled again. Unreachable seeds and unknown names are not errors. Seeds
 /// are optional.
 #[tokio::test(start_paused = true)]

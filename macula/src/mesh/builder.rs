@@ -35,6 +35,7 @@ pub struct MeshBuilder {
     pub(crate) local_discovery: bool,
     pub(crate) runtime_dir: Option<PathBuf>,
     pub(crate) join_timeout: Duration,
+    pub(crate) bootstrap_timeout: Duration,
     pub(crate) services: Vec<Service>,
     pub(crate) topology: Option<[u8; 8]>,
     pub(crate) limits: Limits,
@@ -80,6 +81,7 @@ impl MeshBuilder {
             local_discovery: true,
             runtime_dir: None,
             join_timeout: Duration::from_secs(5),
+            bootstrap_timeout: Duration::from_secs(10),
             services: Vec::new(),
             topology: None,
             limits: Limits::default(),
@@ -244,6 +246,21 @@ impl MeshBuilder {
     /// The first node of a cluster waits for the full timeout if it has seeds other than itself.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
+        self
+    }
+
+    /// Sets how long a node that is one of its own seeds waits for the others. The default is 10 s,
+    /// and `Duration::MAX` waits indefinitely. Each address is tried at least once.
+    ///
+    /// The node then runs [standalone](crate::Mesh::is_standalone): it counts as joined, keeps
+    /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
+    /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
+    ///
+    /// ```
+    /// let node = macula::Mesh::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);
+    /// ```
+    pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
+        self.bootstrap_timeout = timeout;
         self
     }
 

@@ -45,6 +45,18 @@ impl CertificateError {
 }
 
 impl DialError {
+    /// Whether a node answered, but authentication failed.
+    pub(super) fn is_rejection(&self) -> bool {
+        let is_inconclusive = matches!(
+            self.incident_cause(),
+            Cause::ConnectionFailed
+                | Cause::InvalidHandshake
+                | Cause::ShuttingDown
+                | Cause::Timeout
+        );
+        matches!(self, Self::Refused(_)) && !is_inconclusive
+    }
+
     pub(super) fn incident_cause(&self) -> Cause {
         match self {
             Self::Timeout(_) => Cause::Timeout,

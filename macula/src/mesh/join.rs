@@ -17,12 +17,12 @@ use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
 use super::components::Core;
-use super::join_status::JoinStatus;
+use super::join_status::{JoinStage, JoinStatus};
 use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::seed_dial::SeedDialler;
 use crate::identity::NodeId;
-use crate::incidents::IncidentKind;
+use crate::incidents::{IncidentCause, IncidentKind};
 use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
@@ -51,6 +51,8 @@ const MAX_REPORTED_SEEDS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct DiscoverySources {
     pub(crate) seeds: SeedLists,
+    /// How long a node that is one of its seeds waits for the others.
+    pub(crate) bootstrap_timeout: Duration,
     pub(crate) resolver: Arc<dyn NameResolver>,
     pub(crate) local_peers: Option<LocalDiscovery>,
     #[cfg(feature = "lan")]
@@ -85,6 +87,7 @@ pub(super) async fn join(
         seed_dialler,
         seeds: sources.seeds.seeds(),
         sources,
+        started_at: Instant::now(),
         files_read_at: Instant::now(),
         errors: Vec::new(),
         attempts: BTreeMap::new(),
@@ -115,6 +118,7 @@ struct JoinTask {
     seed_dialler: Arc<SeedDialler>,
     sources: DiscoverySources,
     seeds: Vec<Seed>,
+    started_at: Instant,
     /// The time at which the files were last read.
     files_read_at: Instant,
     /// The errors from the last read of the seed files.
@@ -276,6 +280,10 @@ impl JoinTask {
         if self.join_status.has_met_peer() {
             attempts.expect_member();
         }
+        let hint = (result.cause == Some(IncidentCause::Timeout)).then_some(
+            "check that UDP reaches the seed; in a network without UDP, set `tcp_fallback` on all \
+             nodes",
+        );
         if attempts.finish(result, &known_members, Instant::now(), random) {
             let target = attempts.name();
             let reason = attempts.outcome().unwrap_or_default();
@@ -283,6 +291,7 @@ impl JoinTask {
                 target: "macula::mesh::join",
                 %target,
                 reason = %Safe(reason),
+                hint,
                 "cannot join via seed or local node; retrying"
             );
         }
@@ -307,6 +316,15 @@ impl JoinTask {
         for (seed, (cause, reason)) in unresponsive.take(MAX_REPORTED_SEEDS) {
             self.reporter.note_incident_with_cause(kind, *cause, seed, reason);
         }
+    }
+
+    /// Whether this node is one of its seeds, and has tried all others for long enough.
+    fn may_bootstrap(&self) -> bool {
+        let me = self.local.me().id;
+        let mut attempts = self.attempts.values();
+        self.started_at.elapsed() >= self.sources.bootstrap_timeout
+            && attempts.clone().any(|target| target.includes_node(me))
+            && attempts.all(|target| target.is_only_node(me) || target.is_vacant())
     }
 
     fn publish_progress(&self) {
@@ -341,6 +359,17 @@ impl JoinTask {
                 }
             });
         let tried: Vec<_> = failed.chain(discovery_failure).collect();
-        self.join_status.update_progress(met || alone, self.met || others, tried);
+        let stage = if met || alone {
+            JoinStage::Complete
+        } else if !was_joined && self.may_bootstrap() {
+            tracing::warn!(
+                target: "macula::mesh::join",
+                "no other seed has responded; running standalone, and retrying in the background"
+            );
+            JoinStage::Standalone
+        } else {
+            JoinStage::Searching
+        };
+        self.join_status.update_progress(stage, self.met || others, tried);
     }
 }

@@ -1,7 +1,7 @@
 //! How far the node has come in joining its cluster.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use tokio::sync::watch;
 
@@ -10,13 +10,23 @@ use super::local::LocalNode;
 use crate::join::{Joining, Tried};
 use crate::wire::Introduction;
 
+/// The stages of joining. A node never returns to an earlier one, even if it loses all its peers.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum JoinStage {
+    Searching,
+    /// The node has stopped waiting for its other seeds.
+    Standalone,
+    /// The node has found its cluster, or has no other seeds.
+    Complete,
+}
+
 /// The progress of joining, which other tasks can wait for.
 pub(super) struct JoinStatus {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     joining: watch::Sender<Joining>,
-    /// Caches the `joined` field of `joining` for lock-free reads. It never becomes false again.
-    joined: AtomicBool,
+    /// The [`JoinStage`], for lock-free reads.
+    stage: AtomicU8,
     /// True once a peer has sent its member table.
     introduced: watch::Sender<bool>,
 }
@@ -27,18 +37,17 @@ impl JoinStatus {
             local: local.clone(),
             cluster: cluster.clone(),
             joining: watch::Sender::default(),
-            joined: AtomicBool::default(),
+            stage: AtomicU8::new(JoinStage::Searching as u8),
             introduced: watch::Sender::default(),
         })
     }
 
     pub(super) fn has_joined(&self) -> bool {
-        // A node joins only once, so the watch channel is read only until then.
-        self.joined.load(Ordering::Acquire) || {
-            let joined = self.joining.borrow().joined;
-            self.joined.fetch_or(joined, Ordering::Release);
-            joined
-        }
+        self.stage.load(Ordering::Acquire) != JoinStage::Searching as u8
+    }
+
+    pub(super) fn is_standalone(&self) -> bool {
+        self.stage.load(Ordering::Acquire) == JoinStage::Standalone as u8
     }
 
     /// Whether another node has ever been a member.
@@ -50,12 +59,12 @@ impl JoinStatus {
         self.joining.subscribe()
     }
 
-    /// Publishes the fields of [`Joining`]. A node that has lost all its peers stays joined, as a
-    /// single-node cluster.
-    pub(super) fn update_progress(&self, joined: bool, met: bool, tried: Vec<Tried>) {
+    /// Publishes the fields of [`Joining`]. A new stage always notifies the subscribers.
+    pub(super) fn update_progress(&self, stage: JoinStage, met: bool, tried: Vec<Tried>) {
         self.joining.send_if_modified(|joining| {
-            let next = Joining { joined: joining.joined || joined, met: joining.met || met, tried };
-            let modified = *joining != next;
+            let has_advanced = self.stage.fetch_max(stage as u8, Ordering::AcqRel) < stage as u8;
+            let next = Joining { joined: self.has_joined(), met: joining.met || met, tried };
+            let modified = has_advanced || *joining != next;
             *joining = next;
             modified
         });

@@ -166,7 +166,7 @@ impl Refresher {
     async fn refresh_all(&self, deadline: Instant) -> (Vec<NodeId>, bool) {
         let mut joining = self.join_status.watch_joining();
         let joined = joining.wait_for(|joining| joining.joined);
-        if timeout_at(deadline, joined).await.is_err() {
+        if timeout_at(deadline, joined).await.is_err() || self.join_status.is_standalone() {
             return (vec![self.local.me().id], false);
         }
         let members: Vec<_> = self.cluster.state().members().keys().copied().collect();

@@ -186,6 +186,7 @@ impl SeedDialler {
                 Err(error) => {
                     result.unresponsive.push(addr);
                     result.cause.get_or_insert(error.incident_cause());
+                    result.was_rejected |= error.is_rejection();
                     let is_literal = seed.literal().is_some();
                     reasons.push(if is_literal {
                         error.to_string()

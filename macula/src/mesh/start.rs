@@ -175,6 +175,7 @@ pub(super) fn start(
         });
         let sources = DiscoverySources {
             seeds: lists,
+            bootstrap_timeout: builder.bootstrap_timeout,
             resolver: builder.resolver,
             local_peers,
             #[cfg(feature = "lan")]

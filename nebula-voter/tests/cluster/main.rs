@@ -8,4 +8,5 @@ mod locks;
 mod repairs;
 mod restart_from_disk;
 mod singleton;
+mod standalone;
 mod standby;

@@ -365,6 +365,24 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets how long a node that is one of its own seeds waits for the others. The default is 10 s,
+    /// and `Duration::MAX` waits indefinitely. Each address is tried at least once.
+    ///
+    /// The node then runs [standalone](macula::Mesh::is_standalone): it counts as joined, keeps
+    /// dialling, and merges with the others when they respond. It keeps waiting while a seed rejects
+    /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
+    ///
+    /// A standalone node is ready, but never takes itself for a `majority()` of an unknown number of
+    /// nodes, and Raft voters still wait for each other.
+    ///
+    /// ```
+    /// let node = nebula::Node::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);
+    /// ```
+    pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.bootstrap_timeout = Some(timeout);
+        self
+    }
+
     /// Sets the grace period: how long a shutdown waits for in-flight calls. Defaults to 10
     /// seconds, and is capped at one year.
     pub fn grace(mut self, grace: Duration) -> Self {

@@ -131,7 +131,7 @@ impl LiveCluster {
 
     /// Updates the state from the current view of the mesh.
     pub(crate) fn refresh(&self, mesh: &Mesh, callers: &CallerDirectory) {
-        let has_joined = mesh.has_joined();
+        let has_joined = mesh.has_joined() && !mesh.is_standalone();
         let view = mesh.view();
         if has_joined && view.nodes().len() > 1 {
             self.joined_at.get_or_init(Instant::now);

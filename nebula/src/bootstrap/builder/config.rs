@@ -47,6 +47,7 @@ struct SettingOverrides {
     topology: Option<PathBuf>,
     default_timeout: Option<HumanDuration>,
     join_timeout: Option<HumanDuration>,
+    bootstrap_timeout: Option<HumanDuration>,
     grace: Option<HumanDuration>,
     overload_protection: Option<bool>,
     routing: BTreeMap<String, Routing>,
@@ -170,9 +171,9 @@ impl NodeBuilder {
     /// `allow_cookie`, `listen`,
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
-    /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `grace`,
-    /// `overload_protection`, `routing` and `limits`. The keys of the `limits` table are the fields
-    /// of [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
+    /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
+    /// `grace`, `overload_protection`, `routing` and `limits`. The keys of the `limits` table are the
+    /// fields of [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
     /// ```
     /// # async fn start() -> nebula::Result<()> {
@@ -273,6 +274,7 @@ impl NodeSettings {
         set(&mut self.runtime_dir, config.runtime_dir);
         set(&mut self.default_timeout, duration(config.default_timeout));
         set(&mut self.join_timeout, duration(config.join_timeout));
+        self.bootstrap_timeout = duration(config.bootstrap_timeout).or(self.bootstrap_timeout);
         set(&mut self.grace, duration(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
         for (service, routing) in config.routing {

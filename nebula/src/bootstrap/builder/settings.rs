@@ -65,6 +65,7 @@ pub(crate) struct NodeSettings {
     pub(crate) random_seed: Option<u64>,
     pub(crate) max_extensions: Option<u32>,
     pub(crate) join_timeout: Duration,
+    pub(crate) bootstrap_timeout: Option<Duration>,
     pub(crate) grace: Duration,
     pub(crate) roles: Option<Roles>,
     pub(crate) generic_on_mismatch: bool,
@@ -84,6 +85,7 @@ impl NodeSettings {
             seeds_from_env: true,
             local_discovery: true,
             join_timeout: JOIN_TIMEOUT,
+            bootstrap_timeout: None,
             grace: DEFAULT_GRACE_PERIOD,
             overload_protection: true,
             routing: Vec::new(),
@@ -95,6 +97,9 @@ impl NodeSettings {
     /// The builder of the mesh with these settings.
     pub(super) fn mesh(&self) -> Result<MeshBuilder> {
         let mut mesh = Mesh::builder(&self.name).join_timeout(self.join_timeout).io(self.io);
+        if let Some(timeout) = self.bootstrap_timeout {
+            mesh = mesh.bootstrap_timeout(timeout);
+        }
         mesh = self.tags.iter().fold(mesh, MeshBuilder::tag);
         mesh = self.seeds.iter().fold(mesh, MeshBuilder::seed);
         mesh = self.seed_files.iter().fold(mesh, MeshBuilder::seed_file);

@@ -162,10 +162,12 @@ impl Targets {
         let mut is_total_unknown = false;
         if kind.is_majority() {
             total = roster.nodes.total;
-            if !roster.nodes.is_defined && !local_node.live.has_synced(mesh) {
+            let has_found_cluster = mesh.has_joined() && !mesh.is_standalone();
+            let knows_members = has_found_cluster && local_node.live.has_synced(mesh);
+            if !roster.nodes.is_defined && !knows_members {
                 // Any member whose record has never arrived may be a provider.
                 total += mesh.view().nodes().iter().filter(|it| it.record.is_none()).count();
-                is_total_unknown = !mesh.has_joined();
+                is_total_unknown = !has_found_cluster;
             }
             is_total_unknown |= roster.fetching_since.is_some();
         }

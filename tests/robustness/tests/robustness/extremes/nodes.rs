@@ -62,6 +62,11 @@ pub(super) fn rows() -> Vec<Case> {
         row("NodeBuilder::grace", [STILL_IN_FLIGHT, WORKS], async |w, x| {
             run_node(w, w.builder(1).grace(x.time())).await
         }),
+        row(
+            "NodeBuilder::bootstrap_timeout MeshBuilder::bootstrap_timeout",
+            [WORKS; 2],
+            async |w, x| run_node(w, w.builder(1).bootstrap_timeout(x.time())).await,
+        ),
         row("NodeBuilder::join_timeout NodeBuilder::max_extensions", [WORKS; 2], async |w, x| {
             run_node(w, w.builder(1).join_timeout(x.time()).max_extensions(x.u32())).await
         }),

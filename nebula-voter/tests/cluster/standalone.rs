@@ -1,0 +1,56 @@
+//! Nodes that stop waiting for their seeds form neither a Raft group nor a majority.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use macula::MemoryNetwork;
+use nebula::prelude::*;
+use nebula_voter::Voter;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+#[service(global)]
+trait Replica {
+    async fn write(&self);
+}
+
+struct Store;
+
+impl Replica for Store {
+    async fn write(&self) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitioned_seeds_have_no_majority_and_grant_no_lock_until_they_merge() {
+    let network = MemoryNetwork::new(1);
+    let addrs = [1, 2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 9443)));
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        network.partition(addrs[one], addrs[other]);
+    }
+    let mut nodes = Vec::new();
+    let mut voters = Vec::new();
+    for (name, addr) in NAMES.into_iter().zip(addrs) {
+        let builder = Node::builder(name).cookie("of this test").memory(network.clone(), addr);
+        let builder = addrs.iter().fold(builder, |builder, seed| builder.seed(seed.to_string()));
+        let node = builder.bootstrap_timeout(Duration::ZERO).serve(Store).start().await.unwrap();
+        voters.push(Voter::in_memory().among(NAMES).start_on(&node).await.unwrap());
+        nodes.push(node);
+    }
+    for node in &nodes {
+        assert!(node.mesh().has_joined() && node.mesh().is_standalone());
+        let replicas = ReplicaClient::new(node);
+        replicas.write().await.unwrap();
+        assert!(replicas.write().quorum(majority()).await.is_err());
+        assert!(node.lock("leader").timeout(Duration::from_secs(10)).await.is_err());
+    }
+
+    network.heal();
+    for voter in &voters {
+        voter.ready(Duration::from_secs(60)).await.unwrap();
+    }
+    let _held = nodes[0].lock("leader").await.unwrap();
+    for node in &nodes[1..] {
+        assert!(ReplicaClient::new(node).write().quorum(majority()).await.is_ok());
+        assert!(node.lock("leader").timeout(Duration::from_secs(1)).await.is_err());
+    }
+}
