@@ -2,9 +2,14 @@
 #
 #     docker build -f deploy/Dockerfile -t shop .
 #     export MACULA_COOKIE="$(docker run --rm shop nebula cookie new)"
-#     docker run -d --name shop-1 --hostname shop-1 -e MACULA_COOKIE -p 127.0.0.1:8081:8081 shop
+#     docker run -d --name shop-1 --hostname shop-1 --stop-timeout 30 -e MACULA_COOKIE \
+#       -e NODE__IDENTITY=/var/lib/shop/node.key -p 127.0.0.1:8081:8081 shop
 #     docker exec shop-1 nebula doctor
 #     curl http://127.0.0.1:8081/metrics
+#
+# With nodes on several hosts, publish the node's port and advertise the host's address:
+#
+#     -p 9443:9443/udp -p 9443:9443/tcp -e NODE__ADVERTISE=10.0.0.1:9443
 #
 # A voter also needs the host names of all voters, and a volume of its own:
 #

@@ -1,7 +1,7 @@
 # Three voters, which decide on locks and singletons. They use the service and the secret of `kubernetes.yaml`, and need
 # three machines and a default storage class:
 #
-#     kubectl apply -f deploy/kubernetes.yaml -f deploy/kubernetes-voters.yaml
+#     kubectl apply --server-side -f deploy/kubernetes.yaml -f deploy/kubernetes-voters.yaml
 #     kubectl exec shop-voter-0 -- nebula voters
 #
 # Run the second command before each update too: Kubernetes restarts a voter even if another one is down.
@@ -53,8 +53,7 @@ spec:
         runAsGroup: 65532
         # A new volume belongs to root. This lets the group write to it.
         fsGroup: 65532
-        # Otherwise each mount opens all files to the group, and a node warns of a key file in that state. A voter needs
-        # no key file: the others know it by its directory.
+        # Otherwise each mount opens all files to the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
@@ -68,6 +67,9 @@ spec:
             # `[::]` is IPv6 and IPv4.
             - name: NODE__LISTEN
               value: "[::]:9443"
+            # A container that restarts in its pod keeps its node id.
+            - name: NODE__IDENTITY
+              value: /run/shop/node.key
             - name: PROBES
               value: "[::]:8081"
             - name: MACULA_SEEDS
@@ -122,6 +124,11 @@ spec:
           volumeMounts:
             - name: votes
               mountPath: /var/lib/shop
+            - name: identity
+              mountPath: /run/shop
+      volumes:
+        - name: identity
+          emptyDir: {}
   # Never restore these volumes from a snapshot: a voter would have forgotten what it has promised.
   volumeClaimTemplates:
     - metadata:

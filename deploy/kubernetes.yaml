@@ -1,9 +1,11 @@
 # Three nodes that find each other by the name of a service. Before, create the secret with the cookie:
 #
 #     kubectl create secret generic shop-cookie --from-literal=cookie="$(nebula cookie new)"
-#     kubectl apply -f deploy/kubernetes.yaml
+#     kubectl apply --server-side -f deploy/kubernetes.yaml
 #     kubectl exec deploy/shop -- nebula doctor
 #
+# Without `--server-side`, an update can confuse the UDP and the TCP port, because they have the same number.
+# In a network without UDP, set NODE__TCP_FALLBACK=true on all pods.
 # Locks and singletons also need `kubernetes-voters.yaml`.
 apiVersion: v1
 kind: Service
@@ -23,6 +25,11 @@ spec:
     - name: nebula
       port: 9443
       protocol: UDP
+    # A service mesh such as Istio applies mutual TLS only to declared ports.
+    - name: nebula-links
+      port: 9443
+      protocol: TCP
+      appProtocol: tcp
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -76,6 +83,9 @@ spec:
             # `[::]` is IPv6 and IPv4. The node advertises the address from which it reaches its seeds: that of its pod.
             - name: NODE__LISTEN
               value: "[::]:9443"
+            # A container that restarts in its pod keeps its node id.
+            - name: NODE__IDENTITY
+              value: /run/shop/node.key
             - name: PROBES
               value: "[::]:8081"
             - name: MACULA_SEEDS
@@ -122,6 +132,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          volumeMounts:
+            - name: identity
+              mountPath: /run/shop
+      volumes:
+        - name: identity
+          emptyDir: {}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

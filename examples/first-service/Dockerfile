@@ -15,8 +15,9 @@ RUN mkdir /state
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /out/bin/ /usr/local/bin/
 COPY --from=build --chown=65532:65532 /state /var/lib/shop
-ENV DATABASE=/var/lib/shop/shop.db PROBES=0.0.0.0:8081 HTTP=0.0.0.0:8080
+# `[::]` is IPv6 and IPv4. On a kernel without IPv6, set these two addresses to `0.0.0.0`.
+ENV DATABASE=/var/lib/shop/shop.db PROBES=[::]:8081 HTTP=[::]:8080
 # `nebula` finds the node of its container by the first two.
-ENV NODE__REALM=shop NODE__LISTEN=0.0.0.0:9443 NODE__LOCAL_DISCOVERY=false
+ENV NODE__REALM=shop NODE__LISTEN=[::]:9443 NODE__LOCAL_DISCOVERY=false
 EXPOSE 9443/udp 9443/tcp 8080 8081
 CMD ["shop-server"]

@@ -66,7 +66,33 @@ async fn main() -> nebula::Result<()> {
     let router =
         nebula_gateway::probes(&node).route("/metrics", get(async move || metrics.render()));
     tokio::spawn(async move { axum::serve(probes, router).await });
+    #[cfg(target_os = "linux")]
+    if let Ok(socket) = env::var("NOTIFY_SOCKET") {
+        let node = node.clone();
+        tokio::spawn(async move {
+            if let Err(error) = notify_systemd(&node, &socket).await {
+                eprintln!("cannot notify systemd at {socket}: {error}");
+            }
+        });
+    }
     node.run_until_signal().await
+}
+
+/// Tells systemd when the node is ready, as `sd_notify(3)` does.
+#[cfg(target_os = "linux")]
+async fn notify_systemd(node: &Node, socket: &str) -> std::io::Result<()> {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    let addr = match socket.strip_prefix('@') {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(socket)?,
+    };
+    let is_ready = |service: &nebula::ServiceHandle| service.accepts_calls() || service.stands_by();
+    while !(node.mesh().has_joined() && node.local_services().iter().all(is_ready)) {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    UnixDatagram::unbound()?.send_to_addr(b"READY=1", &addr).map(drop)
 }
 
 /// Falls back from `[::]` to `0.0.0.0` on a kernel without IPv6, as a node does.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use test_support::nginx::{Nginx, reserve_address};
 use test_support::process::{Signal, signal};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::UdpSocket;
+use tokio::net::{UdpSocket, UnixDatagram};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -60,6 +60,18 @@ async fn pid_1_shuts_down_on_a_signal_during_startup() {
         check(env!("CARGO_BIN_EXE_server"), &[], Signal::TERM),
         check(env!("CARGO_BIN_EXE_live"), &["0"], Signal::INT),
     );
+}
+
+#[tokio::test]
+async fn server_notifies_systemd_when_it_is_ready() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("notify");
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    let mut command = program(env!("CARGO_BIN_EXE_server"), home.path());
+    let _server = command.env("PROBES", "127.0.0.1:0").env("NOTIFY_SOCKET", path).spawn().unwrap();
+    let mut message = [0; 64];
+    let length = timeout(WAIT_TIMEOUT, systemd.recv(&mut message)).await.unwrap().unwrap();
+    assert_eq!(&message[..length], b"READY=1");
 }
 
 /// Starts an example, and waits until it serves.
