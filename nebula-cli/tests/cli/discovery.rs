@@ -11,6 +11,8 @@ use crate::{assert_output, output, text};
 fn nebula(home: &Path) -> Command {
     let mut nebula = Command::new(env!("CARGO_BIN_EXE_nebula"));
     nebula.env_clear().env("MACULA_CONFIG_DIR", home).env("MACULA_RUNTIME_DIR", home.join("run"));
+    // Winsock cannot load without it.
+    nebula.envs(std::env::var_os("SystemRoot").map(|root| ("SystemRoot", root)));
     nebula
 }
 

@@ -58,6 +58,8 @@ async fn answer(connection: TcpStream) -> String {
 
 #[tokio::test]
 async fn accept_backlog_is_served_at_shutdown() {
+    // It needs 200 file descriptors, and macOS allows a process 256.
+    test_support::isolate!();
     let server = start(Router::new().route("/", get(async || "done"))).await;
     let mut waiting: Vec<_> = (0..100).map(|_| TcpStream::connect(server.at).unwrap()).collect();
     // Half of the connections have sent their request.
