@@ -11,6 +11,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 #[service(global)]
 trait Replica {
+    #[api]
     async fn write(&self);
 }
 
