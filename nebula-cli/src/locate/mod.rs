@@ -77,6 +77,15 @@ impl TargetCluster {
         }
         let mut local = macula::local_realms(None);
         local.retain(|realm| matches_realm(realm));
+        // Containers may share a runtime directory, so the realm in the environment comes first.
+        let env_node = processes::from_env()
+            .filter(|it| it.realm != DEFAULT_REALM && matches_realm(&it.realm));
+        if let Some(node) = env_node.filter(|_| !local.is_empty()) {
+            local.retain(|realm| *realm == node.realm);
+            if local.is_empty() {
+                return base.with_local_nodes(&[node]);
+            }
+        }
         let mut node_processes = processes::find();
         if let Some(realm) = single_realm(local)? {
             // A node may read its cluster secret from a variable that this shell lacks.

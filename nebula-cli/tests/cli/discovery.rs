@@ -73,3 +73,16 @@ async fn node_in_the_same_container_is_found_via_environment() {
     exec.env("NODE__LISTEN", format!("[::]:{}", node.local_addr().port()));
     assert_output(&output(exec, &["nodes"]).await, 0, "shop-1");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn realm_in_the_environment_wins_over_a_neighbour_in_the_runtime_directory() {
+    let home = tempfile::tempdir().unwrap();
+    let cookie = "the cookie of the container";
+    let neighbour = Node::builder("neighbour").realm("other").cookie(cookie).seeds_from_env(false);
+    let _neighbour = neighbour.runtime_dir(home.path().join("run")).start().await.unwrap();
+    let node = start("shop-1", cookie).await;
+    let mut exec = nebula(home.path());
+    exec.env("NODE__REALM", "shop").env("MACULA_COOKIE", cookie);
+    exec.env("NODE__LISTEN", node.local_addr().to_string());
+    assert_output(&output(exec, &["nodes"]).await, 0, "shop-1");
+}
