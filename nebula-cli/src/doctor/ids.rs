@@ -70,6 +70,7 @@ finding_ids! {
     }
     "addresses" {
         LoopbackAddress = "loopback-address": "A node advertises a loopback address",
+        DuplicateAddress = "duplicate-address": "Several nodes advertise the same address",
     }
     "versions" {}
     "clocks" {
@@ -214,7 +215,7 @@ mod tests {
             no-seed node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited departures-unknown node-drained crash-loop \
             partial-partition no-tcp-link cpu-saturated memory-saturated duplicate-name \
-            duplicate-key loopback-address clock-skew contract-conflict dropped-field \
+            duplicate-key duplicate-address loopback-address clock-skew contract-conflict dropped-field \
             mixed-signatures topology-conflict node-rejected peer-not-admitted \
             secret-not-accepted secret-rotating certificate-migration \
             certificate-rejected certificate-expiring node-distrusted ca-untrusted \

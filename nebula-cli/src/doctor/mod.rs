@@ -90,6 +90,7 @@ fn run_checks(survey: &Survey) -> Vec<Finding> {
         nodes::check_load(survey),
         setup::check_names(survey),
         setup::check_addresses(survey),
+        setup::check_duplicate_addresses(survey),
         setup::check_versions(survey),
         setup::check_clocks(survey),
         setup::check_contracts(survey),

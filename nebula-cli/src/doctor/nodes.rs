@@ -62,7 +62,8 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
     if !forwarded.is_empty() {
         let text =
             format!("other nodes can reach {}, but the CLI cannot", join_limited(&forwarded, 8));
-        let remedy = "to call them from here, open their UDP ports or run a relay";
+        let remedy =
+            "to call them from here, check `advertise`, open their UDP ports or run a relay";
         findings.push(notice(FindingId::NodeIndirect, text, remedy));
     }
     if survey.responses.is_empty() {

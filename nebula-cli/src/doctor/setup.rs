@@ -49,6 +49,25 @@ pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
     vec![notice(FindingId::LoopbackAddress, text, remedy)]
 }
 
+/// Reports addresses that several nodes advertise, as containers on different hosts do by default.
+pub(super) fn check_duplicate_addresses(survey: &Survey) -> Vec<Finding> {
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    // Nodes behind NATs are not dialled at their addresses, and relays may share a load balancer.
+    for node in survey.nodes.iter().filter(|it| it.is_live() && !it.is_relayed() && !it.is_relay())
+    {
+        if let Some(addr) = node.address {
+            names.entry(addr).or_default().push(&node.name);
+        }
+    }
+    let remedy = "unless one has just replaced the other, set `advertise` on each node to an \
+        address that the others can dial, such as its host's address and published port";
+    let findings = names.iter().filter(|(_, names)| names.len() > 1).map(|(addr, names)| {
+        let text = format!("{} advertise the same address, {addr}", join_limited(names, 8));
+        notice(FindingId::DuplicateAddress, text, remedy)
+    });
+    findings.collect()
+}
+
 /// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.
 pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
     // 0.1.0-beta reports its version as 0.1.0, but its reports have no incidents.

@@ -85,7 +85,13 @@ pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
                 && edge.calls.failed > 0
                 && edge.failure().is_some_and(|it| is_network(it.cause))
         };
-        let remedy = "check the firewalls and routes between these machines: UDP must pass in both \
+        let id = target.id.to_string();
+        let row = survey.nodes.iter().find(|node| node.id == id && !node.is_relayed());
+        let advertised = row.and_then(|node| node.address).map(|addr| {
+            format!("set `advertise` on {} if others cannot dial {addr}. Otherwise ", target.name)
+        });
+        let remedy = advertised.unwrap_or_default()
+            + "check the firewalls and routes between these machines: UDP must pass in both \
             directions. A node that has just started or stalled can also cause this briefly";
         findings.push(Finding {
             is_problem: all_edges.iter().any(is_lost_call),

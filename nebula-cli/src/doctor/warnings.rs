@@ -46,7 +46,8 @@ struct WarningRule {
 /// `None` for incidents that are not warnings or have their own check.
 fn rule(kind: IncidentKind) -> Option<WarningRule> {
     let correct_seed = "correct or remove the seed, start the node at that address, or open its \
-        UDP port. Until then, a restarted node may not find the cluster, or may form a separate \
+        UDP port (without UDP, set `tcp_fallback` on all nodes). \
+        Until then, a restarted node may not find the cluster, or may form a separate \
         cluster";
     let (id, problem_for, shown_for, remedy) = match kind {
         // A rejected node retries within 18 s.
