@@ -19,8 +19,8 @@ pub enum StartError {
         /// The underlying OS error.
         source: io::Error,
     },
-    /// The [TCP port of a relay](crate::MeshBuilder::relay_tcp) is in use, not permitted or not
-    /// local.
+    /// The TCP port of a [relay](crate::MeshBuilder::relay_tcp) or of the
+    /// [fallback](crate::MeshBuilder::tcp_fallback) is in use, not permitted or not local.
     #[error("cannot listen on {addr} for TCP: {source}; {}", tcp_remedy(source))]
     BindTcp {
         /// The address.

@@ -86,6 +86,15 @@ impl LocalDiscovery {
         }
     }
 
+    /// Sets this node's address. The next listing publishes a changed one.
+    pub(crate) fn set_addr(&mut self, addr: SocketAddr) {
+        if let Some((_, published)) = &mut self.this_node
+            && std::mem::replace(published, addr) != addr
+        {
+            self.address_files.published.lock().clear();
+        }
+    }
+
     /// Lists the live nodes by id, or none while no directory is usable. The files of members are
     /// not reread.
     pub(crate) fn live_peers(

@@ -43,6 +43,7 @@ pub struct MeshBuilder {
     pub(crate) reach: Option<Reach>,
     pub(crate) relay: Option<RelayLimits>,
     pub(crate) relay_tcp: Option<SocketAddr>,
+    pub(crate) tcp_fallback: bool,
     pub(crate) tcp_links: bool,
     pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
@@ -89,6 +90,7 @@ impl MeshBuilder {
             reach: None,
             relay: None,
             relay_tcp: None,
+            tcp_fallback: false,
             tcp_links: true,
             unix_links: true,
             hidden: false,
@@ -167,6 +169,9 @@ impl MeshBuilder {
     /// is the source address of the route to its seeds or, without seeds, of its default route.
     /// That is a loopback address if `listen` is set and the first seed is one, or if there is no
     /// such route. The node then logs a warning, because other machines cannot dial it.
+    ///
+    /// The node checks these routes every second, and announces a new default address when none of
+    /// them, nor the routes to other members, starts at the old one. Calls in flight may then fail.
     ///
     /// Setting an address declares the node reachable there, so it needs no relay.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
@@ -341,6 +346,27 @@ impl MeshBuilder {
     pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
         self.relay.get_or_insert_default();
         self.relay_tcp = Some(addr);
+        self
+    }
+
+    /// Sets whether the node also accepts connections over TCP, at the number of its UDP port. The
+    /// default is false. If all nodes do, they form a cluster without UDP and without relays.
+    ///
+    /// Peers [tunnel](Self::relay_tcp) to the node when UDP fails for 0.5 s, and return to UDP when
+    /// it works. A hidden node needs no setting. List the nodes' network in `no_proxy` if a proxy is
+    /// set.
+    ///
+    /// The node must be reachable at its advertised address, because it does not detect a NAT. It
+    /// opens no [TCP links](Self::tcp_links), which need the same port. Each tunnel takes a file
+    /// descriptor, and a crash behind a tunnel is detected only by timeouts.
+    ///
+    /// Startup fails with [`StartError::BindTcp`] if the port is in use or not permitted.
+    ///
+    /// ```
+    /// let replica = macula::Mesh::builder("api").seed("nodes:9443").tcp_fallback(true);
+    /// ```
+    pub fn tcp_fallback(mut self, on: bool) -> Self {
+        self.tcp_fallback = on;
         self
     }
 

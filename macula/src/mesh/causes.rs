@@ -15,7 +15,9 @@ impl AdmissionError {
             Self::PeerTimedOut | Self::AuthenticationTimeout | Self::HandshakeTimeout => {
                 Cause::Timeout
             }
-            Self::WantsOtherKey | Self::NoIdentity | Self::IdMismatch(_) => Cause::IdentityMismatch,
+            Self::WantsOtherKey | Self::OtherNode | Self::NoIdentity | Self::IdMismatch(_) => {
+                Cause::IdentityMismatch
+            }
             Self::OwnKey(_) => Cause::SameKey,
             Self::NoHiddenNodes | Self::Version(..) => Cause::IncompatibleVersion,
             Self::OtherRealm => Cause::OtherRealm,
@@ -64,6 +66,7 @@ impl DialError {
             Self::Refused(error) => error.incident_cause(),
             Self::NeitherUdpNorTcp { udp, .. } => udp.incident_cause(),
             Self::Address(_)
+            | Self::Tcp(_)
             | Self::Backoff
             | Self::NoRelay
             | Self::NotAtRelay

@@ -93,6 +93,15 @@ impl Cluster {
         name.unwrap_or_else(|| format!("{node:?}"))
     }
 
+    /// Returns the record of a live node.
+    pub(super) fn record(&self, node: &NodeId) -> Option<Arc<NodeRecord>> {
+        self.view().node(node)?.record.clone()
+    }
+
+    pub(super) fn is_relay(&self, node: &NodeId) -> bool {
+        self.record(node).is_some_and(|record| record.is_relay())
+    }
+
     /// The relays among the live nodes.
     pub(super) fn known_relays(&self) -> BTreeMap<NodeId, SocketAddr> {
         let view = self.view();

@@ -27,6 +27,9 @@ use crate::wire::Message;
 
 /// How long a replaced connection must be unused before it is closed.
 const RETIRED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a replaced connection may be unresponsive while its successor works, on top of four
+/// round trips. This leaves time for one more ping.
+const DEAD_FLOW_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Grace period for the last replies of a node that left.
 const LAST_REPLIES_TIME: Duration = Duration::from_secs(1);
 /// The per-message overhead on the lane: the length, the kind and the fields other than the body.
@@ -194,16 +197,21 @@ impl Connections {
     }
 
     /// Closes a replaced connection once no call uses it and no packet has arrived on it for a
-    /// while. The peer may still be using it, and its packets would otherwise be lost. A connection
-    /// to a `is_earlier_generation` generation of the peer is also closed as soon as it is unresponsive: the peer
-    /// sends on another connection, so the former process has exited, and its calls are lost.
-    pub(super) fn retire(&self, channel: Arc<Channel>, is_earlier_generation: bool) {
+    /// while. The peer may still be using it, and its packets would otherwise be lost.
+    ///
+    /// An unresponsive connection is closed earlier, which fails its calls: immediately if it leads
+    /// to an earlier generation of the peer, and otherwise once only its successor works.
+    pub(super) fn retire(self: &Arc<Self>, channel: Arc<Channel>, is_earlier_generation: bool) {
         if channel.link.is_closed() {
             return;
         }
         self.pool().retire(channel.clone());
+        // The peer may have redialled because this connection is dead.
+        channel.check_peer();
+        let this = Arc::clone(self);
         let since = Instant::now();
         self.local.tasks.spawn(async move {
+            let mut dead_for = Duration::ZERO;
             loop {
                 tokio::select! {
                     () = tokio::time::sleep(TICK) => {}
@@ -212,9 +220,17 @@ impl Connections {
                 if is_earlier_generation && channel.is_unresponsive() {
                     return channel.link.close();
                 }
+                let successor = this.channel(&channel.link.peer.id);
+                match successor.filter(|it| channel.is_unresponsive() && !it.is_unresponsive()) {
+                    Some(it) if dead_for >= DEAD_FLOW_TIMEOUT + 4 * it.link.last_round_trip() => {
+                        return channel.link.close();
+                    }
+                    Some(_) => dead_for += TICK,
+                    None => dead_for = Duration::ZERO,
+                }
                 let unused =
                     since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
-                if unused && channel.is_idle() {
+                if unused && channel.is_idle() && dead_for.is_zero() {
                     return channel.end(false).await;
                 }
             }

@@ -1,11 +1,14 @@
 //! Dials peers: directly, through relays (`nat_traversal`, `hole_punching`) or through TCP tunnels
-//! (`over_tcp`). Concurrent dials of a member share one attempt.
+//! (`over_tcp`). Concurrent dials of a member share one attempt. `redial` replaces connections
+//! that have stopped working, and `address_reuse` checks members whose address another has taken.
 
+mod address_reuse;
 pub(super) mod hole_punching;
 pub(super) mod nat_traversal;
 mod over_tcp;
+mod redial;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -32,7 +35,7 @@ use crate::rpc::client::ChannelProvider;
 use crate::sync::Mutex;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 use crate::transport::tunnel::TunnelTarget;
-use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_REFUSED, DialError};
+use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DONE, CLOSE_REFUSED, DialError};
 
 /// Turns a dialled connection into a channel. This is the only upcall between the components: the
 /// handlers of a channel's messages themselves depend on the [`Dialler`].
@@ -42,6 +45,13 @@ pub(super) trait ChannelOpener: Send + Sync {
         connection: Connection,
         admitted: AdmittedPeer,
     ) -> BoxFuture<'_, Arc<Channel>>;
+}
+
+/// The result of a successful handshake.
+enum Dialled {
+    New(Connection, Box<AdmittedPeer>),
+    /// The unresponsive connection to the peer works again, so the new one is not needed.
+    Recovered(Arc<Channel>),
 }
 
 /// Opens outgoing connections, and chooses their paths.
@@ -55,6 +65,8 @@ pub(super) struct Dialler {
     opener: Weak<dyn ChannelOpener>,
     /// The target of the last tunnel to each relay.
     tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
+    /// The peers that were just redialled beside an unresponsive connection.
+    redialling: Mutex<BTreeSet<NodeId>>,
     /// An acknowledgement check is in progress. One at a time is enough.
     expects_acknowledgement: AtomicBool,
 }
@@ -70,6 +82,7 @@ impl Dialler {
             connections: core.connections.clone(),
             opener,
             tunnel_targets: Mutex::default(),
+            redialling: Mutex::default(),
             expects_acknowledgement: AtomicBool::default(),
         })
     }
@@ -88,6 +101,7 @@ impl Dialler {
         let needs_relay = expected.is_some_and(|node| {
             self.cluster.member(&node).is_some_and(|member| needs_relay(&member))
         });
+        let stalled = expected.and_then(|node| self.stalled_channel(&node, addr));
         let mut connection = None;
         let dialled = async {
             let connecting = self
@@ -95,7 +109,15 @@ impl Dialler {
                 .endpoint
                 .connect(addr, expected)
                 .map_err(|error| DialError::Address(error.to_string()))?;
-            let established = connection.insert(connecting.await.map_err(AdmissionError::from)?);
+            let established =
+                connection.insert(connecting.await.map_err(AdmissionError::from_dial)?);
+            // A peer that was only paused keeps its connection, with the calls and their order.
+            if let Some(stalled) = stalled
+                && redial::has_recovered(&stalled, established.rtt()).await
+            {
+                established.close(CLOSE_DONE, b"");
+                return Ok(Dialled::Recovered(stalled));
+            }
             // A peer that is dialled without a known id is a seed.
             self.reach.refine_guessed_addr(addr, expected.is_none()).await;
             self.reach
@@ -107,7 +129,7 @@ impl Dialler {
                 Err(AdmissionError::OwnKey(at)) if at == self.local.me().addr => {
                     Err(DialError::OwnAddress)
                 }
-                admitted => Ok((established.clone(), admitted?)),
+                admitted => Ok(Dialled::New(established.clone(), admitted?.into())),
             }
         };
         let dialled = async {
@@ -121,9 +143,14 @@ impl Dialler {
             }
         };
         let error = match timeout(dial_timeout, dialled).await {
-            Ok(Ok((established, admitted))) => {
+            Ok(Ok(Dialled::Recovered(channel))) => return Ok(channel),
+            Ok(Ok(Dialled::New(established, admitted))) => {
                 let opener = self.opener.upgrade().ok_or(DialError::Closed)?;
-                return Ok(opener.open_dialled(established, admitted).await);
+                let channel = opener.open_dialled(established, *admitted).await;
+                if expected.is_none() {
+                    self.move_to_advertised_addr(&channel);
+                }
+                return Ok(channel);
             }
             Ok(Err(error)) => error,
             Err(_) => DialError::Timeout(dial_timeout),
@@ -210,7 +237,7 @@ impl ChannelProvider for Dialler {
                 return Err(RpcError::Unreachable("the target is the local node".into()));
             }
             let channel = self.channel_to(node, addr).await;
-            channel.map_err(|error| RpcError::Unreachable(error.to_string()))
+            channel.map_err(|error| RpcError::Unreachable(self.explain(&error, node, addr)))
         }
         .boxed()
     }

@@ -106,7 +106,13 @@ impl ClusterFollower {
                 |channel: &&Arc<Channel>| channel.is_open() && !channel.is_unresponsive();
             let contact = self.connections.pool().channels().find(is_responsive).cloned();
             match contact {
-                Some(channel) => self.request_view(&channel.link),
+                Some(channel) => {
+                    // The last poll got no response, and there may be no call that would notice.
+                    if channel.link.time_since_received() > POLL_INTERVAL * 3 / 2 {
+                        channel.check_peer();
+                    }
+                    self.request_view(&channel.link);
+                }
                 None => self.find_contact(),
             }
         }

@@ -19,6 +19,7 @@ use super::cluster::Cluster;
 use super::components::Core;
 use super::join_status::{JoinStage, JoinStatus};
 use super::local::LocalNode;
+use super::reach::needs_relay;
 use super::reporter::Reporter;
 use super::seed_dial::SeedDialler;
 use crate::identity::NodeId;
@@ -215,6 +216,10 @@ impl JoinTask {
         let is_member = |node: &NodeId, addr| {
             self.cluster.member(node).is_some_and(|member| member.addr == addr)
         };
+        let me = self.local.me();
+        if let Some(local) = self.sources.local_peers.as_mut().filter(|_| !needs_relay(&me)) {
+            local.set_addr(me.addr);
+        }
         let local = self.sources.local_peers.as_mut();
         let peers = local.map(|local| local.live_peers(is_member)).unwrap_or_default();
         targets.extend(peers.into_iter().map(|(id, addr)| (JoinTarget::LocalNode(id), Some(addr))));

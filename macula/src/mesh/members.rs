@@ -77,6 +77,7 @@ impl MemberTracker {
             MembershipOutput::Up(member) | MembershipOutput::Redial(member)
                 if member.id == self.local.me().id => {}
             MembershipOutput::Up(member) => {
+                self.dialler.check_predecessors(&member);
                 // If the node's record has not arrived yet, its name is logged on arrival.
                 let is_named = self.cluster.add_member(member);
                 // A node that has detected that it is behind a NAT changes its address and

@@ -67,6 +67,7 @@ impl IncidentMonitor {
             {
                 self.report_stall(&stall);
             }
+            self.dialler.follow_own_addr().await;
             // While the node is joining, a remote seed may still change the advertised address.
             if listens_on_all && self.join_status.has_joined() {
                 self.report_loopback_address(&mut is_loopback_logged);

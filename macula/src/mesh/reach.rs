@@ -1,6 +1,7 @@
 //! Reachability of a node: its listen and advertised addresses, and its relays.
 
 mod advertise;
+pub(super) mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
+use self::routes::RouteTargets;
 use super::local::LocalNode;
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
@@ -18,6 +20,13 @@ use crate::membership::Member;
 use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::{TCP_PORT_MARK, is_tunnel};
+
+/// Destinations for looking up the default routes: TEST-NET-1 of RFC 5737, and the corresponding
+/// address of RFC 3849. They are routed like any other address, and belong to no host.
+const INTERNET: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
+];
 
 /// Whether a node uses relays to reach others and to be reached.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -57,7 +66,8 @@ pub enum PeerPath {
     /// disappeared.
     Relayed(Option<NodeId>),
     /// Packets go over a TCP connection to this address, which may be a proxy. One of the two nodes
-    /// is a [relay](crate::MeshBuilder::relay_tcp), and UDP is blocked between them.
+    /// is a [relay](crate::MeshBuilder::relay_tcp) or has the
+    /// [TCP fallback](crate::MeshBuilder::tcp_fallback), and UDP is blocked between them.
     Tcp(SocketAddr),
 }
 
@@ -67,17 +77,17 @@ pub(super) struct Reachability {
     /// The node listens on the wildcard address, and did not know at startup which of its addresses
     /// peers can reach.
     is_addr_guess: AtomicBool,
-    /// Locked while the advertised address is being determined.
-    changing_addr: tokio::sync::Mutex<()>,
+    /// Locked while the advertised address is being determined. `None` if it is configured.
+    route_targets: tokio::sync::Mutex<Option<RouteTargets>>,
     may_need_relay: bool,
     is_relay: bool,
-    /// The port at which this relay accepts tunnels.
+    /// The port at which this node accepts tunnels.
     tcp_port: Option<u16>,
-    /// This node reaches a relay through a tunnel.
+    /// This node has dialled a peer through a tunnel.
     uses_tcp: watch::Sender<bool>,
-    /// Whether any relay has ever advertised a TCP port.
-    has_tcp_relays: AtomicBool,
-    /// Whether any node advertises relays. Read on every call.
+    /// Whether any node has ever advertised a TCP port.
+    has_tcp_ports: AtomicBool,
+    /// Whether any node is a relay or advertises one. Read on every call.
     has_relayed_nodes: AtomicBool,
     /// The connected relays, and this node's address as each observes it.
     relays: Mutex<BTreeMap<NodeId, ObservedAddr>>,
@@ -104,6 +114,7 @@ impl Reachability {
     /// relays.
     pub(super) fn new(
         local: &Arc<LocalNode>,
+        route_targets: Option<RouteTargets>,
         is_addr_guess: bool,
         may_need_relay: bool,
         is_relay: bool,
@@ -112,12 +123,12 @@ impl Reachability {
         Arc::new(Self {
             local: local.clone(),
             is_addr_guess: is_addr_guess.into(),
-            changing_addr: Default::default(),
+            route_targets: route_targets.into(),
             may_need_relay: may_need_relay && !is_relay,
             is_relay,
             tcp_port,
             uses_tcp: Default::default(),
-            has_tcp_relays: false.into(),
+            has_tcp_ports: tcp_port.is_some().into(),
             has_relayed_nodes: false.into(),
             relays: Mutex::default(),
             lan_addrs: Mutex::default(),
@@ -132,8 +143,17 @@ impl Reachability {
         self.is_relay
     }
 
-    pub(super) fn has_tcp_relays(&self) -> bool {
-        self.has_tcp_relays.load(Ordering::Relaxed)
+    pub(super) fn accepts_tunnels(&self) -> bool {
+        self.tcp_port.is_some()
+    }
+
+    /// Whether this node accepts tunnels at its own port number, and expects that of its peers.
+    pub(super) fn has_tcp_fallback(&self) -> bool {
+        self.accepts_tunnels() && !self.is_relay
+    }
+
+    pub(super) fn has_tcp_ports(&self) -> bool {
+        self.has_tcp_ports.load(Ordering::Relaxed)
     }
 
     pub(super) fn watch_uses_tcp(&self) -> watch::Receiver<bool> {
@@ -146,16 +166,15 @@ impl Reachability {
 
     /// Returns whether the value changed.
     pub(super) fn set_uses_tcp(&self, uses_tcp: bool) -> bool {
-        self.has_relayed_nodes.fetch_or(uses_tcp, Ordering::Relaxed);
         self.uses_tcp.send_if_modified(|before| std::mem::replace(before, uses_tcp) != uses_tcp)
     }
 
     /// Updates the relay flags from a received record.
     pub(super) fn note_record(&self, record: &NodeRecord) {
-        if relays_of(record).next().is_some() {
+        if record.is_relay() || relays_of(record).next().is_some() {
             self.has_relayed_nodes.store(true, Ordering::Relaxed);
         }
-        self.has_tcp_relays.fetch_or(record.tcp_port().is_some(), Ordering::Relaxed);
+        self.has_tcp_ports.fetch_or(record.tcp_port().is_some(), Ordering::Relaxed);
     }
 
     /// Whether some nodes may have relays.
@@ -234,7 +253,8 @@ impl NodeRecord {
         self.addrs.contains(&NodeIdPrefix::new(&self.node).relay_addr())
     }
 
-    /// The node's TCP port, if it is a [relay over TCP](crate::MeshBuilder::relay_tcp).
+    /// The node's TCP port, if it is a [relay over TCP](crate::MeshBuilder::relay_tcp) or has the
+    /// [TCP fallback](crate::MeshBuilder::tcp_fallback).
     pub fn tcp_port(&self) -> Option<u16> {
         self.addrs.iter().find(|addr| addr.ip() == TCP_PORT_MARK).map(SocketAddr::port)
     }
@@ -284,12 +304,8 @@ pub(super) fn default_advertise(
     }
     // Also for a dual-stack socket, because local nodes listen on IPv4 by default.
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
-    // These are TEST-NET-1 of RFC 5737 and the corresponding address of RFC 3849. They are routed
-    // like any other address, and belong to no host.
-    let internet: [IpAddr; 2] =
-        [Ipv4Addr::new(192, 0, 2, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    let internet = internet.map(|ip| SocketAddr::new(ip, 9));
-    let towards = seeds.iter().filter_map(Seed::literal).chain(internet);
+
+    let towards = seeds.iter().filter_map(Seed::literal).chain(INTERNET);
     // A socket that listens on all IPv6 addresses also receives IPv4 packets.
     let source = towards
         .filter(|target| bound.is_ipv6() || target.is_ipv4())
@@ -299,9 +315,9 @@ pub(super) fn default_advertise(
 }
 
 /// Whether the [`default_advertise`] address is only a guess: the node listens on all addresses, and no
-/// remote seed is an IP literal.
+/// remote seed is an IP literal with a route.
 pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
-    let is_remote = |addr: SocketAddr| !addr.ip().to_canonical().is_loopback();
+    let is_remote = |addr| source_towards(addr).is_some_and(is_global);
     bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_remote)
 }
 

@@ -16,6 +16,7 @@ use super::local::{CurrentIdentity, LocalNode};
 use super::monitor::IncidentMonitor;
 use super::own_record::{now_ms, set_start_time};
 use super::own_relays::RelayKeeper;
+use super::reach::routes::RouteTargets;
 use super::reach::{
     Reach, Reachability, default_advertise, default_listen, is_guess, without_ipv6,
 };
@@ -90,7 +91,7 @@ pub(super) fn start(
                 Some(reach) => reach == Reach::Auto,
                 None => builder.memory.is_none() && !listen.ip().is_loopback(),
             };
-        let relays = uses_relays.then(|| RelayConfig {
+        let relays = (uses_relays || builder.tcp_fallback).then(|| RelayConfig {
             me: NodeIdPrefix::new(&key.id()),
             bytes_per_second: builder.relay.map(|limits| limits.bytes_per_second),
         });
@@ -106,13 +107,22 @@ pub(super) fn start(
             addr: builder.listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             source,
         })?;
-        let listener = endpoint.tunnels.as_ref().zip(builder.relay_tcp).map(|(socket, addr)| {
+        let tunnels_at_own_port =
+            builder.tcp_fallback && builder.relay_tcp.is_none() && !builder.hidden;
+        let tcp_addr = builder.relay_tcp.or(tunnels_at_own_port.then_some(bound));
+        let listener = endpoint.tunnels.as_ref().zip(tcp_addr).map(|(socket, addr)| {
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
             let bind = |addr| TunnelListener::bind(socket, addr);
-            bind(addr).or_else(|error| bind(without_ipv6(addr).ok_or(error)?))
+            // A port number that the OS chose for UDP may be taken for TCP.
+            let any_port =
+                (tunnels_at_own_port && listen.port() == 0).then_some((addr.ip(), 0).into());
+            bind(addr).or_else(|error| bind(any_port.or_else(|| without_ipv6(addr)).ok_or(error)?))
         });
         let listener = listener.transpose().inspect_err(|_| endpoint.close())?;
-        let tcp_port = listener.as_ref().map(|listener| listener.port);
+        let mapped_port = builder.advertise.filter(|_| tunnels_at_own_port).map(|addr| addr.port());
+        let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));
+        let route_targets =
+            is_dialled.then(|| RouteTargets::new(bound, &seeds, builder.listen.is_some()));
         let is_addr_guess = is_dialled && is_guess(bound, &seeds);
         let addr = builder
             .advertise
@@ -137,8 +147,15 @@ pub(super) fn start(
             server: Arc::new(server),
             traffic: Default::default(),
         });
-        let may_need_relay = uses_relays && is_dialled;
-        let reach = Reachability::new(&local, is_addr_guess, may_need_relay, is_relay, tcp_port);
+        let may_need_relay = uses_relays && is_dialled && !builder.tcp_fallback;
+        let reach = Reachability::new(
+            &local,
+            route_targets,
+            is_addr_guess,
+            may_need_relay,
+            is_relay,
+            tcp_port,
+        );
         let mut record = NodeRecord {
             node: me.id,
             incarnation: generation,
@@ -156,7 +173,7 @@ pub(super) fn start(
             identity: tls,
             bound,
             memory: builder.memory,
-            allows_tcp: builder.tcp_links,
+            allows_tcp: builder.tcp_links && !tunnels_at_own_port,
             allows_unix: builder.unix_links,
         };
         let address_files = Arc::<OwnAddressFiles>::default();
@@ -183,6 +200,7 @@ pub(super) fn start(
         };
         let seed_dialler = SeedDialler::new(&inner.core, &inner.dialler, &inner.members);
         join(&inner.core, seed_dialler, sources, builder.join_timeout).await;
+        inner.dialler.announce_replacement().await;
         abort.disarm();
         Ok(inner)
     })

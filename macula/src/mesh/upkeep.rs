@@ -189,8 +189,11 @@ impl Upkeep {
             let member = this.connections.peer_identity(&channel);
             if this.local.is_hidden {
                 this.members.mark_down(member)
+            } else if member.addr.ip() == this.local.me().addr.ip() {
+                this.local.membership.send(MembershipInput::Left(member)).await;
             } else {
-                this.local.membership.send(MembershipInput::Left(member)).await
+                // A firewall may have refused the probes, and only a lost member is redialled.
+                this.local.membership.send(MembershipInput::Lost(member)).await;
             }
         });
     }

@@ -17,11 +17,13 @@ use quinn::{
     TransportConfig, VarInt,
 };
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::congestion::BoundedCubicFactory;
 use super::memory::MemoryNetworkRuntime;
 use super::relay::node_addr::NodeIdPrefix;
 use super::relay::socket::RelaySocket;
+use super::runtime::EndpointRuntime;
 use super::tunnel::is_tunnel;
 use super::tunnel::socket::TunnelSocket;
 use super::{CLOSE_DONE, MemoryNetwork};
@@ -60,6 +62,8 @@ pub(crate) struct Endpoint {
     pub(crate) relays: Option<Arc<RelaySocket>>,
     /// The socket underneath the relay socket.
     pub(crate) tunnels: Option<Arc<TunnelSocket>>,
+    /// Tells the [`EndpointRuntime`] when the last clone is dropped.
+    _release: Arc<DropGuard>,
 }
 
 /// The relay settings of an endpoint.
@@ -144,18 +148,15 @@ impl Endpoint {
         let mut config = EndpointConfig::default();
         // The size advertised to peers, and the size of the receive buffer.
         let _ = config.max_udp_payload_size(LOOPBACK_MTU);
+        let released = CancellationToken::new();
+        let release = Arc::new(released.clone().drop_guard());
         let runtime: Arc<dyn quinn::Runtime> = match memory {
-            None => Arc::new(quinn::TokioRuntime),
-            Some(_) => Arc::new(MemoryNetworkRuntime::default()),
+            None => Arc::new(EndpointRuntime::new(quinn::TokioRuntime, released)),
+            Some(_) => Arc::new(EndpointRuntime::new(MemoryNetworkRuntime::default(), released)),
         };
         let server_config = Some(ServerConfig::clone(&server.remote));
         let bind = |source| StartError::Bind { addr, source };
         let socket = match memory {
-            #[cfg(target_os = "linux")]
-            None => {
-                udp_socket(addr).and_then(super::udp::LinuxSocket::new).map(|s| Arc::new(s) as _)
-            }
-            #[cfg(not(target_os = "linux"))]
             None => udp_socket(addr).and_then(super::plain_udp::wrap),
             Some(network) => network.bind(addr),
         };
@@ -180,7 +181,15 @@ impl Endpoint {
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)
                 .map_err(bind)?;
-        Ok(Self { quinn, client, server, is_udp: memory.is_none(), relays, tunnels })
+        Ok(Self {
+            quinn,
+            client,
+            server,
+            is_udp: memory.is_none(),
+            relays,
+            tunnels,
+            _release: release,
+        })
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -490,7 +499,13 @@ mod tests {
             assert!(waits.await.is_err(), "{ip}");
             assert!(!probe.is_refused_again() && !probe.is_refused(), "{ip}");
             drop(listener);
-            assert!(probe.is_refused_again() || probe.is_refused(), "{ip}");
+            // macOS delivers loopback packets asynchronously.
+            let refused = async {
+                while !probe.is_refused_again() && !probe.is_refused() {
+                    tokio::task::yield_now().await;
+                }
+            };
+            assert!(timeout(Duration::from_secs(10), refused).await.is_ok(), "{ip}");
             let refused = timeout(Duration::from_secs(10), PortProbe::until_refused(addr));
             assert!(refused.await.is_ok(), "{ip}");
         }

@@ -82,11 +82,10 @@ pub(crate) struct PeerLink {
     /// The state of `closed`, which can be read without a lock.
     is_closed: AtomicBool,
     connection: Connection,
-    /// The connection uses UDP rather than an in-memory network.
-    is_udp: bool,
+    accepts_port_probes: bool,
     /// The packets go through a relay.
     pub(crate) is_relayed: bool,
-    /// One endpoint is a relay, and the other reaches it over TCP.
+    /// The packets go through a TCP tunnel.
     pub(crate) is_tunnelled: bool,
     /// One of the two nodes is hidden.
     pub(crate) has_hidden_node: bool,
@@ -155,6 +154,8 @@ impl PeerLink {
         // The connection is established, so keying material exists. On failure, the token would
         // just be useless as a tie-breaker.
         let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
+        let accepts_port_probes =
+            is_udp && is_own_port(&admitted.introduction.member, connection.remote_address());
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
             own_generation: admitted.own_generation,
@@ -182,7 +183,7 @@ impl PeerLink {
             distrust: OnceLock::new(),
             version: admitted.version,
             connection,
-            is_udp,
+            accepts_port_probes,
         });
         (link, admitted.lane)
     }
@@ -300,13 +301,9 @@ impl PeerLink {
         self.supports_long_headers() || !headers.is_long()
     }
 
-    /// Whether a port probe can show that the peer's process has exited. This requires UDP with no
-    /// relay or NAT in between.
+    /// Whether a port probe can show that the peer's process has exited.
     pub(crate) fn accepts_port_probes(&self) -> bool {
-        self.is_udp
-            && !self.is_relayed
-            && !self.is_tunnelled
-            && NodeIdPrefix::from_addr(&self.peer.addr).is_none()
+        self.accepts_port_probes
     }
 
     /// Queues a response. Silently drops it if the lane was closed locally.
@@ -430,6 +427,14 @@ impl PeerLink {
         }
         std::future::pending().await
     }
+}
+
+/// Whether a new flow to `remote` reaches the peer itself. Behind another address than the
+/// advertised one, such as a virtual IP or a NAT, it may reach another process or none.
+fn is_own_port(peer: &Member, remote: SocketAddr) -> bool {
+    let ip = remote.ip().to_canonical();
+    let is_own_ip = ip.is_loopback() || ip == peer.addr.ip().to_canonical();
+    is_own_ip && remote.port() == peer.addr.port() && NodeIdPrefix::from_addr(&remote).is_none()
 }
 
 fn micros(time: Duration) -> u64 {

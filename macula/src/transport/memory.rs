@@ -14,6 +14,7 @@
 
 mod delivery;
 mod fault;
+mod flows;
 mod links;
 mod nat;
 mod streams;
@@ -37,6 +38,7 @@ pub(crate) use self::delivery::MemoryNetworkRuntime;
 use self::delivery::{Datagram, SocketInbox};
 pub use self::fault::Faults;
 use self::fault::{ArrivalDelays, SimulatedPath};
+use self::flows::Flows;
 use self::links::MemoryLink;
 use self::nat::Nat;
 pub use self::nat::NatMapping;
@@ -66,6 +68,7 @@ struct MemoryNetworkState {
     inboxes: BTreeMap<SocketAddr, Arc<SocketInbox>>,
     next_port: u16,
     nats: Vec<Nat>,
+    flows: Flows,
     cuts: BTreeSet<LinkDirection>,
     udp_blocked: BTreeSet<SocketAddr>,
     listeners: BTreeMap<SocketAddr, ListenerEntry>,
@@ -91,6 +94,7 @@ impl MemoryNetwork {
             inboxes: BTreeMap::new(),
             next_port: FIRST_FREE_PORT,
             nats: Vec::new(),
+            flows: Flows::default(),
             cuts: BTreeSet::new(),
             udp_blocked: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -117,9 +121,9 @@ impl MemoryNetwork {
         if state.inboxes.contains_key(&addr) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let inbox = Arc::new(SocketInbox::default());
+        let inbox = Arc::new(SocketInbox::new(addr));
         state.inboxes.insert(addr, inbox.clone());
-        Ok(Arc::new(MemorySocket { network: self.clone(), addr, inbox }))
+        Ok(Arc::new(MemorySocket { network: self.clone(), inbox }))
     }
 
     /// Places the `inside` addresses behind a NAT with the external address `outside`. They reach
@@ -290,13 +294,14 @@ impl MemoryNetworkState {
         }
     }
 
-    /// Routes a datagram of `bytes` bytes. Returns its apparent source, its destination and its
+    /// Routes a datagram. Returns its apparent source, its destination and its
     /// arrival times.
     fn route(
         &mut self,
         (source, to): LinkDirection,
-        bytes: usize,
+        datagram: &[u8],
     ) -> Option<(SocketAddr, Arc<SocketInbox>, ArrivalDelays)> {
+        let bytes = datagram.len();
         self.sent.messages += 1;
         self.sent.bytes += bytes as u64;
         let (apparent_source, to) = nat::translate(&mut self.nats, source, to)?;
@@ -307,6 +312,7 @@ impl MemoryNetworkState {
             self.paths.entry(direction).or_insert_with(|| SimulatedPath::new(self.seed, from, to));
         let arrivals = path.next(&faults, bytes, Instant::now());
         if self.cuts.contains(&direction)
+            || !self.flows.forwards(direction, datagram)
             || [from, to].iter().any(|it| self.udp_blocked.contains(it))
         {
             return None;
@@ -317,13 +323,18 @@ impl MemoryNetworkState {
 
 struct MemorySocket {
     network: MemoryNetwork,
-    addr: SocketAddr,
     inbox: Arc<SocketInbox>,
+}
+
+impl MemorySocket {
+    fn addr(&self) -> SocketAddr {
+        *self.inbox.addr.lock()
+    }
 }
 
 impl fmt::Debug for MemorySocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemorySocket").field("addr", &self.addr).finish_non_exhaustive()
+        f.debug_struct("MemorySocket").field("addr", &self.addr()).finish_non_exhaustive()
     }
 }
 
@@ -331,8 +342,8 @@ impl Drop for MemorySocket {
     fn drop(&mut self) {
         let mut state = self.network.state.lock();
         // An unplugged socket no longer owns its address, which another socket may have bound.
-        if state.inboxes.get(&self.addr).is_some_and(|inbox| Arc::ptr_eq(inbox, &self.inbox)) {
-            state.inboxes.remove(&self.addr);
+        if state.inboxes.get(&self.addr()).is_some_and(|inbox| Arc::ptr_eq(inbox, &self.inbox)) {
+            state.inboxes.remove(&self.addr());
         }
     }
 }
@@ -348,8 +359,8 @@ impl AsyncUdpSocket for MemorySocket {
         }
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
         for content in transmit.contents.chunks(size.max(1)) {
-            let direction = (self.addr, transmit.destination);
-            let route = self.network.state.lock().route(direction, content.len());
+            let direction = (self.addr(), transmit.destination);
+            let route = self.network.state.lock().route(direction, content);
             let Some((from, inbox, [first, second])) = route else { continue };
             let ecn = transmit.ecn;
             for delay in first.into_iter().chain(second) {
@@ -383,7 +394,7 @@ impl AsyncUdpSocket for MemorySocket {
                 len,
                 stride: len,
                 ecn: datagram.ecn,
-                dst_ip: Some(self.addr.ip()),
+                dst_ip: Some(self.addr().ip()),
             };
             received += 1;
         }
@@ -391,7 +402,7 @@ impl AsyncUdpSocket for MemorySocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.addr)
+        Ok(self.addr())
     }
 
     fn max_transmit_segments(&self) -> usize {

@@ -9,9 +9,10 @@ pub(crate) mod items;
 mod lane;
 pub(crate) mod link;
 mod memory;
-#[cfg(any(test, not(target_os = "linux")))]
+mod no_sigpipe;
 mod plain_udp;
 pub(crate) mod relay;
+mod runtime;
 mod send_buffer;
 pub(crate) mod socket;
 pub(crate) mod tunnel;
@@ -51,8 +52,10 @@ pub(crate) enum DialError {
     Refused(#[from] AdmissionError),
     #[error("cannot dial the address: {0}")]
     Address(String),
-    #[error("{udp}; over TCP, {}", Safe(tcp))]
-    NeitherUdpNorTcp { udp: Box<DialError>, tcp: String },
+    #[error("{}", Safe(.0))]
+    Tcp(String),
+    #[error("{udp}; over TCP, {tcp}")]
+    NeitherUdpNorTcp { udp: Box<DialError>, tcp: Box<DialError> },
     #[error("backing off after failed dials")]
     Backoff,
     #[error("no known relay can reach the peer")]

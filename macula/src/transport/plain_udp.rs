@@ -1,5 +1,5 @@
-//! The UDP socket on systems other than Linux: quinn's socket, or a plain fallback if the OS
-//! rejects quinn's socket options, as Wine does.
+//! A plain UDP socket, as a fallback if the OS rejects quinn's socket options, as Wine and some
+//! sandboxes do.
 //!
 //! The fallback sends and receives one packet at a time, without ECN or MTU discovery. The OS
 //! chooses the source address.
@@ -19,11 +19,12 @@ use tokio::net::UdpSocket;
 
 use crate::sync::Mutex;
 
-/// Returns quinn's socket if the OS supports its options, and the plain fallback otherwise. Must be
-/// called within a runtime.
-#[cfg(not(target_os = "linux"))]
+/// Returns the fastest socket that the OS supports. Must be called within a runtime.
 pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     match quinn::udp::UdpSocketState::new((&socket).into()) {
+        #[cfg(target_os = "linux")]
+        Ok(_) => Ok(Arc::new(super::udp::LinuxSocket::new(socket)?)),
+        #[cfg(not(target_os = "linux"))]
         Ok(_) => quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket),
         Err(error) => {
             tracing::info!(

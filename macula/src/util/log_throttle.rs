@@ -49,6 +49,7 @@ pub(crate) enum LogTopic {
     SharedKey,
     Stalled,
     NoTcpLink,
+    UnreachableAddr,
     Proxy,
     Distrusted,
     BadRevocation,

@@ -1,5 +1,6 @@
 //! Nodes of the mesh, with services that handle raw bytes. The tests in this file run on loopback.
 
+mod addresses;
 mod crashes;
 mod directory;
 mod fixture;

@@ -160,6 +160,20 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether the node also accepts connections over TCP, at the number of its UDP port. If
+    /// all nodes do, they form a cluster without UDP and without relays. Defaults to `false`.
+    ///
+    /// The node then opens no [TCP links](Self::tcp_links), and fails to start if the port is taken.
+    /// [`macula::MeshBuilder::tcp_fallback`] has the details.
+    ///
+    /// ```
+    /// let replica = nebula::Node::builder("api").seed("nodes:9443").tcp_fallback(true);
+    /// ```
+    pub fn tcp_fallback(mut self, on: bool) -> Self {
+        self.settings.tcp_fallback = on;
+        self
+    }
+
     /// Sets whether calls with a busy, nearby node may move from QUIC to TLS over TCP, which takes
     /// less CPU time. Defaults to `true`.
     ///

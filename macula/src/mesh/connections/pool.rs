@@ -22,7 +22,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Two connections that were opened within this time may come from simultaneous dials.
-const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
+pub(crate) const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
 
 /// The result of a dial, for which several callers may wait.
 pub(crate) type PendingDial = watch::Receiver<Option<Result<Arc<Channel>, DialError>>>;
@@ -89,6 +89,11 @@ impl ConnectionPool {
 
     pub(crate) fn channel(&self, peer: &NodeId) -> Option<&Arc<Channel>> {
         self.peers.get(peer)?.channel.as_ref().filter(|channel| channel.is_open())
+    }
+
+    /// Whether this is the channel that new calls to its peer use.
+    pub(crate) fn is_current(&self, channel: &Arc<Channel>) -> bool {
+        self.channel(&channel.link.peer.id).is_some_and(|current| Arc::ptr_eq(current, channel))
     }
 
     /// Returns the channel for a new call, or `None` while another path to an unresponsive peer is
@@ -251,7 +256,7 @@ impl ConnectionPool {
     /// When two nodes dial each other simultaneously, both keep the connection dialled by the node
     /// with the smaller id. When one node dials twice simultaneously, both keep the connection with
     /// the smaller token. Of two simultaneous connections, direct beats relayed, and UDP beats TCP.
-    /// Otherwise the newer connection replaces the older.
+    /// Otherwise, or if the older connection is unresponsive, the newer one replaces it.
     pub(crate) fn insert(&mut self, channel: Arc<Channel>) -> Option<Arc<Channel>> {
         let me = self.me;
         let link = &channel.link;
@@ -282,6 +287,7 @@ impl ConnectionPool {
                 // one is unresponsive.
                 Ordering::Less => return is_simultaneous && !is_unresponsive,
                 Ordering::Greater => return false,
+                Ordering::Equal if is_unresponsive => return false,
                 Ordering::Equal => {}
             }
             match (preferred(old), preferred(link)) {

@@ -50,7 +50,7 @@ impl Dialler {
         let this = Arc::clone(self);
         let mut direct = async move { this.connect_to(addr, expected).await }.boxed();
         let direct_failed = CancellationToken::new();
-        let targets = self.relay_targets(&node, addr);
+        let targets = self.tcp_targets(&node, addr);
         if !targets.is_empty() {
             return match self.dial_udp_or_tcp((addr, direct), &targets, expected).await {
                 // This network may block that relay's TCP port, but not another relay's.
@@ -255,24 +255,6 @@ impl Dialler {
             (penalty, is_unconnected)
         });
         (relays, lan_addrs.take(MAX_LAN_ADDRS).collect())
-    }
-
-    /// Redials a peer that is unresponsive on its current path, if there is another path: through a
-    /// relay, or to a relay over TCP. Does nothing if such a dial is in flight or has just failed.
-    pub(in crate::mesh) fn try_another_path(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
-        let peer = unresponsive.link.peer;
-        let addr = if self.may_tunnel_to(&peer.id) {
-            peer.addr
-        } else if self.has_relays(&peer.id) {
-            NodeIdPrefix::new(&peer.id).addr()
-        } else {
-            return;
-        };
-        let mut pool = self.connections.pool();
-        let is_current = pool.channel(&peer.id).is_some_and(|it| Arc::ptr_eq(it, unresponsive));
-        if is_current && pool.may_dial(&peer.id, Instant::now()) {
-            self.begin_dial(&mut pool, peer.id, addr);
-        }
     }
 
     /// Whether a relay is worth dialling. False for a relay without a TCP port while this node

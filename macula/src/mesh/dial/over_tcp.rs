@@ -1,9 +1,8 @@
-//! TCP fallback: reaches relays over TCP while UDP is blocked, and returns to UDP when it works
-//! again.
+//! TCP fallback: reaches the nodes that have a TCP port while UDP is blocked, and returns to UDP
+//! when it works again.
 //!
-//! Each dial of a seed or relay tries UDP first. A TCP connection is just another connection to
-//! that relay, and the pool replaces one with the other as it does for relayed and direct
-//! connections.
+//! Each dial tries UDP first. A TCP connection is just another connection to that node, and the
+//! pool replaces one with the other as it does for relayed and direct connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,9 +43,13 @@ const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
 type DialResult = Result<Arc<Channel>, DialError>;
 
 impl Dialler {
-    /// The tunnel socket, if this node may dial tunnels. A relay only accepts them.
+    /// The tunnel socket, if this node may dial tunnels. A relay without a TCP port needs UDP.
     fn dialling_socket(&self) -> Option<&Arc<TunnelSocket>> {
-        self.local.endpoint.tunnels.as_ref().filter(|_| !self.reach.is_relay())
+        self.local
+            .endpoint
+            .tunnels
+            .as_ref()
+            .filter(|_| !self.reach.is_relay() || self.reach.accepts_tunnels())
     }
 
     /// Returns the TCP ports to try in case a seed is a relay: the HTTPS port and the seed's port.
@@ -67,6 +70,9 @@ impl Dialler {
             }
             (None, _) => return Vec::new(),
         };
+        if self.reach.has_tcp_fallback() {
+            return vec![target];
+        }
         if self.cluster.known_relays().keys().any(|relay| self.answers_over_udp(relay)) {
             return Vec::new();
         }
@@ -78,13 +84,19 @@ impl Dialler {
         targets
     }
 
-    /// Returns the TCP ports of the node at this address, if it is a relay with a TCP port. A
-    /// container may publish that port as the HTTPS port, and a proxy may allow only the name under
-    /// which the relay was reached before.
-    pub(super) fn relay_targets(&self, node: &NodeId, addr: SocketAddr) -> Vec<TunnelTarget> {
-        let Some(port) = self.dialling_socket().and_then(|_| self.tcp_port(node)) else {
-            return Vec::new();
-        };
+    /// Returns the TCP ports of the node at this address, if it has any. A container may publish a
+    /// relay's port as the HTTPS port, and a proxy may allow only the name under which the relay was
+    /// reached before.
+    pub(super) fn tcp_targets(&self, node: &NodeId, addr: SocketAddr) -> Vec<TunnelTarget> {
+        // A member may be dialled before its record arrives.
+        let port = self.cluster.record(node).map_or_else(
+            || self.reach.has_tcp_fallback().then_some(addr.port()),
+            |record| record.tcp_port(),
+        );
+        let Some(port) = self.dialling_socket().and(port) else { return Vec::new() };
+        if !self.cluster.is_relay(node) {
+            return vec![TunnelTarget::at(addr.ip(), port)];
+        }
         let mut targets = Vec::from_iter(self.tunnel_targets.lock().get(node).cloned());
         for target in [port, HTTPS_PORT].map(|port| TunnelTarget::at(addr.ip(), port)) {
             if !targets.iter().any(|known| (known.ip, known.port) == (target.ip, target.port)) {
@@ -95,7 +107,7 @@ impl Dialler {
     }
 
     pub(super) fn tcp_port(&self, node: &NodeId) -> Option<u16> {
-        self.cluster.view().node(node)?.record.as_ref()?.tcp_port()
+        self.cluster.record(node)?.tcp_port()
     }
 
     pub(super) fn may_tunnel_to(&self, node: &NodeId) -> bool {
@@ -128,8 +140,8 @@ impl Dialler {
             biased;
             dialled = &mut udp => match dialled {
                 Err(udp) if !udp.has_reached_a_node() => match tcp.await {
-                    Ok(channel) => return Ok(channel),
-                    Err(tcp) => (udp, tcp),
+                    Err(tcp) if !tcp.has_reached_a_node() => (udp, tcp),
+                    dialled => return dialled,
                 },
                 dialled => return dialled,
             },
@@ -138,6 +150,7 @@ impl Dialler {
                     self.local.tasks.spawn(udp.map(drop));
                     return Ok(channel);
                 }
+                Err(tcp) if tcp.has_reached_a_node() => return Err(tcp),
                 Err(tcp) => tokio::select! {
                     biased;
                     dialled = &mut udp => match dialled {
@@ -151,7 +164,7 @@ impl Dialler {
                 },
             },
         };
-        Err(DialError::NeitherUdpNorTcp { udp: udp.into(), tcp })
+        Err(DialError::NeitherUdpNorTcp { udp: udp.into(), tcp: tcp.into() })
     }
 
     /// Retries TCP while the UDP dial is pending, as QUIC retransmits its handshake, so that a relay
@@ -161,7 +174,7 @@ impl Dialler {
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
     ) -> Arc<Channel> {
-        while self.reach.has_tcp_relays() {
+        while self.reach.has_tcp_ports() {
             sleep(TCP_DELAY).await;
             // The caller reports the error of the first attempt.
             if let Ok(channel) = self.dial_tcp(targets, expected).await {
@@ -204,7 +217,7 @@ impl Dialler {
         self: &Arc<Self>,
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
-    ) -> Result<Arc<Channel>, String> {
+    ) -> DialResult {
         let mut errors = vec![String::new(); targets.len()];
         let tunnels = self.dialling_socket().into_iter().flat_map(|socket| {
             let dials = targets.iter().enumerate();
@@ -215,9 +228,13 @@ impl Dialler {
         let mut tunnels: FuturesUnordered<_> = tunnels.collect();
         while let Some((index, tunnel)) = tunnels.next().await {
             let error = match tunnel {
+                Err(DialError::OwnAddress) => return Err(DialError::OwnAddress),
                 Err(error) => error.to_string(),
                 // A different relay than expected may be listening on this port.
                 Ok((addr, run)) => match self.connect_in_tunnel(addr, run, expected).await {
+                    Err(error) if targets.len() == 1 && error.has_reached_a_node() => {
+                        return Err(error);
+                    }
                     Err(error) => error.to_string(),
                     Ok(channel) => {
                         let relays = self.cluster.known_relays();
@@ -230,7 +247,7 @@ impl Dialler {
             };
             errors[index] = format!("{}: {error}", targets[index]);
         }
-        Err(errors.join(", "))
+        Err(DialError::Tcp(errors.join(", ")))
     }
 
     /// Runs a new tunnel and its handshake. Both continue if the future is dropped.
@@ -254,7 +271,7 @@ impl Dialler {
         self.local.tasks.spawn_until(run, stopped.boxed());
     }
 
-    /// Accepts the tunnels of other nodes, as long as this relay runs.
+    /// Accepts the tunnels of other nodes, as long as this node runs.
     pub(in crate::mesh) async fn accept_tunnels(self: Arc<Self>, mut listener: TunnelListener) {
         loop {
             match listener.accept().await {
@@ -309,17 +326,17 @@ impl Dialler {
         }
         // Hold the pool lock, so that a stale result cannot overwrite a newer one.
         let pool = self.connections.pool();
-        let uses_tcp = pool.channels().any(|channel| channel.link.is_tunnelled);
+        let uses_tcp = pool.channels().any(|it| it.link.is_tunnelled && it.link.dialled);
         if !self.reach.set_uses_tcp(uses_tcp) {
             return;
         }
         if uses_tcp {
             tracing::info!(
                 target: "macula::mesh::over_tcp",
-                "relay is unreachable over UDP; using TCP until UDP recovers"
+                "peer is unreachable over UDP; using TCP until UDP recovers"
             );
         } else if !changed.link.is_tunnelled {
-            tracing::info!(target: "macula::mesh::over_tcp", "relay is reachable over UDP again");
+            tracing::info!(target: "macula::mesh::over_tcp", "peer is reachable over UDP again");
         }
     }
 
@@ -327,15 +344,18 @@ impl Dialler {
     pub(in crate::mesh) fn return_to_udp(self: &Arc<Self>, channel: &Arc<Channel>) {
         let this = Arc::clone(self);
         let closed = channel.link.closed.clone();
-        let relay = channel.link.peer;
+        let peer = channel.link.peer;
         let retry_udp = async move {
             let mut backoff = UDP_RETRY_BACKOFF;
             loop {
                 sleep(backoff.next_delay()).await;
-                if this.answers_over_udp(&relay.id)
-                    || timeout(UDP_ANSWER_TIMEOUT, this.probe_udp(relay.addr)).await.is_ok()
-                        && this.connect_to(relay.addr, Some(relay.id)).await.is_ok()
-                {
+                if this.answers_over_udp(&peer.id) {
+                    return;
+                }
+                // Only relays answer the probe, which is cheaper than a handshake.
+                let may_pass = !this.cluster.is_relay(&peer.id)
+                    || timeout(UDP_ANSWER_TIMEOUT, this.probe_udp(peer.addr)).await.is_ok();
+                if may_pass && this.connect_to(peer.addr, Some(peer.id)).await.is_ok() {
                     return;
                 }
             }
@@ -343,11 +363,11 @@ impl Dialler {
         self.local.tasks.spawn(closed.run_until_cancelled_owned(retry_udp).map(drop));
     }
 
-    /// Pings this node's relays, and those that have a TCP port, if the next packet on this channel
-    /// is not acknowledged. This lets a node without calls detect that UDP is blocked, or that its
-    /// relay has crashed, before its peers declare it dead.
+    /// If the next packet on this channel is not acknowledged, pings this node's relays, and the
+    /// peer and other relays if they have a TCP port. This lets a node without calls detect that UDP
+    /// is blocked, or that its relay has crashed, before its peers declare it dead.
     pub(in crate::mesh) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
-        let uses_relays = self.reach.has_tcp_relays() || needs_relay(&self.local.me());
+        let uses_relays = self.reach.has_tcp_ports() || needs_relay(&self.local.me());
         if !uses_relays || self.dialling_socket().is_none() {
             return;
         }
@@ -360,8 +380,12 @@ impl Dialler {
         self.local.tasks.spawn(async move {
             sleep(ACKNOWLEDGEMENT_TIMEOUT + 2 * link.last_round_trip()).await;
             if link.packets_received() == received {
-                let relays =
-                    this.cluster.known_relays().into_keys().filter(|it| this.may_tunnel_to(it));
+                let relays = this
+                    .cluster
+                    .known_relays()
+                    .into_keys()
+                    .chain([link.peer.id])
+                    .filter(|it| this.may_tunnel_to(it));
                 let relays = relays.chain(this.reach.relays().into_keys());
                 relays
                     .filter_map(|it| this.connections.channel(&it))

@@ -1,6 +1,6 @@
 //! Chooses the address that the node advertises, from its routes and from what relays observe.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -23,11 +23,12 @@ impl Reachability {
     /// address of its connection to that peer. Any other peer may be on a network that the other
     /// nodes cannot reach, so it triggers a switch only if the current address is host-local.
     pub(in crate::mesh) async fn refine_guessed_addr(&self, peer: SocketAddr, is_seed: bool) {
+        let peer = if self.has_tcp_fallback() { self.local.endpoint.origin(peer) } else { peer };
         let is_remote = !peer.ip().to_canonical().is_loopback() && !is_tunnel(&peer);
         if !is_remote || !self.is_addr_guess.load(Ordering::Acquire) {
             return;
         }
-        let _guard = self.changing_addr.lock().await;
+        let mut targets = self.route_targets.lock().await;
         let known = self.local.me().addr;
         let is_settled =
             !self.is_addr_guess.load(Ordering::Acquire) || needs_relay(&self.local.me());
@@ -45,7 +46,35 @@ impl Reachability {
                 "advertised address changed"
             );
         }
+        if let Some(targets) = &mut *targets {
+            targets.add_seed(peer);
+        }
         self.is_addr_guess.store(false, Ordering::Release);
+    }
+
+    /// Updates the advertised address if the machine's address has changed, and returns whether it
+    /// has. `members` are the addresses of some members on other machines.
+    pub(in crate::mesh) async fn follow_routes(&self, members: &[SocketAddr]) -> bool {
+        let targets = self.route_targets.lock().await;
+        let me = self.local.me();
+        let Some(targets) = targets.as_ref().filter(|_| !needs_relay(&me)) else { return false };
+        let Ok(mut addr) = self.local.endpoint.local_addr() else { return false };
+        if addr.ip().is_unspecified() {
+            addr.set_ip(
+                targets.replacement(me.addr.ip(), members, source_towards).unwrap_or(me.addr.ip()),
+            );
+        }
+        if addr == me.addr {
+            return false;
+        }
+        tracing::info!(
+            target: "macula::mesh::reach",
+            %addr,
+            former = %me.addr,
+            "advertised address changed"
+        );
+        self.change_addr(addr).await;
+        true
     }
 
     /// Requests this node's observed address from the peer that is being dialled, unless this node
@@ -93,16 +122,12 @@ impl Reachability {
         Some(SocketAddr::new(source_towards(self.local.endpoint.origin(other))?, bound.port()))
     }
 
-    /// Updates the advertised address if this node has started or stopped needing relays, or if the
-    /// machine's address has changed. `seen` is the address observed by a relay.
+    /// Updates the advertised address if this node has started or stopped needing relays. `seen` is
+    /// the address observed by a relay.
     pub(in crate::mesh) async fn advertise_reach(&self, needs_relays: bool, seen: SocketAddr) {
-        let _guard = self.changing_addr.lock().await;
+        let _guard = self.route_targets.lock().await;
         let me = self.local.me();
-        let is_lost = || {
-            let is_local = UdpSocket::bind((me.addr.ip(), 0)).is_ok();
-            self.local.endpoint.is_udp && me.addr != seen && !is_local
-        };
-        if needs_relay(&me) == needs_relays && (needs_relays || !is_lost()) {
+        if needs_relay(&me) == needs_relays {
             return;
         }
         if needs_relays {

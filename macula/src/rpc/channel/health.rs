@@ -20,14 +20,21 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 const PING_AFTER_TICKS: u32 = 3;
 /// Ticks without a message before the peer is marked unresponsive, on a low-latency path: 500 ms.
 const UNRESPONSIVE_AFTER_TICKS: u32 = 10;
+/// The same on any path: 10 s.
+const MAX_QUIET_TICKS: u32 = 200;
 /// Ticks between pings to an unresponsive peer, to detect its recovery: 1 s.
 const PING_RETRY_TICKS: u32 = 20;
+/// A greater rise of the RTT estimate comes from acknowledgements that waited in the socket of a
+/// stalled process, and says nothing about the path.
+const MAX_ROUND_TRIP_RISE: Duration = Duration::from_secs(1);
 
 /// Detector state for one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LivenessDetector {
     quiet_ticks: u32,
     is_unresponsive: bool,
+    /// The RTT estimate without outliers.
+    round_trip: Option<Duration>,
 }
 
 /// The result of a tick.
@@ -50,6 +57,19 @@ impl LivenessDetector {
         must_ping
     }
 
+    /// Makes the next tick report the peer as unresponsive, unless something is received first.
+    pub(crate) fn expire(&mut self) {
+        if !self.is_unresponsive {
+            self.quiet_ticks = MAX_QUIET_TICKS;
+        }
+    }
+
+    /// Treats the peer as unresponsive until something is received, without an event.
+    pub(crate) fn mark_unresponsive(&mut self) {
+        self.is_unresponsive = true;
+        self.quiet_ticks = 0;
+    }
+
     /// Whether the peer has been pinged and has not answered yet.
     pub(crate) const fn awaits_answer(&self) -> bool {
         !self.is_unresponsive && self.quiet_ticks > PING_AFTER_TICKS
@@ -68,6 +88,14 @@ impl LivenessDetector {
         has_received: bool,
         round_trip: Duration,
     ) -> LivenessEvent {
+        let round_trip = match self.round_trip {
+            // An outlier is approached slowly, in case the path has really changed.
+            Some(known) if round_trip > known + MAX_ROUND_TRIP_RISE => {
+                known + TICK * u32::from(has_received)
+            }
+            _ => round_trip,
+        };
+        self.round_trip = Some(round_trip);
         if has_received {
             self.quiet_ticks = 0;
             let recovered = std::mem::take(&mut self.is_unresponsive);
@@ -87,8 +115,9 @@ impl LivenessDetector {
         }
         self.quiet_ticks += 1;
         let four_rtt_ticks = round_trip.as_millis() * 4 / TICK.as_millis();
-        let max_quiet_ticks =
-            UNRESPONSIVE_AFTER_TICKS.max(u32::try_from(four_rtt_ticks).unwrap_or(200).min(200));
+        let max_quiet_ticks = u32::try_from(four_rtt_ticks)
+            .unwrap_or(u32::MAX)
+            .clamp(UNRESPONSIVE_AFTER_TICKS, MAX_QUIET_TICKS);
         if self.quiet_ticks == PING_AFTER_TICKS {
             LivenessEvent::Ping
         } else if self.quiet_ticks > max_quiet_ticks {

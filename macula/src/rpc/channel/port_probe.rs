@@ -2,13 +2,16 @@
 //!
 //! A refused datagram means that no process listens on the port, unless a middlebox refuses probes
 //! while forwarding the connection's packets: a firewall, or a proxy that accepts only one peer. So
-//! a refusal is trusted only if an earlier probe was not refused, or if the peer is also
-//! unresponsive.
+//! the first refusal only makes the peer unresponsive. The peer has exited if it sends nothing for
+//! a second, and its port then still refuses. Only this machine's kernel is believed immediately.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 /// Refusals are trusted once the first probe has gone unrefused for this many ticks: 1 s.
 const TEST_TICKS: u32 = 20;
+/// Ticks from a refusal to the probe that confirms it: 1 s, which is also the interval to which
+/// Linux limits its ICMP errors.
+const CONFIRMATION_TICKS: u32 = 20;
 
 /// What is known about a peer's port.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -27,6 +30,8 @@ pub(super) enum PortEvidence {
     Doubtful(u32),
     /// The port's refusals are trusted.
     Reliable,
+    /// A reliable port refused a probe this many ticks ago, and the peer has sent nothing since.
+    Refusing(u32),
     /// The port refuses probes although the peer is alive.
     Misleading,
 }
@@ -51,7 +56,10 @@ impl PortEvidence {
             Self::Unknown => true,
             Self::Local => signals.busy || signals.unanswered || signals.is_unresponsive,
             Self::Reliable => signals.unanswered || signals.is_unresponsive,
-            Self::TestingLocal | Self::Testing(_) | Self::Doubtful(_) | Self::Misleading => false,
+            Self::Doubtful(ticks) | Self::Refusing(ticks) => {
+                ticks >= CONFIRMATION_TICKS && signals.is_unresponsive
+            }
+            Self::TestingLocal | Self::Testing(_) | Self::Misleading => false,
         }
     }
 
@@ -78,13 +86,14 @@ impl PortEvidence {
             Self::Testing(_) if signals.has_received => *self = Self::Reliable,
             // A message that arrives just after the refusal may have been sent before it.
             Self::Doubtful(1..) if signals.has_received => *self = Self::Misleading,
-            Self::Doubtful(ticks) => {
+            Self::Refusing(_) if signals.has_received => *self = Self::Reliable,
+            Self::Doubtful(ticks) | Self::Refusing(ticks) => {
                 *ticks = ticks.saturating_add(1);
-                return signals.is_unresponsive;
+                return refused && *ticks > CONFIRMATION_TICKS;
             }
             Self::Reliable if refused && signals.has_received => *self = Self::Misleading,
-            Self::Reliable => return refused,
-            Self::Unknown | Self::Testing(_) | Self::Misleading => {}
+            Self::Reliable if refused => *self = Self::Refusing(0),
+            Self::Reliable | Self::Unknown | Self::Testing(_) | Self::Misleading => {}
         }
         false
     }
@@ -114,6 +123,15 @@ mod tests {
         port
     }
 
+    fn assert_needs_confirmation(mut port: PortEvidence) {
+        assert!(!port.tick(true, UNANSWERED));
+        for _ in 0..CONFIRMATION_TICKS {
+            assert!(!port.wants_probe(SILENT) && !port.tick(false, SILENT));
+        }
+        assert!(port.wants_probe(SILENT) && !port.tick(false, SILENT));
+        assert!(port.tick(true, SILENT));
+    }
+
     #[test]
     fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_exited() {
         let mut port = PortEvidence::default();
@@ -126,12 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn remote_port_refusal_after_an_accepted_probe_shows_that_the_peer_exited() {
+    fn confirmed_remote_port_refusal_shows_that_the_peer_exited() {
         let mut port = tested(HEARD);
         assert_eq!(port, PortEvidence::Reliable);
         assert!(port.wants_probe(UNANSWERED) && !port.wants_probe(BUSY));
         assert!(!port.tick(false, SILENT));
-        assert!(port.tick(true, UNANSWERED));
+        assert!(!port.tick(true, UNANSWERED) && !port.tick(false, HEARD));
+        assert_eq!(port, PortEvidence::Reliable, "a firewall has rejected packets briefly");
+        assert_needs_confirmation(port);
         assert_eq!(
             tested(BUSY),
             PortEvidence::Testing(TEST_TICKS),
@@ -156,10 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn first_remote_port_refusal_shows_an_exit_only_when_the_peer_is_unresponsive() {
+    fn first_remote_port_refusal_shows_an_exit_only_when_it_is_confirmed() {
         let mut port = PortEvidence::default();
         port.sent(false);
-        assert!(!port.tick(true, BUSY) && !port.tick(false, UNANSWERED));
-        assert!(port.tick(false, SILENT));
+        assert_needs_confirmation(port);
     }
 }

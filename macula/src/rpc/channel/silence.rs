@@ -94,6 +94,8 @@ impl Channel {
             }
             LivenessEvent::Recovered => {
                 self.silence.is_unresponsive.store(false, Ordering::Relaxed);
+                // The message may be old, and the peer may since have closed the connection.
+                self.check_peer();
             }
         }
         let signals = LivenessSignals {
@@ -147,7 +149,19 @@ impl Channel {
         } else if refused || port.evidence.can_discard_probe(signals) {
             port.probe = None;
         }
+        if refused && port.evidence == PortEvidence::Reliable && !signals.has_received {
+            self.silence.health.lock().expire();
+        }
         port.evidence.tick(refused, signals)
+    }
+
+    /// Marks the peer unresponsive until its next message. Calls in flight are not failed yet.
+    pub(crate) fn mark_unresponsive(&self) {
+        self.check_peer();
+        self.link.clear_received_flag();
+        // In this order, a concurrent tick cannot leave the flag set after a recovery.
+        self.silence.is_unresponsive.store(true, Ordering::Relaxed);
+        self.silence.health.lock().mark_unresponsive();
     }
 
     /// Pings the peer, unless a ping is pending. Called when a call times out, or when other peers

@@ -43,6 +43,8 @@ pub(crate) enum AdmissionError {
     PeerTimedOut,
     #[error("peer expected a node with another key, which may have had this address before")]
     WantsOtherKey,
+    #[error("another node answers at the address")]
+    OtherNode,
     #[error("peer presented no identity key")]
     NoIdentity,
     #[error(
@@ -84,6 +86,18 @@ impl AdmissionError {
         match self {
             Self::Certificate(error) => close_distrusted(connection, &error.to_string()),
             _ => connection.close(CLOSE_REFUSED, b""),
+        }
+    }
+
+    /// Classifies an error in the handshake of a dial.
+    pub(crate) fn from_dial(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::TransportError(error)
+                if error.code == TransportErrorCode::crypto(BAD_CERTIFICATE) =>
+            {
+                Self::OtherNode
+            }
+            error => error.into(),
         }
     }
 

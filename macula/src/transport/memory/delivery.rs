@@ -23,8 +23,8 @@ pub(super) struct Datagram {
     pub(super) content: Box<[u8]>,
 }
 
-#[derive(Default)]
 pub(super) struct SocketInbox {
+    pub(super) addr: Mutex<SocketAddr>,
     queue: Mutex<DatagramQueue>,
 }
 
@@ -40,6 +40,10 @@ pub(super) struct DatagramQueue {
 }
 
 impl SocketInbox {
+    pub(super) fn new(addr: SocketAddr) -> Self {
+        Self { addr: Mutex::new(addr), queue: Mutex::default() }
+    }
+
     pub(super) fn push(&self, delay: Duration, datagram: Datagram) {
         let mut queue = self.lock();
         if queue.datagrams.len() >= QUEUE_LIMIT {

@@ -21,6 +21,7 @@ use super::{Socket, Transport};
 use crate::identity::tls::{TlsIdentity, presented_id, server_name};
 use crate::transport::MemoryNetwork;
 use crate::transport::link::PeerLink;
+use crate::transport::no_sigpipe::NoSigpipe;
 use crate::transport::tunnel::{ByteStream, tcp_listener};
 use crate::wire::SocketOffer;
 
@@ -213,7 +214,7 @@ fn until_error<T>(
 
 fn buffered(stream: TcpStream) -> io::Result<Stream> {
     stream.set_nodelay(true)?;
-    Ok(Box::new(BufReader::with_capacity(TLS_READ_BUFFER, stream)))
+    Ok(Box::new(BufReader::with_capacity(TLS_READ_BUFFER, NoSigpipe(stream))))
 }
 
 /// Exchanges the proofs. The listener sends nothing before it has verified the dialler's.

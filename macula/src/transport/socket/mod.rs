@@ -19,7 +19,7 @@ pub(crate) mod handshake;
 pub(crate) mod policy;
 mod reader;
 #[cfg(target_os = "linux")]
-mod unix;
+pub(super) mod unix;
 mod writer;
 
 use std::fmt;

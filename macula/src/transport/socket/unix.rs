@@ -2,7 +2,7 @@
 //!
 //! An abstract name leaves no file behind, and is visible only within one network namespace.
 
-use std::io::{self, ErrorKind, IoSlice, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net;
 use std::pin::Pin;
@@ -12,6 +12,8 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
 use tokio::net::{UnixListener, UnixStream};
+
+use crate::transport::no_sigpipe::send_vectored;
 
 /// Requested size of the kernel's send buffer, in bytes; the OS may grant less.
 const SEND_BUFFER: usize = 1 << 20;
@@ -34,7 +36,7 @@ pub(super) fn connect(name: &str) -> io::Result<UnixStream> {
 ///
 /// Otherwise each read by the peer would wake this process, which adds more than one context
 /// switch to a call. Tokio's pipe ends register a descriptor for one direction only.
-pub(super) struct UnixSocket {
+pub(crate) struct UnixSocket {
     reader: pipe::Receiver,
     writer: net::UnixStream,
     blocked: Option<pipe::Sender>,
@@ -42,7 +44,7 @@ pub(super) struct UnixSocket {
 
 impl UnixSocket {
     /// Fails unless the peer's process has the same effective user as this one.
-    pub(super) fn from_same_user(stream: UnixStream) -> io::Result<Self> {
+    pub(crate) fn from_same_user(stream: UnixStream) -> io::Result<Self> {
         let local_uid = UnixStream::pair()?.0.peer_cred()?.uid();
         if stream.peer_cred()?.uid() != local_uid {
             return Err(io::Error::new(ErrorKind::PermissionDenied, "peer runs as another user"));
@@ -80,13 +82,20 @@ impl AsyncWrite for UnixSocket {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         loop {
-            if let Some(blocked) = &mut self.blocked {
-                return Pin::new(blocked).poll_write_vectored(cx, bufs);
-            }
-            match self.writer.write_vectored(bufs) {
+            let send = || send_vectored(&SockRef::from(&self.writer), bufs);
+            let written = match &self.blocked {
+                Some(blocked) => {
+                    ready!(blocked.poll_write_ready(cx))?;
+                    blocked.try_io(send)
+                }
+                None => send(),
+            };
+            match written {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    let descriptor = self.writer.try_clone()?.into();
-                    self.blocked = Some(pipe::Sender::from_owned_fd_unchecked(descriptor)?);
+                    if self.blocked.is_none() {
+                        let descriptor = self.writer.try_clone()?.into();
+                        self.blocked = Some(pipe::Sender::from_owned_fd_unchecked(descriptor)?);
+                    }
                 }
                 written => return Poll::Ready(written),
             }

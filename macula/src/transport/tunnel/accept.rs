@@ -1,4 +1,4 @@
-//! [`TunnelListener`], a relay's TCP listener. It speaks TLS, and on the same port plain HTTP for
+//! [`TunnelListener`], a node's TCP listener. It speaks TLS, and on the same port plain HTTP for
 //! an ingress that terminates TLS. The QUIC connection inside a tunnel is encrypted either way.
 
 use std::io;
@@ -158,13 +158,15 @@ async fn upgrade(
         stream.shutdown().await?;
         return Err(io::Error::other("request is not a tunnel upgrade"));
     };
+    // Opened before the response, so that a node which has dialled itself finds this end.
+    let open = socket.open(id, peer);
     if http::is_websocket(&head) {
         stream = websocket::accept(stream, head).await?;
     } else {
         stream.write_all(http::SWITCHING.as_bytes()).await?;
         stream.flush().await?;
     }
-    Ok((socket.open(id, peer), stream))
+    Ok((open, stream))
 }
 
 impl OpenTunnel {

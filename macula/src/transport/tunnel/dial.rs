@@ -23,6 +23,7 @@ use super::socket::{OpenTunnel, TunnelSocket};
 use super::stream::{ByteStream, for_datagrams};
 use super::{TunnelId, http, websocket};
 use crate::identity::tunnel_tls;
+use crate::transport::DialError;
 use crate::util::race::{Raced, race};
 
 /// The minimum time between a tunnel's connections, which doubles after each failure.
@@ -93,12 +94,16 @@ impl TunnelSocket {
     /// needed.
     ///
     /// # Errors
-    /// Fails if no relay answers within the dial timeout.
+    /// Fails if no other node answers within the dial timeout.
     pub(crate) async fn dial(
         self: &Arc<Self>,
         target: &TunnelTarget,
-    ) -> io::Result<(SocketAddr, BoxFuture<'static, ()>)> {
-        let first = self.connect(target, None).await?;
+    ) -> Result<(SocketAddr, BoxFuture<'static, ()>), DialError> {
+        let first =
+            self.connect(target, None).await.map_err(|error| DialError::Tcp(error.to_string()))?;
+        if self.peer_at(first.handshake.id.addr()).is_some() {
+            return Err(DialError::OwnAddress);
+        }
         let open = self.open(first.handshake.id, first.peer);
         let target = target.clone();
         let addr = open.tunnel.addr;

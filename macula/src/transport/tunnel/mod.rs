@@ -1,9 +1,9 @@
 //! Datagrams over TCP, for networks that block everything else.
 //!
-//! A *tunnel* is a TLS connection from a node to a relay, or to its ingress, that carries datagrams.
-//! Both ends identify it by a virtual address, [`TunnelId::addr`], so QUIC and the relay socket see it as just another
-//! address. The inner QUIC connection authenticates the peer, and retransmits data lost when the
-//! TCP connection breaks.
+//! A *tunnel* is a TLS connection that carries datagrams: to a relay, to its ingress, or to a node
+//! with `tcp_fallback`. Both ends identify it by a virtual address, [`TunnelId::addr`], so QUIC and
+//! the relay socket see it as just another address. The inner QUIC connection authenticates the
+//! peer, and retransmits data lost when the TCP connection breaks.
 
 // Control flow: `socket.rs` is layered below the relay socket, and gives each TCP connection an
 // address. `dial.rs` and `accept.rs` are the client and server sides of the tunnel, and

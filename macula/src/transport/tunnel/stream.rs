@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::framing::complete_len;
 use super::socket::OpenTunnel;
+use crate::transport::no_sigpipe::NoSigpipe;
 
 /// The maximum size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
@@ -38,7 +39,7 @@ pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
     let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL);
-    Box::new(stream)
+    Box::new(NoSigpipe(stream))
 }
 
 impl OpenTunnel {

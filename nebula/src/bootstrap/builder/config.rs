@@ -36,6 +36,7 @@ struct SettingOverrides {
     relay: Option<bool>,
     #[serde(deserialize_with = "listen_addr")]
     relay_tcp: Option<SocketAddr>,
+    tcp_fallback: Option<bool>,
     tcp_links: Option<bool>,
     unix_links: Option<bool>,
     seeds: Option<StringList>,
@@ -168,7 +169,7 @@ impl NodeBuilder {
     /// Reads the configuration from this TOML file, which must exist when the node starts. Its
     /// values override those set in code, regardless of the order of the builder calls. The keys
     /// are named like the methods of this builder: `tags`, `realm`, `identity`, `certs`,
-    /// `allow_cookie`, `listen`,
+    /// `allow_cookie`, `listen`, `tcp_fallback`,
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
@@ -264,6 +265,7 @@ impl NodeSettings {
         if let Some(is_relay) = config.relay.or(config.relay_tcp.map(|_| true)) {
             self.relay = is_relay.then(|| self.relay.unwrap_or_default());
         }
+        set(&mut self.tcp_fallback, config.tcp_fallback);
         set(&mut self.tcp_links, config.tcp_links);
         set(&mut self.unix_links, config.unix_links);
         set(&mut self.seeds, config.seeds.map(|list| list.0));

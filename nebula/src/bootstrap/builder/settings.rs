@@ -44,6 +44,7 @@ pub(crate) struct NodeSettings {
     pub(crate) reach: Option<Reach>,
     pub(crate) relay: Option<RelayLimits>,
     pub(crate) relay_tcp: Option<SocketAddr>,
+    pub(crate) tcp_fallback: bool,
     pub(crate) tcp_links: bool,
     pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
@@ -80,6 +81,7 @@ impl NodeSettings {
     pub(super) fn new(name: String) -> Self {
         Self {
             name,
+            tcp_fallback: false,
             tcp_links: true,
             unix_links: true,
             seeds_from_env: true,
@@ -137,6 +139,7 @@ impl NodeSettings {
             }
         }
         mesh = mesh.hidden(self.hidden).partial_mesh(self.partial_mesh);
+        mesh = mesh.tcp_fallback(self.tcp_fallback);
         mesh = mesh.tcp_links(self.tcp_links).unix_links(self.unix_links);
         if let Some(dir) = &self.runtime_dir {
             mesh = mesh.runtime_dir(dir);

@@ -1,0 +1,185 @@
+//! Replaces the connection to a live peer: when its flow is dead, when it goes through a virtual
+//! IP, and when this node's address has changed. Calls in flight stay on the old connection.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Dialler;
+use crate::identity::{Member, NodeId};
+use crate::mesh::connections::pool::SIMULTANEOUS_DIAL_WINDOW;
+use crate::mesh::reach::needs_relay;
+use crate::mesh::reach::routes::MAX_ROUTE_LOOKUPS;
+use crate::rpc::channel::Channel;
+use crate::transport::DialError;
+use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::tunnel::is_tunnel;
+use crate::util::log_throttle::{LogSubject, LogTopic};
+use crate::wire::Message;
+
+/// Redials overlap, because a handshake retransmits only with exponential backoff. The idle timeout
+/// of the old connection bounds their number.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an old connection has to answer once a new one works, on top of two round trips.
+const RECOVERY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The number of dials after which an advertised address counts as unreachable.
+const MOVE_ATTEMPTS: usize = 3;
+
+impl Dialler {
+    /// Redials a peer that is unresponsive on its connection. Does nothing if that was
+    /// just done.
+    pub(in crate::mesh) fn try_another_path(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
+        let peer = self.connections.peer_identity(unresponsive);
+        let other_path = if self.may_tunnel_to(&peer.id) {
+            self.cluster.is_relay(&peer.id).then_some(peer.addr)
+        } else {
+            self.has_relays(&peer.id).then(|| NodeIdPrefix::new(&peer.id).addr())
+        };
+        let mut pool = self.connections.pool();
+        if !pool.is_current(unresponsive) || !pool.may_dial(&peer.id, Instant::now()) {
+            return;
+        }
+        if let Some(addr) = other_path {
+            self.begin_dial(&mut pool, peer.id, addr);
+        } else if self.redialling.lock().insert(peer.id) {
+            // Calls do not wait for this dial, because the peer is more likely paused or dead.
+            self.local.tasks.spawn(self.clone().redial(peer, unresponsive.clone()));
+        }
+    }
+
+    /// Dials the advertised address, and then the address that worked before, if that differs.
+    async fn redial(self: Arc<Self>, peer: Member, old: Arc<Channel>) {
+        let dial = async |addr| {
+            if let Err(error) = self.dial_directly(peer.id, addr).await {
+                tracing::debug!(
+                    target: "macula::mesh::connections",
+                    peer = %peer.id,
+                    %addr,
+                    %error,
+                    "redial failed"
+                );
+            }
+        };
+        let previous = async {
+            sleep(REDIAL_INTERVAL / 2).await;
+            let is_needed = old.is_unresponsive() && self.connections.pool().is_current(&old);
+            if let Some(addr) = self.unadvertised_addr(&old).filter(|_| is_needed) {
+                dial(addr).await;
+            }
+        };
+        let allow_next = sleep(REDIAL_INTERVAL).map(|()| self.redialling.lock().remove(&peer.id));
+        tokio::join!(dial(peer.addr), previous, allow_next);
+    }
+
+    /// Opens a connection without relays, even if there is one already.
+    async fn dial_directly(
+        self: &Arc<Self>,
+        peer: NodeId,
+        addr: SocketAddr,
+    ) -> Result<Arc<Channel>, DialError> {
+        if let Some(reason) = self.local.endpoint.unreachable_reason(addr) {
+            return Err(DialError::Address(reason));
+        }
+        let this = Arc::clone(self);
+        let udp = async move { this.connect_to(addr, Some(peer)).await }.boxed();
+        self.dial_udp_or_tcp((addr, udp), &self.tcp_targets(&peer, addr), Some(peer)).await
+    }
+
+    /// Returns the peer's channel if it is unresponsive, and `addr` is the same kind of direct path.
+    pub(super) fn stalled_channel(&self, peer: &NodeId, addr: SocketAddr) -> Option<Arc<Channel>> {
+        self.connections.channel(peer).filter(|channel| {
+            let link = &channel.link;
+            let is_direct = !link.is_relayed && NodeIdPrefix::from_addr(&addr).is_none();
+            channel.is_unresponsive() && is_direct && link.is_tunnelled == is_tunnel(&addr)
+        })
+    }
+
+    /// Returns the address at which this node dialled the peer, unless the peer advertises it.
+    fn unadvertised_addr(&self, channel: &Channel) -> Option<SocketAddr> {
+        let link = &channel.link;
+        // A tunnel to a relay is meant to go through a proxy or an ingress.
+        let is_direct = !link.is_relayed && (!link.is_tunnelled || self.reach.has_tcp_fallback());
+        let [addr, advertised] =
+            [link.remote_addr(), link.peer.addr].map(|it| self.local.endpoint.origin(it));
+        (link.dialled && is_direct && addr != advertised).then_some(addr)
+    }
+
+    /// Replaces the connection to a seed with one to its advertised address, if that works. A load
+    /// balancer may stop forwarding the flow, and may send a TCP link to another backend.
+    pub(super) fn move_to_advertised_addr(self: &Arc<Self>, channel: &Arc<Channel>) {
+        let peer = channel.link.peer;
+        let Some(seed) = self.unadvertised_addr(channel) else { return };
+        if seed.ip().is_loopback() || peer.addr.ip().is_loopback() || needs_relay(&peer) {
+            return;
+        }
+        let this = Arc::clone(self);
+        let channel = Arc::clone(channel);
+        self.local.tasks.spawn(async move {
+            for attempt in 1..=MOVE_ATTEMPTS {
+                // An earlier connection could lose the tie-break against the old one.
+                sleep(SIMULTANEOUS_DIAL_WINDOW).await;
+                if !this.connections.pool().is_current(&channel) {
+                    return;
+                }
+                match this.dial_directly(peer.id, peer.addr).await {
+                    Ok(_) => return,
+                    Err(error) if attempt == MOVE_ATTEMPTS => {
+                        this.report_unreachable_addr(&peer, seed, &error)
+                    }
+                    Err(_) => {}
+                }
+            }
+        });
+    }
+
+    fn report_unreachable_addr(&self, peer: &Member, seed: SocketAddr, error: &DialError) {
+        if let Some(suppressed) =
+            self.reporter.may_log(LogTopic::UnreachableAddr, LogSubject::Node(peer.id))
+        {
+            tracing::warn!(
+                target: "macula::mesh::reach",
+                node = %self.cluster.name_of(&peer.id),
+                advertised = %peer.addr,
+                %seed,
+                %error,
+                left_out = suppressed,
+                "seed is unreachable at its advertised address; set `advertise` on that node to \
+                 an address that all nodes can dial"
+            );
+        }
+    }
+
+    /// Announces a change of the machine's address, and then redials the connected peers, because
+    /// only the dialling end of a QUIC connection can migrate. Must be called periodically.
+    pub(in crate::mesh) async fn follow_own_addr(self: &Arc<Self>) {
+        let own_ip = self.local.me().addr.ip();
+        let members: Vec<_> = {
+            let state = self.cluster.state();
+            let remote =
+                state.members().values().filter(|it| !needs_relay(it) && it.addr.ip() != own_ip);
+            remote.map(|member| member.addr).take(MAX_ROUTE_LOOKUPS).collect()
+        };
+        if self.reach.follow_routes(&members).await {
+            for channel in self.connections.channels() {
+                let peer = self.connections.peer_identity(&channel);
+                self.begin_dial(&mut self.connections.pool(), peer.id, peer.addr);
+            }
+        }
+    }
+}
+
+/// Whether an unresponsive channel works again, now that a handshake with its peer has succeeded.
+pub(super) async fn has_recovered(channel: &Channel, round_trip: Duration) -> bool {
+    answers_within(channel, RECOVERY_TIMEOUT + 2 * round_trip).await
+}
+
+/// Whether the peer answers a new ping in time.
+pub(super) async fn answers_within(channel: &Channel, time: Duration) -> bool {
+    let nonce = rand::random_range(1..=u64::MAX);
+    let ping = channel.link.pings.open(nonce);
+    channel.link.lane.push(&Message::Ping(nonce)).is_ok()
+        && timeout(time, ping.answered()).await.is_ok()
+}
