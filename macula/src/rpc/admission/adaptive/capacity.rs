@@ -1,6 +1,8 @@
 //! An estimate of the goodput that a method can reach, with its uncertainty.
 
-use super::tally::Tally;
+use std::time::Duration;
+
+use super::stats::CallStats;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Capacity {
@@ -20,9 +22,9 @@ impl Capacity {
     }
 
     /// Measures windows in which calls have completed, and none has wasted the bottleneck's time.
-    pub(super) fn from_windows(windows: &[Tally]) -> Self {
-        let total: Tally = windows.iter().copied().sum();
-        let deviation = |window: &Tally| {
+    pub(super) fn from_windows(windows: &[CallStats]) -> Self {
+        let total: CallStats = windows.iter().copied().sum();
+        let deviation = |window: &CallStats| {
             let mean = total.goodput() * window.span.as_secs_f64();
             (f64::from(window.completed) - mean).powi(2) / mean
         };
@@ -30,6 +32,11 @@ impl Capacity {
         let deviations = windows.iter().map(deviation).sum::<f64>() + 3.0;
         let dispersion = (deviations / (windows.len() + 2) as f64).min(1.5);
         Self { dispersion, ..Self::new(total.goodput(), total.completed) }
+    }
+
+    /// The number of calls that the bottleneck serves in this time.
+    pub(super) fn calls_in(&self, time: Duration) -> f64 {
+        self.rate * time.as_secs_f64()
     }
 
     /// Takes in a new measurement. A very different one replaces the estimate.
@@ -43,9 +50,9 @@ impl Capacity {
     }
 
     /// Whether the goodput of `calls` is lower by more than `z` standard errors.
-    pub(super) fn exceeds(&self, calls: &Tally, z: f64) -> bool {
+    pub(super) fn exceeds(&self, calls: &CallStats, z: f64) -> bool {
         let completed = f64::from(calls.completed) + 1.0;
         let error = self.noise(1.0 / completed + 1.0 / self.calls);
-        completed * (1.03 + z * error) < self.rate * calls.span.as_secs_f64()
+        completed * (1.03 + z * error) < self.calls_in(calls.span)
     }
 }

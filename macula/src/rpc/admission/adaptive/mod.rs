@@ -1,13 +1,16 @@
 //! Adaptive concurrency limit of one method, as a sans-I/O state machine.
 //!
-//! A call is *lost* if it misses its deadline or its caller gives up, and *patience* is the time
-//! after which that happens. The method has no limit until the [`detector`] or a [`pause`] shows
-//! that calls are lost behind a queue inside the handlers, such as the wait list of a connection
-//! pool. The [`controller`] then sets a limit, which moves that queue here.
+//! A call is *lost* if it misses its deadline or is cancelled, and the *effective timeout* is the
+//! time after which that happens. The method has no limit until the [`detector`] or a
+//! [`stall_probe`] shows that calls are lost behind a *hidden queue* inside the handlers, such as
+//! the wait list of a connection pool. The [`controller`] then sets a limit, which moves that queue
+//! here.
 //!
-//! Guarantee: a limit stays only while goodput is higher than it was without the limit, and rejects
-//! no call before that is measured, unless the queue overflows. It starts by pacing calls, however
-//! many are parked. While any call completes, pacing delays none by half of its timeout.
+//! Guarantee: a limit stays only while its [`budget`] lasts, and rejects no call before it has
+//! raised goodput, unless the queue overflows. Calls keep starting, however many are parked.
+//!
+//! Limits: goodput without the limit is measured once per limit. If the workload changes later, a
+//! limit can cost calls that its budget does not count.
 //!
 //! The queue serves the newest call first (adaptive LIFO), within the highest priority and the
 //! lightest flow, because the newest call has the most time left.
@@ -22,30 +25,33 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod budget;
 mod capacity;
 mod controller;
 mod detector;
-mod pause;
 #[cfg(test)]
 mod sim;
-mod tally;
+mod stall_probe;
+mod stats;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::time::Duration;
 
 use self::controller::Controller;
 use self::detector::{Collapse, Detector};
-use self::pause::Pause;
-use self::tally::Tally;
+use self::stall_probe::StallProbe;
+use self::stats::CallStats;
 use super::fair_queue::{EvictionScope, FairQueue};
 use super::flow::Flow;
 
-/// The highest coefficient of variation of the latencies of calls that share a long queue.
-const MAX_VARIATION: f64 = 0.45;
+/// A method is not limited if more than this share of its calls bypass the hidden queue, because a
+/// limit cannot tell them from the others.
+const MAX_BYPASS: f64 = 0.1;
 
-/// The longest cooldown after a pause or a limit that was in vain, as a multiple of the patience.
-const MAX_COOLDOWN: u32 = 64;
+/// The longest backoff after a failed probe or trial, as a multiple of the effective timeout.
+const MAX_BACKOFF: u32 = 64;
 
 /// A call is starved if it overruns its deadline by more than this, and by more than a tenth of its
 /// timeout.
@@ -118,7 +124,7 @@ struct Waiting<T> {
 
 enum State {
     Unlimited,
-    Testing(Box<Pause>),
+    Probing(Box<StallProbe>),
     Limited(Box<Controller>),
 }
 
@@ -128,12 +134,13 @@ pub(super) struct Limiter<T> {
     started: u64,
     detector: Detector,
     state: State,
-    /// The number of pauses since the method was last free of suspicion, and the earliest time for
+    /// The number of probes since the method was last free of suspicion, and the earliest time for
     /// the next one.
-    pauses: u32,
-    next_pause: Duration,
+    probes: u32,
+    next_probe: Duration,
     /// The number of limits in a row that showed no gain.
-    failures: u32,
+    failed_trials: u32,
+    limit_removed_at: Duration,
     queue: FairQueue<Waiting<T>>,
     /// The queue's capacity while no load is shed.
     max_queued: usize,
@@ -147,9 +154,10 @@ impl<T> Limiter<T> {
             started: 0,
             detector: Detector::default(),
             state: State::Unlimited,
-            pauses: 0,
-            failures: 0,
-            next_pause: Duration::ZERO,
+            probes: 0,
+            failed_trials: 0,
+            limit_removed_at: Duration::ZERO,
+            next_probe: Duration::ZERO,
             queue: FairQueue::new(),
             max_queued,
             evicted: Vec::new(),
@@ -186,10 +194,10 @@ impl<T> Limiter<T> {
     /// When to call [`decided`](Self::decided) for a queued call, if nothing else happens.
     pub(super) fn next_tick(&self, now: Duration, number: u64) -> Duration {
         match (&self.state, self.queue.get(number)) {
-            (State::Testing(pause), Some(call)) => pause.release_time(call.arrived),
+            (State::Probing(probe), Some(call)) => probe.release_time(call.arrived),
             (State::Limited(controller), Some(call)) => {
                 let due = controller.max_delay(call.timeout).map(|delay| call.arrived + delay);
-                let tick = now + controller.patience() / 8;
+                let tick = now + controller.effective_timeout() / 8;
                 due.filter(|due| *due > now).map_or(tick, |due| due.min(tick))
             }
             // The decision is on its way.
@@ -201,14 +209,14 @@ impl<T> Limiter<T> {
     pub(super) fn start(&mut self, now: Duration, timeout: Duration) -> Ticket {
         self.in_flight += 1;
         self.started += 1;
-        self.detector.started();
+        self.detector.on_start();
         let timeout = timeout.min(MAX_TIMEOUT);
         let ticket =
             Ticket { started: now, timeout, deadline: now + timeout, number: self.started };
         match &mut self.state {
             State::Unlimited => {}
-            State::Testing(pause) => pause.started(ticket),
-            State::Limited(controller) => controller.started(ticket),
+            State::Probing(probe) => probe.on_start(ticket),
+            State::Limited(controller) => controller.on_start(ticket),
         }
         ticket
     }
@@ -225,16 +233,17 @@ impl<T> Limiter<T> {
         self.tick(now);
         let must_wait = match &mut self.state {
             State::Unlimited => false,
-            State::Testing(pause) => {
-                let delay = pause.release_time(now) - now;
+            State::Probing(probe) => {
+                let delay = probe.release_time(now) - now;
                 !delay.is_zero()
-                    && delay <= max_delay(timeout, pause.collapse.baseline.patience())
+                    && !is_exempt(timeout, probe.collapse.recent.effective_timeout())
                     && self.queue.len() < self.max_queued
             }
             State::Limited(controller) => {
-                let must_wait = (!controller.may_start(now) || self.queue.len() > 0)
+                let must_wait = (!controller.may_start(now, Duration::ZERO)
+                    || self.queue.len() > 0)
                     && controller.max_delay(timeout) != Some(Duration::ZERO);
-                controller.arrived(now, must_wait);
+                controller.on_arrival(must_wait);
                 must_wait
             }
         };
@@ -251,11 +260,10 @@ impl<T> Limiter<T> {
     /// Evicts a call if the queue is full. Returns whether a call of `flow` may queue.
     fn make_space(&mut self, flow: Flow) -> bool {
         let State::Limited(controller) = &mut self.state else { return true };
-        let (capacity, _) = controller.queue_bounds();
+        let capacity = controller.queue_bounds().map_or(usize::MAX, |(capacity, _)| capacity);
         if self.queue.len() < capacity.min(self.max_queued) {
             return true;
         }
-        controller.note_shed();
         let rival = self.queue.victims(flow, 1, EvictionScope::Any).and_then(|mut all| all.pop());
         let victim = rival.or_else(|| self.queue.oldest_in(flow));
         let Some(victim) = victim.and_then(|victim| self.leave(victim)) else { return false };
@@ -265,7 +273,11 @@ impl<T> Limiter<T> {
 
     /// Removes a queued call that no longer waits.
     pub(super) fn leave(&mut self, number: u64) -> Option<T> {
-        self.queue.remove(number).map(|waiting| waiting.waiter)
+        let call = self.queue.remove(number)?;
+        if let State::Limited(controller) = &mut self.state {
+            controller.on_drop();
+        }
+        Some(call.waiter)
     }
 
     /// Records the end of a running call. Call [`decided`](Self::decided) afterwards.
@@ -273,45 +285,52 @@ impl<T> Limiter<T> {
         self.in_flight -= 1;
         match &mut self.state {
             State::Unlimited => {}
-            State::Testing(pause) => pause.ended(now, ticket, outcome),
-            State::Limited(controller) => return controller.ended(now, ticket, outcome),
+            State::Probing(probe) => probe.on_end(now, ticket, outcome),
+            State::Limited(controller) => return controller.on_end(now, ticket, outcome),
         }
-        let Some(collapse) = self.detector.ended(now, ticket, outcome, self.in_flight) else {
+        let Some(collapse) = self.detector.on_end(now, ticket, outcome, self.in_flight) else {
             return;
         };
         let (collapse, capacity) = match &self.state {
-            State::Testing(pause) if pause.capacity().is_some() => {
-                (pause.collapse, pause.capacity())
+            State::Probing(probe) if probe.capacity().is_some() => {
+                (probe.collapse, probe.capacity())
             }
             _ => (collapse, collapse.capacity),
         };
         if let Some(capacity) = capacity {
-            if !collapse.is_worth_limiting(capacity) {
-                return;
+            let backoff = max_backoff(&collapse.recent) * self.failed_trials.pow(3) / 27;
+            if collapse.is_worth_limiting(capacity) && now >= self.limit_removed_at + backoff {
+                let controller = Controller::new(
+                    now,
+                    collapse,
+                    capacity,
+                    self.in_flight,
+                    self.failed_trials > 0,
+                );
+                self.state = State::Limited(Box::new(controller));
             }
-            self.state = State::Limited(Box::new(Controller::new(now, collapse, capacity)));
-        } else if matches!(self.state, State::Unlimited) && now >= self.next_pause {
-            self.pause(now, collapse);
+        } else if matches!(self.state, State::Unlimited) && now >= self.next_probe {
+            self.start_probe(now, collapse);
         }
     }
 
-    fn pause(&mut self, now: Duration, collapse: Collapse) {
-        let patience = collapse.baseline.patience();
-        let is_new_stall = now > self.next_pause + patience * 4;
-        self.pauses = if is_new_stall { 0 } else { self.pauses.saturating_add(1) };
-        // Long polls may stay idle for ever, so pauses become rarer.
-        let backoff = patience * self.pauses.saturating_sub(7).saturating_pow(2).min(MAX_COOLDOWN);
-        self.next_pause = now + backoff.max(cooldown(&collapse.baseline) / 2);
-        self.state = State::Testing(Box::new(Pause::new(now, collapse)));
+    fn start_probe(&mut self, now: Duration, collapse: Collapse) {
+        let timeout = collapse.recent.effective_timeout();
+        let is_new_stall = now > self.next_probe + timeout * 4;
+        self.probes = if is_new_stall { 0 } else { self.probes.saturating_add(1) };
+        // Long polls may stay idle for ever, so probes become rarer.
+        let backoff = timeout * self.probes.saturating_sub(7).saturating_pow(2).min(MAX_BACKOFF);
+        self.next_probe = now + backoff.max(max_backoff(&collapse.recent) / 2);
+        self.state = State::Probing(Box::new(StallProbe::new(now, collapse)));
     }
 
-    /// Ends a test or a limit whose time has come.
+    /// Ends a probe or a limit whose time has come.
     fn tick(&mut self, now: Duration) {
         match &mut self.state {
-            State::Testing(pause) if pause.has_expired(now) => {
-                if pause.has_bystanders {
-                    let cooldown = pause.collapse.baseline.patience() * MAX_COOLDOWN / 4;
-                    self.next_pause = self.next_pause.max(now + cooldown);
+            State::Probing(probe) if probe.has_expired(now) => {
+                if probe.has_bypass {
+                    let backoff = probe.collapse.recent.effective_timeout() * MAX_BACKOFF / 4;
+                    self.next_probe = self.next_probe.max(now + backoff);
                 }
                 self.state = State::Unlimited;
             }
@@ -319,15 +338,15 @@ impl<T> Limiter<T> {
                 if controller.tick(now) {
                     return;
                 }
-                self.failures =
-                    if controller.is_confirmed() { 0 } else { (self.failures + 1).min(3) };
-                let cooldown = cooldown(controller.baseline()) * self.failures.pow(3) / 27;
+                self.failed_trials =
+                    if controller.is_trial() { (self.failed_trials + 1).min(3) } else { 0 };
+                self.limit_removed_at = now;
                 // Under a slight overload, a trial can fail by chance and is worth repeating.
                 let baseline = controller.baseline();
-                if self.failures == 0 || baseline.share(baseline.completed) < 0.3 {
-                    self.detector.forget_climb();
+                if self.failed_trials == 0 || baseline.share(baseline.completed) < 0.3 {
+                    self.detector.forget_ramp();
                 }
-                self.detector.resume(now, cooldown);
+                self.detector.resume(now);
                 self.state = State::Unlimited;
             }
             _ => {}
@@ -341,10 +360,14 @@ impl<T> Limiter<T> {
             return Some((waiter, Err(self.retry_after())));
         }
         let next = match &self.state {
-            State::Testing(pause) if now < pause.release_time(self.queue.newest()?.arrived) => {
+            State::Probing(probe) if now < probe.release_time(self.queue.newest()?.arrived) => {
                 return None;
             }
-            State::Limited(controller) if controller.may_start(now) => self.queue.pop_fair()?,
+            State::Limited(controller)
+                if controller.may_start(now, now - self.queue.newest()?.arrived) =>
+            {
+                self.queue.pop_fair()?
+            }
             State::Limited(controller) => {
                 let oldest = self.queue.oldest()?;
                 if now < oldest.arrived + controller.max_delay(oldest.timeout)? {
@@ -352,7 +375,8 @@ impl<T> Limiter<T> {
                 }
                 self.queue.pop_oldest()?
             }
-            _ => self.queue.pop_newest()?,
+            State::Probing(_) => self.queue.pop_newest()?,
+            State::Unlimited => self.queue.pop_oldest()?,
         };
         let mut ticket = self.start(now, next.timeout);
         ticket.deadline = next.arrived + ticket.timeout;
@@ -362,17 +386,17 @@ impl<T> Limiter<T> {
     /// Removes the oldest call if load is shed and that call has waited too long.
     fn pop_stale(&mut self, now: Duration) -> Option<T> {
         let State::Limited(controller) = &mut self.state else { return None };
-        let oldest = self.queue.oldest().filter(|_| controller.is_confirmed())?;
+        let oldest = self.queue.oldest()?;
         let latency = controller.latency();
-        let (_, max_wait) = controller.queue_bounds();
+        let (_, max_wait) = controller.queue_bounds()?;
         let waited = now.saturating_sub(oldest.arrived);
         // A light flow has not caused the backlog, so it may use half of its spare time.
-        if waited <= oldest.timeout.min(controller.patience()).saturating_sub(latency) / 2
+        if waited <= oldest.timeout.min(controller.effective_timeout()).saturating_sub(latency) / 2
             && (waited <= max_wait || self.queue.oldest_has_rival())
         {
             return None;
         }
-        controller.note_shed();
+        controller.on_drop();
         self.queue.pop_oldest().map(|waiting| waiting.waiter)
     }
 
@@ -382,14 +406,13 @@ impl<T> Limiter<T> {
     }
 }
 
-/// How long an experiment may delay a call. A call with a short timeout is not delayed, because it
-/// either bypasses the hidden queue or expires there without using the bottleneck. All others get
-/// the same delay, so they become due in the order of their arrival.
-fn max_delay(timeout: Duration, patience: Duration) -> Duration {
-    if timeout < patience * 3 / 4 { Duration::ZERO } else { patience / 3 }
+/// Whether probes and trials let a call through. A call with a short timeout either bypasses the
+/// hidden queue, or expires there without using the bottleneck.
+fn is_exempt(timeout: Duration, effective_timeout: Duration) -> bool {
+    timeout < effective_timeout * 3 / 4
 }
 
-/// The time between experiments. The more calls complete, the more an experiment can cost.
-fn cooldown(baseline: &Tally) -> Duration {
-    (baseline.patience() * MAX_COOLDOWN).mul_f64(baseline.share(baseline.completed))
+/// The longest time between probes or trials. The more calls complete, the more these can cost.
+fn max_backoff(baseline: &CallStats) -> Duration {
+    (baseline.effective_timeout() * MAX_BACKOFF).mul_f64(baseline.share(baseline.completed))
 }

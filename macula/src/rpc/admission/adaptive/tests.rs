@@ -1,5 +1,7 @@
-//! What the simulation's pool does not model: CPU starvation, and calls that never end.
+//! What the simulation's pool does not model: CPU starvation, parked calls and wrong limits.
 
+use super::capacity::Capacity;
+use super::window::Window;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -9,7 +11,7 @@ fn at(millis: u64) -> Duration {
 }
 
 /// Starts 100 calls, and ends one at each of these times.
-fn after_ends(times: impl IntoIterator<Item = u64>) -> Limiter<()> {
+fn limiter_with_losses_at(times: impl IntoIterator<Item = u64>) -> Limiter<()> {
     let mut limiter = Limiter::new(1000);
     let tickets = Vec::from_iter((0..100).map(|_| limiter.start(at(0), TIMEOUT)));
     for (ticket, now) in tickets.into_iter().zip(times.into_iter().map(at)) {
@@ -20,14 +22,72 @@ fn after_ends(times: impl IntoIterator<Item = u64>) -> Limiter<()> {
 
 /// Timers fire ever later, until 3 s.
 fn starved() -> Limiter<()> {
-    after_ends((1200..3000).step_by(20))
+    limiter_with_losses_at((1200..3000).step_by(20))
+}
+
+/// A trial that begins at time zero, with a capacity of 100 calls per second and 200 calls in
+/// flight. `goodput` calls have completed in the last second.
+fn trial(goodput: u32) -> Limiter<()> {
+    let mut recent = CallStats::default();
+    recent.span = TIMEOUT;
+    recent.started = 200;
+    for call in 0..200 {
+        let outcome = if call < goodput { Outcome::Completed } else { Outcome::Missed };
+        recent.add(outcome, TIMEOUT, TIMEOUT);
+    }
+    let collapse = Collapse { recent, has_bypass: false, capacity: None, min_latency: at(10) };
+    let controller = Controller::new(at(0), collapse, Capacity::new(100.0, 1000), 200, false);
+    Limiter { state: State::Limited(Box::new(controller)), in_flight: 200, ..Limiter::new(1000) }
+}
+
+fn ticket(number: u64, started: Duration) -> Ticket {
+    Ticket { started, timeout: TIMEOUT, deadline: started + TIMEOUT, number }
+}
+
+#[test]
+fn trial_starts_as_many_calls_as_completed_without_it() {
+    for (goodput, expected) in [(0, 50), (70, 70), (95, 80)] {
+        let mut limiter = trial(goodput);
+        for now in (0..1000).step_by(5).map(at) {
+            limiter.arrive(now, Flow::default(), TIMEOUT, || ());
+            while limiter.decided(now).is_some() {}
+        }
+        assert_eq!(limiter.started, expected);
+    }
+}
+
+#[test]
+fn trial_is_removed_when_its_deficit_exceeds_the_budget() {
+    let mut limiter = trial(60);
+    for number in 0..60 {
+        limiter.end(at(900), ticket(number, at(0)), Outcome::Completed);
+        limiter.arrive(at(900), Flow::default(), TIMEOUT, || ());
+    }
+    // From now on, no call completes. The budget of 18 calls lasts for 0.3 s at 60 calls per
+    // second.
+    for (now, is_limited) in [(1000, true), (1250, true), (1300, false)] {
+        limiter.tick(at(now));
+        assert_eq!(limiter.limit().is_some(), is_limited, "after {now} ms");
+    }
+}
+
+#[test]
+fn completed_call_releases_the_slots_of_two_older_calls() {
+    let mut window = Window::default();
+    for number in [1, 2, 3, 9] {
+        window.insert(ticket(number, at(number)));
+    }
+    for remaining in [2, 1, 1] {
+        window.release_overtaken(ticket(5, at(5)));
+        assert_eq!(window.len(), remaining);
+    }
 }
 
 #[test]
 fn only_timers_that_fire_late_repeatedly_start_a_trial() {
     assert!(starved().limit().is_some());
-    assert_eq!(after_ends(1000..1050).limit(), None, "long polls time out punctually");
-    assert_eq!(after_ends([9000; 50]).limit(), None, "the process was paused");
+    assert_eq!(limiter_with_losses_at(1000..1050).limit(), None, "long polls time out punctually");
+    assert_eq!(limiter_with_losses_at([9000; 50]).limit(), None, "the process was paused");
 }
 
 #[test]
@@ -57,12 +117,13 @@ fn trial_keeps_starting_calls_although_none_ends_and_then_expires() {
 }
 
 #[test]
-fn pacing_starts_each_call_within_half_of_its_timeout() {
-    let just_limited = || after_ends((1200..2400).step_by(20));
-    let patience = just_limited().controller().unwrap().patience();
-    for timeout in [5, 6, 8, 10].map(|tenths| patience * tenths / 10) {
-        let mut limiter = just_limited();
-        let mut now = at(2400);
+fn trial_with_bypassing_calls_starts_each_call_within_half_of_its_timeout() {
+    for timeout in [500, 600, 800, 1000].map(at) {
+        let mut limiter = trial(0);
+        let mut now = at(1);
+        // One call in twenty is a cache hit.
+        let tickets = [(); 20].map(|()| limiter.start(now, TIMEOUT));
+        limiter.end(now, tickets[0], Outcome::Completed);
         for _ in 0..9 {
             limiter.arrive(now, Flow::default(), MAX_TIMEOUT, || ());
         }
@@ -79,6 +140,6 @@ fn pacing_starts_each_call_within_half_of_its_timeout() {
             now = limiter.next_tick(now, number);
             while limiter.decided(now).is_some() {}
         }
-        assert!(now - at(2400) < timeout / 2, "{timeout:?}: started at {now:?}");
+        assert!(now - at(1) < timeout / 2, "{timeout:?}: started at {now:?}");
     }
 }

@@ -12,10 +12,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Loads method 1 at twice the capacity of its pool. Unfinished calls keep running in the returned
 /// set.
 async fn overload(gate: &Arc<Gate>) -> JoinSet<()> {
-    let (pool, mut calls) = (Arc::new(Semaphore::new(4)), JoinSet::new());
+    let pool = Arc::new(Semaphore::new(4));
+    let mut calls = JoinSet::new();
     for _ in 0..3000 {
-        let (gate, pool, deadline) =
-            (Arc::clone(gate), Arc::clone(&pool), Instant::now() + TIMEOUT);
+        let gate = Arc::clone(gate);
+        let pool = Arc::clone(&pool);
+        let deadline = Instant::now() + TIMEOUT;
         let call = async move {
             let admission = gate.admit(|| (Flow { method: 1, ..Flow::default() }, TIMEOUT));
             let Ok(mut permit) = admission.decided().await else { return };

@@ -57,24 +57,24 @@ pub(super) struct Scenario<'a> {
     pub(super) load: &'a [(Flow, &'a dyn Fn(f64) -> f64)],
     pub(super) work: Work<'a>,
     /// Maximum number of attempts per request.
-    pub(super) tries: u32,
+    pub(super) attempts: u32,
     /// The pool makes no progress during this time.
     pub(super) stall: Range<f64>,
     pub(super) has_limiter: bool,
 }
 
-/// The result of one request, with all its tries.
+/// The result of one request, with all its attempts.
 pub(super) struct Request {
     pub(super) flow: Flow,
     pub(super) arrived: f64,
-    /// `None` if all tries failed.
+    /// `None` if all attempts failed.
     pub(super) latency: Option<f64>,
     pub(super) was_rejected: bool,
-    tries: u32,
+    attempts: u32,
 }
 
 enum Event {
-    Try { request: usize },
+    Attempt { request: usize },
     Done { call: usize },
     Deadline { call: usize },
 }
@@ -122,9 +122,9 @@ impl Scenario<'_> {
         for &(flow, rate) in self.load {
             let mut arrived = 0.0;
             while arrived < self.duration {
-                model.schedule(arrived, Event::Try { request: model.requests.len() });
+                model.schedule(arrived, Event::Attempt { request: model.requests.len() });
                 let request =
-                    Request { flow, arrived, latency: None, was_rejected: false, tries: 0 };
+                    Request { flow, arrived, latency: None, was_rejected: false, attempts: 0 };
                 model.requests.push(request);
                 arrived += Shape::Exponential.draw(&mut model.rng) / rate(arrived);
             }
@@ -146,17 +146,18 @@ impl Model<'_> {
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Try { request } => self.arrive(request),
+            Event::Attempt { request } => self.arrive(request),
             Event::Done { call } => self.end(call, Outcome::Completed),
             Event::Deadline { call } => self.end(call, Outcome::Missed),
         }
     }
 
     fn arrive(&mut self, request: usize) {
-        let (call, timeout) = (self.calls.len(), Duration::from_secs_f64(self.scenario.timeout));
+        let call = self.calls.len();
+        let timeout = Duration::from_secs_f64(self.scenario.timeout);
         let work = (self.scenario.work)(self.now.as_secs_f64(), &mut self.rng);
         self.calls.push(Call { request, work, state: State::Ended });
-        self.requests[request].tries += 1;
+        self.requests[request].attempts += 1;
         let arrival = if self.scenario.has_limiter {
             self.limiter.arrive(self.now, self.requests[request].flow, timeout, || call)
         } else {
@@ -200,8 +201,8 @@ impl Model<'_> {
         self.calls[call].state = State::Ended;
         let request = self.calls[call].request;
         self.requests[request].was_rejected |= is_rejected;
-        if self.requests[request].tries < self.scenario.tries {
-            self.schedule(0.1, Event::Try { request });
+        if self.requests[request].attempts < self.scenario.attempts {
+            self.schedule(0.1, Event::Attempt { request });
         }
     }
 
@@ -221,10 +222,12 @@ impl Model<'_> {
             else {
                 panic!("only running calls wait for the pool");
             };
-            (*has_connection, self.busy) = (true, self.busy + 1);
-            let (now, stall) = (self.now.as_secs_f64(), &self.scenario.stall);
-            let took = *work + if stall.contains(&now) { stall.end - now } else { 0.0 };
-            self.schedule(took, Event::Done { call });
+            *has_connection = true;
+            self.busy = self.busy + 1;
+            let now = self.now.as_secs_f64();
+            let stall = &self.scenario.stall;
+            let elapsed = *work + if stall.contains(&now) { stall.end - now } else { 0.0 };
+            self.schedule(elapsed, Event::Done { call });
         }
     }
 }

@@ -49,7 +49,7 @@ impl Service {
             pool: self.pool,
             load: &Vec::from_iter(load),
             work: &|_, rng| Some(self.service_time * self.shape.draw(rng)),
-            tries: 1,
+            attempts: 1,
             stall: 0.0..0.0,
             has_limiter: true,
         };
@@ -124,8 +124,12 @@ fn goodput_and_latency_hold_from_mild_to_tenfold_overload() {
 #[test]
 fn goodput_recovers_from_a_stall_despite_retries() {
     assert_all(with_each([0.5, 2.0, 5.5]), |(service, timeouts)| {
-        let (start, end) = (4.0 * service.timeout, (4.0 + timeouts) * service.timeout);
-        let change = |it: &mut Scenario<'_>| (it.tries, it.stall) = (3, start..end);
+        let start = 4.0 * service.timeout;
+        let end = (4.0 + timeouts) * service.timeout;
+        let change = |it: &mut Scenario<'_>| {
+            it.attempts = 3;
+            it.stall = start..end;
+        };
         let requests = service.run(timeouts + 31.0, &[(FLOW, &|_| 0.7)], change);
         let after = Summary::new(&requests, end + 20.0..end + 25.0);
         (after.success >= 0.95, after)
@@ -137,8 +141,8 @@ fn goodput_recovers_from_a_spike_despite_retries() {
     assert_share(97, with_each([0.2, 1.0, 4.0]), |(service, timeouts)| {
         let spike = 4.0 * service.timeout..(4.0 + timeouts) * service.timeout;
         let load = |at| if spike.contains(&at) { 10.0 } else { 0.7 };
-        let requests = service.run(timeouts + 26.0, &[(FLOW, &load)], |it| it.tries = 3);
-        let after = Summary::new(&requests, spike.end + 15.0..spike.end + 20.0);
+        let requests = service.run(timeouts + 21.0, &[(FLOW, &load)], |it| it.attempts = 3);
+        let after = Summary::new(&requests, spike.end + 10.0..spike.end + 15.0);
         (after.success >= 0.95, after)
     });
 }
@@ -185,8 +189,10 @@ fn run_method(
     has_limiter: bool,
 ) -> Vec<Request> {
     let load = &[(FLOW, &(|_| rate) as _)];
-    let (duration, timeout, stall) = (120.0, 5.0, 0.0..0.0);
-    Scenario { seed, duration, timeout, pool, load, work, tries: 1, stall, has_limiter }.run()
+    let duration = 120.0;
+    let timeout = 5.0;
+    let stall = 0.0..0.0;
+    Scenario { seed, duration, timeout, pool, load, work, attempts: 1, stall, has_limiter }.run()
 }
 
 #[test]

@@ -8,14 +8,14 @@ use super::Outcome;
 
 /// The calls that ended within `span`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct CallStats {
     pub(super) span: Duration,
     /// The calls that started within `span`, whether or not they have ended.
     pub(super) started: u32,
     pub(super) completed: u32,
-    /// The completed calls that took less than half of the callers' patience. While other calls are
+    /// The completed calls that took less than half of the effective timeout. While other calls are
     /// lost behind a queue, these have bypassed it.
-    pub(super) prompt: u32,
+    pub(super) fast: u32,
     pub(super) lost: u32,
     /// The lost calls that were starved.
     pub(super) starved: u32,
@@ -31,12 +31,12 @@ struct RunTimes {
     squares: f64,
 }
 
-impl Tally {
-    pub(super) fn add(&mut self, outcome: Outcome, took: Duration, patience: Duration) {
-        let time = RunTimes { sum: took.as_secs_f64(), squares: took.as_secs_f64().powi(2) };
+impl CallStats {
+    pub(super) fn add(&mut self, outcome: Outcome, elapsed: Duration, timeout: Duration) {
+        let time = RunTimes { sum: elapsed.as_secs_f64(), squares: elapsed.as_secs_f64().powi(2) };
         *self += if outcome == Outcome::Completed {
-            let prompt = (took < patience / 2).into();
-            Self { completed: 1, prompt, useful: time, ..Self::default() }
+            let fast = (elapsed < timeout / 2).into();
+            Self { completed: 1, fast, useful: time, ..Self::default() }
         } else {
             let starved = (outcome == Outcome::Starved).into();
             Self { lost: 1, starved, wasted: time, ..Self::default() }
@@ -61,9 +61,9 @@ impl Tally {
         self.rate(self.completed)
     }
 
-    /// The completed calls that were not prompt.
+    /// The completed calls that were not fast.
     pub(super) fn late(&self) -> u32 {
-        self.completed - self.prompt
+        self.completed - self.fast
     }
 
     /// The mean latency of the completed calls, or zero.
@@ -79,30 +79,30 @@ impl Tally {
 
     /// The mean time after which the lost calls were given up, or zero. It is weighted by time,
     /// because the most patient callers determine the length of a queue.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn effective_timeout(&self) -> Duration {
         seconds(self.wasted.squares / self.wasted.sum)
     }
 }
 
-impl Sum for Tally {
-    fn sum<I: Iterator<Item = Self>>(tallies: I) -> Self {
+impl Sum for CallStats {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
         let mut total = Self::default();
-        tallies.for_each(|tally| total += tally);
+        parts.for_each(|part| total += part);
         total
     }
 }
 
-impl AddAssign for Tally {
+impl AddAssign for CallStats {
     fn add_assign(&mut self, other: Self) {
         self.span = self.span.saturating_add(other.span);
         self.started = self.started.saturating_add(other.started);
         self.completed = self.completed.saturating_add(other.completed);
-        self.prompt = self.prompt.saturating_add(other.prompt);
+        self.fast = self.fast.saturating_add(other.fast);
         self.lost = self.lost.saturating_add(other.lost);
         self.starved = self.starved.saturating_add(other.starved);
-        for (own, other) in [(&mut self.useful, other.useful), (&mut self.wasted, other.wasted)] {
-            own.sum += other.sum;
-            own.squares += other.squares;
+        for (total, other) in [(&mut self.useful, other.useful), (&mut self.wasted, other.wasted)] {
+            total.sum += other.sum;
+            total.squares += other.squares;
         }
     }
 }
