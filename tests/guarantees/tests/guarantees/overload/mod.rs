@@ -26,6 +26,14 @@ fn nightly_protection_does_no_harm() {
     compare(seeds(1000));
 }
 
+/// In these workloads, a trial is a false alarm or the load changes under the limit.
+#[test]
+#[ignore = "slow"]
+fn wrong_limit_does_no_harm() {
+    isolate!();
+    compare([628, 723].into_iter());
+}
+
 fn compare(seeds: impl Iterator<Item = u64>) {
     let mut harmed = Vec::new();
     for seed in seeds {

@@ -1,9 +1,12 @@
 //! Runs a workload on a cluster.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nebula::prelude::*;
+use tokio::time::{Instant, sleep_until};
 
 use super::run::Run;
 use super::workload::Workload;
@@ -76,5 +79,42 @@ pub(super) fn run(workload: &Workload, is_protected: bool) -> Vec<bool> {
         }
         let sender = sender(web.as_ref().unwrap_or(&replicas[0].0));
         run.offer(|call, timeout| sender.clone().send(call, 0, timeout)).await
+    })
+}
+
+/// Sends the calls from short-lived nodes, one `batch` per second. A node sets no tight deadline
+/// and cancels nothing, but disconnects after `lifetime` seconds. Returns which calls succeeded.
+pub(super) fn run_with_disconnects(
+    workload: &Workload,
+    batch: usize,
+    lifetime: usize,
+    is_protected: bool,
+) -> Vec<bool> {
+    nebula::testing::run(workload.seed, async |mut cluster| {
+        let replica = Arc::new(Replica::default());
+        let app = cluster.node("app").with(|node| node.overload_protection(is_protected));
+        let app = app.serve(replica.clone()).start().await;
+        let run = Arc::new(Run::new(workload));
+        let sender = |node: &Node| Sender { run: run.clone(), client: MixedClient::new(node) };
+        replica.0.get_or_init(|| sender(&app));
+
+        let started_at = Instant::now();
+        let mut callers = VecDeque::new();
+        let mut calls = Vec::new();
+        for second in 0..workload.calls().len() / batch {
+            let caller = cluster.node(format!("caller-{second}"));
+            let caller = caller.with(|node| node.grace(Duration::ZERO)).start().await;
+            sleep_until(started_at + Duration::from_secs(second as u64 + 1)).await;
+            for call in second * batch..(second + 1) * batch {
+                calls.push(tokio::spawn(sender(&caller).send(call, 0, Duration::from_secs(60))));
+            }
+            callers.push_back(caller);
+            if callers.len() > lifetime {
+                cluster.shutdown(&callers.pop_front().unwrap()).await.unwrap();
+            }
+        }
+        // The last callers stay connected, so their calls do not count.
+        calls.truncate(calls.len() - lifetime * batch);
+        join_all(calls).await.into_iter().map(Result::unwrap).collect()
     })
 }

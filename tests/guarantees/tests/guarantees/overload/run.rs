@@ -13,12 +13,12 @@ use super::workload::{Call, Class, Part, Workload};
 pub(super) struct Run {
     workload: Workload,
     calls: Vec<Call>,
-    began: Instant,
+    started_at: Instant,
     pool: Semaphore,
     lock: Semaphore,
     /// When the worker will have done all the work that it was sent.
     worker_idle: Mutex<Instant>,
-    meetings: Mutex<HashMap<(usize, usize), Arc<Barrier>>>,
+    barriers: Mutex<HashMap<(usize, usize), Arc<Barrier>>>,
 }
 
 impl Run {
@@ -26,11 +26,11 @@ impl Run {
         Self {
             workload: workload.clone(),
             calls: workload.calls(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             pool: Semaphore::new(workload.pool),
             lock: Semaphore::new(1),
             worker_idle: Mutex::new(Instant::now()),
-            meetings: Mutex::default(),
+            barriers: Mutex::default(),
         }
     }
 
@@ -41,9 +41,9 @@ impl Run {
     /// The innermost handler of a call.
     pub(super) async fn handle(&self, call: usize) {
         let Call { class, number, time, .. } = self.calls[call];
-        let elapsed = || self.began.elapsed().as_secs_f64();
+        let elapsed = || self.started_at.elapsed().as_secs_f64();
         if self.workload.stall.contains(&elapsed()) {
-            sleep_until(self.began + Duration::from_secs_f64(self.workload.stall.end)).await;
+            sleep_until(self.started_at + Duration::from_secs_f64(self.workload.stall.end)).await;
         }
         match self.class(call).part {
             Part::Inline => {}
@@ -52,7 +52,7 @@ impl Run {
             Part::Lock => hold(&self.lock, time).await,
             Part::Worker => sleep_until(self.send_to_worker(time)).await,
             Part::Hang => pending().await,
-            Part::Rendezvous(size) => _ = self.meeting((class, number / size), size).wait().await,
+            Part::Rendezvous(size) => _ = self.barrier((class, number / size), size).wait().await,
             Part::LongPoll => {
                 let period = self.class(call).time;
                 sleep(Duration::from_secs_f64(period - elapsed() % period)).await;
@@ -66,9 +66,9 @@ impl Run {
         *idle
     }
 
-    fn meeting(&self, id: (usize, usize), size: usize) -> Arc<Barrier> {
-        let mut meetings = self.meetings.lock().unwrap();
-        meetings.entry(id).or_insert_with(|| Arc::new(Barrier::new(size))).clone()
+    fn barrier(&self, id: (usize, usize), size: usize) -> Arc<Barrier> {
+        let mut barriers = self.barriers.lock().unwrap();
+        barriers.entry(id).or_insert_with(|| Arc::new(Barrier::new(size))).clone()
     }
 
     /// Makes each call with `send`, which gets its index and timeout. Returns which succeeded.
@@ -78,7 +78,7 @@ impl Run {
     {
         let mut tasks = Vec::new();
         for (index, call) in self.calls.iter().enumerate() {
-            sleep_until(self.began + call.at).await;
+            sleep_until(self.started_at + call.at).await;
             let short = Duration::from_secs_f64(self.class(index).timeout);
             let (outer, inner) =
                 if self.class(index).cancels { (short, short * 5) } else { (short * 5, short) };
@@ -103,7 +103,8 @@ pub(super) fn successes(results: &[bool]) -> usize {
 
 /// Describes the harm that protection did, given the results with it `on` and `off`.
 pub(super) fn harm(workload: &Workload, on: &[bool], off: &[bool]) -> Option<String> {
-    let (total_on, total_off) = (successes(on), successes(off));
+    let total_on = successes(on);
+    let total_off = successes(off);
     if total_on * 100 < total_off * 97 {
         return Some(format!("{total_on} calls succeeded with protection, {total_off} without"));
     }
@@ -112,7 +113,8 @@ pub(super) fn harm(workload: &Workload, on: &[bool], off: &[bool]) -> Option<Str
         off[*call] && !workload.is_saturated(workload.classes[calls[*call].class].part)
     };
     let healthy = Vec::from_iter((0..calls.len()).filter(is_healthy).map(|call| on[call]));
-    let (kept, all) = (successes(&healthy), healthy.len());
+    let kept = successes(&healthy);
+    let all = healthy.len();
     (total_on <= total_off && kept * 100 < all * 97)
         .then(|| format!("{kept} of {all} healthy calls succeeded, and goodput was no higher"))
 }

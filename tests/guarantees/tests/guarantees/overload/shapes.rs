@@ -3,6 +3,7 @@
 use test_support::isolate;
 
 use super::nodes;
+use super::run::successes;
 use super::workload::{Class, Part, Spread, Workload};
 
 const POOL: usize = 4;
@@ -80,6 +81,21 @@ fn nightly_overload_of_a_pool_that_five_replicas_share_is_recognised() {
     let calls = Class { timeout: 5.0, ..class(Part::Pool, 80.0, 0.0, 100.0) };
     let (succeeded, _) = outcomes(&Workload { replicas: 5, ..workload([calls]) }, 50.0);
     assert!(succeeded >= 1600, "{succeeded} of a possible 2,000");
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_overload_is_recognised_when_callers_disconnect() {
+    isolate!();
+    // The pool serves 5 calls per second, and is offered 10.
+    let calls = Class { time: 1.6, ..class(Part::Pool, 10.0, 0.0, 65.0) };
+    let workload = Workload { pool: 8, ..workload([calls]) };
+    let [on, off] = [true, false].map(|is_protected| {
+        let results = nodes::run_with_disconnects(&workload, 10, 8, is_protected);
+        successes(&results[results.len() - 200..])
+    });
+    println!("{on} calls succeeded with protection and {off} without, of a possible 100");
+    assert!(on >= 80 && off < 50);
 }
 
 #[test]
