@@ -24,6 +24,9 @@ const MAJORITY_CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for a new leader's first entry.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A shorter time without a leader is a routine election, as in a rolling restart.
+const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(3);
+
 /// The Raft role of this voter.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum VoterRole {
@@ -39,6 +42,7 @@ impl VoterEngine {
     pub(crate) async fn track_role(&self) {
         let mut changes = self.raft.server_metrics();
         let mut leader_since = Instant::now();
+        let mut leaderless_since = None;
         loop {
             // Suspend heartbeats while the disk is slow, so that the other voters elect a leader
             // whose disk works.
@@ -60,6 +64,7 @@ impl VoterEngine {
                 }
             }
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
+                leaderless_since = (role == VoterRole::NoLeader).then(Instant::now);
                 match &role {
                     VoterRole::Leader(_) => tracing::info!(
                         target: "nebula_voter::leading",
@@ -70,14 +75,15 @@ impl VoterEngine {
                         leader,
                         "following Raft leader"
                     ),
-                    VoterRole::NoLeader => {
-                        tracing::warn!(
-                            target: "nebula_voter::leading",
-                            "no Raft leader: {}",
-                            self.not_leading().reason
-                        );
-                    }
+                    VoterRole::NoLeader => {}
                 }
+            }
+            if leaderless_since.take_if(|it| it.elapsed() >= NO_LEADER_WARNING_DELAY).is_some() {
+                tracing::warn!(
+                    target: "nebula_voter::leading",
+                    "no Raft leader: {}",
+                    self.not_leading().reason
+                );
             }
             self.waiters.remove_closed();
             let has_stopped =

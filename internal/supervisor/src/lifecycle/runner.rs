@@ -43,7 +43,7 @@ impl HookRunner {
                 service = %self.name,
                 "{new}"
             );
-        } else if self.managed.is_internal() || is_transitional(&new) {
+        } else if self.managed.is_internal() || is_routine(old, &new) {
             tracing::debug!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
@@ -103,11 +103,11 @@ impl HookRunner {
     }
 }
 
-fn is_transitional(status: &ServiceStatus) -> bool {
-    matches!(
-        status.running,
-        ServiceState::Starting | ServiceState::Pausing | ServiceState::Stopping
-    )
+/// Whether the new state is transitional, or the service is paused without having run, as a standby is.
+fn is_routine(old: &ServiceStatus, new: &ServiceStatus) -> bool {
+    use ServiceState::{Paused, Pausing, Starting, Stopped, Stopping};
+
+    matches!((old.running, new.running), (_, Starting | Pausing | Stopping) | (Stopped, Paused))
 }
 
 /// The timeout of each readiness hook.
@@ -159,6 +159,13 @@ impl ReadinessPoller {
         self.next_check = check_readiness_at(hooks, Instant::now() + delay);
         if self.last.as_ref() != Some(&waiting) {
             match waiting.as_slice() {
+                // Internal services log their own problems.
+                components if hooks.managed.is_internal() => tracing::debug!(
+                    target: "nebula::service::lifecycle::runner",
+                    service = %hooks.name,
+                    waiting_for = %NotReady::list(components),
+                    "readiness changed"
+                ),
                 [] => tracing::info!(
                     target: "nebula::service::lifecycle::runner",
                     service = %hooks.name,
