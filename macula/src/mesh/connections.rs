@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::pool::ConnectionPool;
 use super::cluster::Cluster;
@@ -206,32 +206,40 @@ impl Connections {
             return;
         }
         self.pool().retire(channel.clone());
-        // The peer may have redialled because this connection is dead.
-        channel.check_peer();
         let this = Arc::clone(self);
+        let peer = channel.link.peer.id;
+        self.close_if_dead(channel.clone(), move || this.channel(&peer));
         let since = Instant::now();
         self.local.tasks.spawn(async move {
-            let mut dead_for = Duration::ZERO;
-            loop {
-                tokio::select! {
-                    () = tokio::time::sleep(TICK) => {}
-                    () = channel.link.closed.cancelled() => return,
-                }
+            while channel.link.closed.run_until_cancelled(sleep(TICK)).await.is_some() {
                 if is_earlier_generation && channel.is_unresponsive() {
                     return channel.link.close();
                 }
-                let successor = this.channel(&channel.link.peer.id);
-                match successor.filter(|it| channel.is_unresponsive() && !it.is_unresponsive()) {
-                    Some(it) if dead_for >= DEAD_FLOW_TIMEOUT + 4 * it.link.last_round_trip() => {
-                        return channel.link.close();
-                    }
-                    Some(_) => dead_for += TICK,
-                    None => dead_for = Duration::ZERO,
-                }
                 let unused =
                     since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
-                if unused && channel.is_idle() && dead_for.is_zero() {
+                if unused && channel.is_idle() {
                     return channel.end(false).await;
+                }
+            }
+        });
+    }
+
+    /// Closes `channel` if it stays unresponsive while its `successor` to the same peer works. The
+    /// peer may have redialled because the flow is dead, and then cannot cancel its calls.
+    pub(super) fn close_if_dead(
+        &self,
+        channel: Arc<Channel>,
+        successor: impl Fn() -> Option<Arc<Channel>> + Send + 'static,
+    ) {
+        channel.check_peer();
+        self.local.tasks.spawn(async move {
+            let mut dead_for = Duration::ZERO;
+            while channel.link.closed.run_until_cancelled(sleep(TICK)).await.is_some() {
+                let Some(successor) = successor() else { return };
+                let is_dead = channel.is_unresponsive() && !successor.is_unresponsive();
+                dead_for = if is_dead { dead_for + TICK } else { Duration::ZERO };
+                if dead_for >= DEAD_FLOW_TIMEOUT + 4 * successor.link.last_round_trip() {
+                    return channel.link.close();
                 }
             }
         });

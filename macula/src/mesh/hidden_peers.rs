@@ -95,6 +95,14 @@ impl HiddenPeers {
             peer = %channel.link.peer.id,
             "hidden node connected"
         );
+        let is_same_peer =
+            |it: &&Arc<Channel>| it.link.has_hidden_node && it.link.peer.id == channel.link.peer.id;
+        let previous = self.connections.pool().all().filter(is_same_peer).last().cloned();
+        if let Some(previous) = previous {
+            let successor = channel.clone();
+            self.connections
+                .close_if_dead(previous, move || successor.is_open().then(|| successor.clone()));
+        }
         // No outgoing call uses the channel, and it closes gracefully when this node stops.
         self.connections.pool().retire(channel);
     }
