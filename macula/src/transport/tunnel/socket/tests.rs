@@ -26,7 +26,8 @@ fn pair(network: &MemoryNetwork) -> (Arc<TunnelSocket>, Arc<TunnelSocket>) {
 }
 
 async fn dial(node: &Arc<TunnelSocket>) -> io::Result<SocketAddr> {
-    let (addr, run) = node.dial(&TunnelTarget::at(RELAY.0.into(), PORT)).await?;
+    let (addr, run) =
+        node.dial(&TunnelTarget::at(RELAY.0.into(), PORT)).await.map_err(io::Error::other)?;
     tokio::spawn(run);
     Ok(addr)
 }
