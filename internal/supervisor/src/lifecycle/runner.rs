@@ -43,7 +43,7 @@ impl HookRunner {
                 service = %self.name,
                 "{new}"
             );
-        } else if self.managed.is_internal() || is_routine(old, &new) {
+        } else if self.managed.is_internal() || is_routine(&new) {
             tracing::debug!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
@@ -103,11 +103,13 @@ impl HookRunner {
     }
 }
 
-/// Whether the new state is transitional, or the service is paused without having run, as a standby is.
-fn is_routine(old: &ServiceStatus, new: &ServiceStatus) -> bool {
-    use ServiceState::{Paused, Pausing, Starting, Stopped, Stopping};
-
-    matches!((old.running, new.running), (_, Starting | Pausing | Stopping) | (Stopped, Paused))
+/// Whether the state is transitional, or the service starts paused, as a standby does.
+fn is_routine(status: &ServiceStatus) -> bool {
+    match status.running {
+        ServiceState::Starting | ServiceState::Pausing | ServiceState::Stopping => true,
+        ServiceState::Paused => &*status.reason == "start",
+        _ => false,
+    }
 }
 
 /// The timeout of each readiness hook.
