@@ -186,6 +186,7 @@ impl Node {
         let finished = async {
             loop {
                 self.server().admitted.close_and_wait().await;
+                crate::pubsub::local_backlog_handled(self).await;
                 let Some(busy) = services.iter().find(|served| served.load() > 0) else { break };
                 busy.idle().await;
                 tokio::task::coop::consume_budget().await;

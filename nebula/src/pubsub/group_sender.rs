@@ -15,7 +15,7 @@ use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{GroupJob, UnansweredJob};
 use super::logic::outbox::WorkerGroup;
-use super::logic::subscribing_nodes::group_service;
+use super::logic::subscribing_nodes::{PREFIX, group_service};
 use super::sender::is_unsendable;
 use super::topic::Topic;
 use super::worker_health::WorkerHealth;
@@ -69,7 +69,10 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             node: instance.node,
             started: instance.started,
         };
-        let found = node.cluster().instances(&service);
+        let mut found = node.cluster().instances(&service);
+        if found.is_empty() {
+            found.extend(draining_workers(&node).into_iter().filter(|it| it.service == service));
+        }
         workers
             .set(&found.iter().map(|instance| (id(instance), max_concurrent(instance))).collect());
         health.set_workers(&found);
@@ -174,6 +177,18 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             }
         }
     }
+}
+
+/// The workers of this node while it shuts down. They are no longer listed, but still handle this
+/// node's events if their group has no other worker.
+pub(super) fn draining_workers(node: &Node) -> Vec<ServiceInstance> {
+    let mut services = node.local_services();
+    services.retain(|service| {
+        let name = service.name();
+        name.starts_with(PREFIX)
+            && node.served(name).is_some_and(|it| it.is_closed() && it.accepts_local(false))
+    });
+    services.iter().map(|service| service.info()).collect()
 }
 
 /// Access to a group's queue, valid while this task owns the queue.

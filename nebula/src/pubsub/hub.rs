@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::announce::follow_publishers;
 use super::contract::{EventSource, KeptEvents};
 use super::event::{Event, EventInfo};
-use super::group_sender::call_workers;
+use super::group_sender::{call_workers, draining_workers};
 use super::invalidation::{RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims};
 use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds};
 use super::logic::frames;
@@ -26,7 +26,7 @@ use super::logic::subscribing_nodes::{
 };
 use super::sender::{Recipient, send_events};
 use super::topic::Topic;
-use crate::builtin::{DIRECTORY_TIMEOUT, spawn};
+use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn};
 use crate::client::reply::NodeRef;
 use crate::context::Context;
 use crate::node::Node;
@@ -190,7 +190,12 @@ impl Receivers {
     fn read(node: &Node, only: Option<&str>) -> Self {
         let version = *node.mesh().watch_view().borrow();
         let view = node.mesh().view();
-        let subscribers = read_subscribing_nodes(&view, node.id(), only);
+        let mut subscribers = read_subscribing_nodes(&view, node.id(), only);
+        for worker in draining_workers(node) {
+            if let Some((event, group)) = split_group_service(&worker.service) {
+                subscribers.entry(event.to_owned()).or_default().groups.insert(group.to_owned());
+            }
+        }
         Self { version, subscribers, feeds: read_feeds(&view), view }
     }
 
@@ -410,6 +415,18 @@ async fn wait_for_outboxes(node: &Node, is_done: impl Fn(&Topic, &Outbox) -> boo
     while let Some(busy) = hub.published().into_iter().find(|it| !is_done(it, &it.outbox.lock())) {
         busy.wait_until(|outbox| is_done(&busy, outbox)).await;
     }
+}
+
+/// Waits until the groups that only this draining node serves have handled its events.
+pub(crate) async fn local_backlog_handled(node: &Node) {
+    let mut workers = draining_workers(node);
+    workers.retain(|worker| others_serving(node, &worker.service).is_empty());
+    let is_done = |topic: &Topic, outbox: &Outbox| {
+        let groups = workers.iter().filter_map(|worker| split_group_service(&worker.service));
+        let mut groups = groups.filter(|(event, _)| *event == topic.service);
+        groups.all(|(_, name)| outbox.groups.get(name).is_none_or(|group| group.queue.is_idle()))
+    };
+    wait_for_outboxes(node, is_done).await;
 }
 
 /// Flushes queued events for the rest of the grace period, and counts those that remain. Called at

@@ -108,7 +108,7 @@ pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 #[cfg(feature = "testing")]
 pub(crate) use hub::abort;
-pub(crate) use hub::close;
+pub(crate) use hub::{close, local_backlog_handled};
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
 pub use opaque::{OpaqueEvent, OpaqueEvents};

@@ -78,6 +78,11 @@ async fn backlog_gets_the_whole_grace_period() {
     assert_eq!(handled_of(Cluster::new(2), 70, ms(80_000), false).await, 70);
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_worker_handles_the_backlog_of_its_own_node() {
+    assert_eq!(handled_of(Cluster::new(4), 8, ms(10_000), true).await, 8);
+}
+
 #[test]
 fn backlog_that_outlasts_the_grace_period_is_counted() {
     test_support::isolate!();
