@@ -1,6 +1,8 @@
-//! Authentication, from a browser's token to the user in a handler: see `README.md`.
+//! A multi-tenant application, from a browser's token to its events: see `README.md`.
 
+pub mod board;
 pub mod gateway;
 pub mod notes;
+pub mod store;
 pub mod token;
 pub mod user;

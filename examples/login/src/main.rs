@@ -57,6 +57,12 @@ async fn serve(gateways: &[&str]) -> nebula::Result<()> {
     let gateways = gateways.map_err(|error| Error::msg(error.to_string()))?;
     let notes = Service::new(Notebook).plugin(RequireUser { gateways });
     let node = node("server").serve(notes).start().await?;
+    if let Ok(database) = std::env::var("DATABASE_URL")
+        && let Err(error) = login::board::serve(&node, &database).await
+    {
+        node.shutdown().await?;
+        return Err(error);
+    }
     println!("serving; press Ctrl-C to stop");
     node.run_until_signal().await
 }

@@ -4,6 +4,7 @@ use nebula::plugin::{Inbound, Plugin, Refusal};
 use nebula::{NodeId, Status, plugin};
 
 pub const USER_HEADER: &str = "user";
+pub const TENANT_HEADER: &str = "tenant";
 
 /// The authenticated user. Only [`RequireUser`] can construct one.
 pub struct User(String);

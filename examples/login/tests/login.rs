@@ -1,5 +1,9 @@
 #![cfg(target_os = "linux")]
 
+#[path = "../../../nebula-cli/tests/cli/dashboard/browser.rs"]
+#[expect(dead_code)]
+mod browser;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
@@ -8,7 +12,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use login::notes::NotesClient;
 use login::token::Key;
 use nebula::prelude::*;
+use serde_json::json;
+use test_support::nginx::reserve_address;
+use test_support::postgres::Postgres;
 use test_support::process::{COOKIE, Process, eventually, program};
+
+use crate::browser::Browser;
 
 const SECRET: &str = "a secret that only this test uses";
 
@@ -75,4 +84,82 @@ async fn server_trusts_the_header_only_from_a_gateway_node_id() {
     assert_eq!(as_ada(&gateway).await.unwrap(), "Buy tea");
     let refused = as_ada(&member).await.unwrap_err();
     assert_eq!(refused.denial().map(|status| status.http()), Some(403), "{refused}");
+}
+
+/// Records all that the page's `EventSource` receives, and posts through the form while `isPosting`.
+const USER_SCRIPT: &str = r#"
+    Object.assign(window, { received: [], missed: 0, sent: 0, isPosting: false });
+    window.EventSource = class extends EventSource {
+        constructor(url) {
+            super(url);
+            this.addEventListener("message", (event) => received.push(JSON.parse(event.data)));
+            this.addEventListener("missed", () => missed++);
+        }
+    };
+    window.shown = () => document.querySelectorAll("li").length;
+    setInterval(() => {
+        if (!isPosting || sent - shown() > 3) return;
+        document.getElementById("text").value = `post ${sent++}`;
+        document.getElementById("form").requestSubmit();
+    }, 30);
+"#;
+
+#[test]
+#[ignore = "needs Chromium and Postgres"]
+fn two_tenants_see_all_their_own_events_and_no_others_through_a_rolling_restart() {
+    let postgres = Postgres::for_test();
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let (address, _reservation) = reserve_address();
+    let start_gateway =
+        || Process::start(&mut login(home, &["gateway", &address.to_string(), "gateway.key"]));
+    let mut gateway = start_gateway();
+    let id = gateway.wait_for("id ");
+    let start_server = || {
+        let mut command = login(home, &["serve", &id]);
+        let server = Process::start(command.env("DATABASE_URL", postgres.url("postgres")));
+        server.wait_for("serving");
+        server
+    };
+    let mut servers = [start_server(), start_server()];
+    let tenants = ["acme", "acme2"];
+    let pages = tenants.map(|tenant| {
+        let token = login(home, &["token", &format!("ada@{tenant}")]).output().unwrap().stdout;
+        let page = Browser::start();
+        page.run_first(USER_SCRIPT);
+        page.open(&format!("http://{address}/#{}", String::from_utf8(token).unwrap().trim()));
+        page.wait_for_text("#status", "Connected");
+        page
+    });
+    let on_both = |condition| pages.iter().for_each(|page| page.wait_for(condition));
+    let keep_posting = || {
+        on_both("(window.goal = sent + 3, isPosting = true)");
+        on_both("shown() >= goal");
+    };
+    let stop_posting = || on_both("(isPosting = false, shown() === sent)");
+
+    keep_posting();
+    for server in &mut servers {
+        server.stop();
+        keep_posting();
+        *server = start_server();
+        keep_posting();
+    }
+    stop_posting();
+    on_both("missed === 0 && received.filter((event) => event.post).length === sent");
+
+    // A new gateway cannot resume the streams, so the pages get `missed`, and catch up.
+    keep_posting();
+    gateway.stop();
+    let _gateway = start_gateway();
+    keep_posting();
+    stop_posting();
+    on_both("missed > 0 && document.getElementById('words').innerText === `Words: ${2 * sent}`");
+    for (page, tenant) in pages.iter().zip(tenants) {
+        let boards = page.get("[...new Set(received.map((event) => event.board))]");
+        assert_eq!(boards, json!([format!("{tenant}/general")]));
+        println!("{tenant}: {}", page.get("({ sent, missed, received: received.length })"));
+    }
+    let foreign = "fetch('/events/BoardChanged?key=acme2/general').then((it) => it.status)";
+    assert_eq!(pages[0].get(foreign), 403);
 }
