@@ -111,8 +111,8 @@ fn membership_simulation_repeats_its_trace_for_the_same_seed() {
         heals(&mut cluster, 90 * SECOND).unwrap();
         cluster.world.trace.text().to_owned()
     };
-    let first = trace(1);
+    let first = trace(4);
     assert!(first.lines().count() > 1000, "{}", first.lines().count());
-    assert!(first == trace(1), "the same seed produced different traces");
+    assert!(first == trace(4), "the same seed produced different traces");
     assert!(first != trace(2), "different seeds produced the same trace");
 }
