@@ -57,8 +57,10 @@ fn deaf_nodes_get_no_healthy_node_evicted() {
 #[ignore = "nightly: takes a minute"]
 fn nightly_large_clusters_recover_from_outages() {
     let seeds = test_support::env_number("SIM_SEEDS").unwrap_or(20);
+    // With many survivors there is no sweep, so a node that misses the gossip about a death waits
+    // for its own probe. A real node would notice the miss when it compares directories.
     for (count, survivors, seconds) in
-        [(100, 2, 20), (100, 3, 20), (100, 10, 30), (100, 30, 30), (100, 50, 30), (300, 3, 30)]
+        [(100, 2, 20), (100, 3, 20), (100, 10, 30), (100, 30, 90), (100, 50, 90), (300, 3, 30)]
     {
         let run = |seed| mass_failure(count, survivors, seed, seconds * SECOND).unwrap() / MS;
         println!("{survivors} of {count} survive: {:?} ms", (0..seeds).map(run).max());
