@@ -56,7 +56,8 @@ impl DialError {
                 | Cause::ShuttingDown
                 | Cause::Timeout
         );
-        matches!(self, Self::Refused(_)) && !is_inconclusive
+        let is_leaving = matches!(self, Self::Refused(AdmissionError::Leaving));
+        matches!(self, Self::Refused(_)) && !is_inconclusive && !is_leaving
     }
 
     pub(super) fn incident_cause(&self) -> Cause {

@@ -44,7 +44,7 @@ impl Mesh {
     ///
     /// Returns the members that did not answer within the timeout. For a member that is dead but
     /// not yet detected, the refresh waits half a second, or until a dial fails if there was no
-    /// connection. If this node has not joined its cluster in time, the result contains the node
+    /// connection. If this node has not found its cluster in time, the result contains the node
     /// itself.
     ///
     /// A refresh pings each member, and dials unconnected members, 64 at a time: see

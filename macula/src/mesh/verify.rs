@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::Cluster;
 use super::components::Core;
 use super::connections::Connections;
+use super::connections::pool::PeerRoute;
 use super::dial::Dialler;
 use super::local::LocalNode;
 use crate::identity::NodeId;
@@ -124,6 +125,13 @@ impl ClaimVerifier {
             return false;
         };
         let Some(member) = self.cluster.member(node) else { return false };
+        {
+            // Earlier failures prove nothing, because the network may just have recovered.
+            let mut pool = self.connections.pool();
+            if matches!(pool.route(node, member.addr, Instant::now()), PeerRoute::Backoff) {
+                self.dialler.begin_dial(&mut pool, member.id, member.addr);
+            }
+        }
         let mut dial = pin!(self.dialler.channel_to(member.id, member.addr));
         while !remaining.is_zero() {
             if let Ok(result) = timeout(TIMEOUT_STEP, &mut dial).await {

@@ -387,7 +387,9 @@ impl NodeBuilder {
     /// its credentials, so that a rollout with a wrong cluster secret stops at the first node.
     ///
     /// A standalone node is ready, but never takes itself for a `majority()` of an unknown number of
-    /// nodes, and Raft voters still wait for each other.
+    /// nodes, and Raft voters still wait for each other. Two nodes that find each other are a
+    /// cluster, so declare a topology if `majority()` must also count nodes that they have never
+    /// seen. A sole voter waits for no other, so do not run one on each of several replicas.
     ///
     /// ```
     /// let node = nebula::Node::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);

@@ -115,7 +115,7 @@ impl ClusterHandle<'_> {
     ///
     /// Returns the nodes that did not respond within the timeout, which is capped at 24 hours.
     /// Crashed nodes that are still listed do not respond, and usually delay the result by half a
-    /// second. If this node has not joined its cluster by the timeout, the result contains this
+    /// second. If this node has not found its cluster by the timeout, the result contains this
     /// node.
     ///
     /// This costs a ping to each node, and a connection to each unconnected node, so do not call it

@@ -42,7 +42,7 @@ impl ClusterHandle<'_> {
         let routes = build::live(&LiveRoutesInput {
             node: self.0.name(),
             local_id: self.0.id(),
-            joined: mesh.joining().borrow().joined,
+            joined: mesh.has_joined() && !mesh.is_standalone(),
             topology: topology.as_ref().map(|topology| -> &Topology { topology }),
             methods: methods(self.0)
                 .map(|(service, method)| known_method(service, method))

@@ -34,7 +34,7 @@ impl Cluster {
         let now = self.world.now();
         let node = &mut self.nodes[from];
         let is_dial = !node.links.contains_key(&to);
-        let may_dial = node.alive.contains_key(&member.id) && !node.is_backing_off(to, now);
+        let may_dial = node.alive.contains_key(&member.id);
         let timeout =
             if is_dial { timeouts.dial.filter(|_| may_dial) } else { Some(timeouts.ping) };
         let Some(timeout) = timeout else { return self.take(from, report(member, false)) };
