@@ -75,10 +75,7 @@ impl ExposedMethod {
         arguments: Box<RawValue>,
         request: &AdmittedRequest,
     ) -> Result<MethodOutput, CallFailure> {
-        if !request.scope.allows_call(&self.service, &self.method, request.headers.get(KEY_HEADER))
-        {
-            return Err(Status::forbidden("this client may not call this method or actor").into());
-        }
+        self.authorize(request).await?;
         let service = self.descriptions.get(&self.service).await;
         if let Some(method) = self.find(service.as_deref()) {
             return self.send(arguments, service.as_deref(), Some(method), request).await;
@@ -96,6 +93,22 @@ impl ExposedMethod {
             }
             _ => Err(rejection.into()),
         }
+    }
+
+    async fn authorize(&self, request: &AdmittedRequest) -> Result<(), Status> {
+        let allows = |actor| request.scope.allows_call(&self.service, &self.method, actor);
+        if allows(None) {
+            return Ok(());
+        }
+        // A service that is not keyed ignores the actor key, which would then confine nothing.
+        if allows(request.headers.get(KEY_HEADER)) {
+            let service = self.descriptions.get_schemas(&self.service).await;
+            let unknown = || Status::service_not_available("no node has described the service");
+            if service.ok_or_else(unknown)?.keyed {
+                return Ok(());
+            }
+        }
+        Err(Status::forbidden("this client may not call this method or actor"))
     }
 
     pub(crate) fn find<'s>(

@@ -114,6 +114,10 @@ impl Gateway {
     /// does. If a queue overflows, the keys with the largest backlog lose their events first. A
     /// hidden node or a leaf cannot subscribe, and falls back to a lossy
     /// [tap](nebula::ClusterHandle::watch_events).
+    ///
+    /// A new client is not told of retained events that were evicted, because a page that reloads
+    /// after `missed` would never stop. It can also get an outdated retained event, if the update
+    /// was lost on its way to the gateway.
     pub fn expose_events(mut self, name: impl Into<String>) -> Self {
         self.events.insert(name.into());
         self

@@ -83,6 +83,7 @@ impl Fanout {
 
     /// Reports a loss to the clients of its key, or to all clients if the key is unknown.
     pub(super) fn push_missed(&mut self, key: Option<EventKey>, count: Option<u64>) {
+        self.retained.invalidate(&key);
         self.append(self.next_entry(key, Message::Missed(count)));
     }
 
@@ -188,6 +189,17 @@ impl Fanout {
 mod tests {
     use super::*;
     use crate::scope::Keys;
+
+    #[test]
+    fn lost_update_invalidates_the_retained_event_of_its_key() {
+        let mut fanout = Fanout::default();
+        for key in ["a", "b"] {
+            fanout.push_event(EventKey::Text(key.into()), key, Some(SystemTime::UNIX_EPOCH), false);
+        }
+        fanout.push_missed(Some(EventKey::Text("a".into())), Some(1));
+        let all = Filter::new(Keys::all(), None).unwrap();
+        assert_eq!(Vec::from_iter(fanout.retained(&all)), [Message::Event("b".into())]);
+    }
 
     #[test]
     fn memory_is_bounded_at_the_expense_of_the_largest_logs_and_is_released() {

@@ -145,6 +145,13 @@ impl Retained {
         true
     }
 
+    /// Removes the event of a key whose later events were lost.
+    pub(super) fn invalidate(&mut self, key: &Option<EventKey>) {
+        if let Some(&(_, position)) = self.by_key.get(key) {
+            self.remove(position);
+        }
+    }
+
     fn remove(&mut self, position: u64) {
         if let Some(entry) = self.by_position.remove(&position) {
             self.by_key.remove(&entry.key);

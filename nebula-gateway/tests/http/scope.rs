@@ -191,3 +191,28 @@ async fn only_authenticated_events_without_a_scope_are_an_ongoing_incident() {
     incidents.retain(|it| it.kind == IncidentKind::UnscopedEvents && it.last <= ms(1000));
     assert_eq!(Vec::from_iter(incidents.iter().map(|it| &*it.subject)), ["Unscoped"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn grant_of_some_actors_does_not_open_a_service_that_is_not_keyed() {
+    let mut cluster = Cluster::new(5);
+    let node = cluster.node("app").serve_fresh(|| super::Recorder).start().await;
+    for (service, keys, expected) in [
+        ("Player", Keys::all(), 200),
+        ("Player", Keys::one("acme"), 403),
+        ("Absent", Keys::one("acme"), 503),
+    ] {
+        let scope = Scope::none().service(service, keys);
+        let gateway = Gateway::new(&node).expose(service, ["play"]).expose_tools(service, ["play"]);
+        let app = gateway.scope(move |_| ready(Ok(scope.clone()))).router();
+        let post = |path: &str, body: Value| {
+            let request = Request::post(path).header("content-type", "application/json");
+            request.header("nebula-key", "acme").body(Body::from(body.to_string())).unwrap()
+        };
+        let response = app.clone().oneshot(post(&format!("/{service}/play"), json!(["1"]))).await;
+        assert_eq!(response.unwrap().status(), expected);
+        let params = json!({ "name": format!("{service}_play"), "arguments": { "script": "1" } });
+        let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
+        let reply = text(&app, post("/mcp", call)).await;
+        assert_eq!(reply.contains(r#""isError":false"#), expected == 200, "{reply}");
+    }
+}
