@@ -179,10 +179,10 @@ impl Node {
             && self.mesh().view().nodes().len() > 1
     }
 
-    /// Waits up to `limit` until the application's closing services are idle at the same time.
+    /// Waits up to `limit` until the application's services are idle at the same time.
     async fn admitted_work_finished(&self, limit: Duration) {
         let mut services = self.calls().slots.all();
-        services.retain(|it| it.is_closed() && is_application_service(it.info().service_name()));
+        services.retain(|it| is_application_service(it.info().service_name()));
         let finished = async {
             loop {
                 self.server().admitted.close_and_wait().await;
@@ -206,16 +206,25 @@ impl Node {
             })
             .unzip();
         let started_at = Instant::now();
-        let drain = async |service: ServiceHandle| {
-            // Without another provider, the calls in flight would find no actor.
-            if others_serving(self, service.name()).is_empty() {
-                self.restrict_to_nested_calls();
-                self.admitted_work_finished(grace - MIN_GRACE_LEFT.min(grace / 2)).await;
-            }
-            service.drain(grace.saturating_sub(started_at.elapsed())).await
-        };
         // The actors that a drain leaves behind are reported at the end of the shutdown.
-        join_all(services.into_iter().map(|service| drain(service).boxed())).await;
+        let drain = async |services: Vec<ServiceHandle>| {
+            let grace_left = grace.saturating_sub(started_at.elapsed());
+            join_all(services.iter().map(|service| service.drain(grace_left).boxed())).await;
+        };
+        let (only_here, movable): (Vec<_>, Vec<_>) =
+            services.into_iter().partition(|it| others_serving(self, it.name()).is_empty());
+        let drain_after_calls = async {
+            if only_here.is_empty() {
+                return;
+            }
+            // Without another provider, the calls in flight would find no actor.
+            self.restrict_to_nested_calls();
+            self.admitted_work_finished(grace / 2).await;
+            // `on_leave` may save through another task, whose calls are not nested.
+            self.calls().slots.all().iter().for_each(|served| served.lift_restriction());
+            drain(only_here).await;
+        };
+        tokio::join!(drain(movable), drain_after_calls);
         actors
     }
 

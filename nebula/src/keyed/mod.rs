@@ -105,7 +105,7 @@
 //! services and publish events. That counts towards the grace period, but leaves the other services
 //! at least 2 s. Actors that remain 5 s after the grace period are dropped without `on_leave`, and
 //! `shutdown` returns an error. If no other node serves a keyed service, its drain waits for the
-//! node's calls in flight, which may need its actors, until 2 s before the grace period ends.
+//! node's calls in flight, which may need its actors, for up to half of the grace period.
 //!
 //! A service that is merely not ready keeps its actors, except those whose keys are called on
 //! another node meanwhile. Their timers wait until it is ready.

@@ -198,10 +198,14 @@ impl ServedService {
         }
     }
 
-    /// Permanently rejects all but [nested calls](Self::accepts_local).
+    /// Rejects all but [nested calls](Self::accepts_local).
     pub(crate) fn restrict_to_nested(&self) {
         self.core.closed.fetch_or(NESTED_ONLY, SeqCst);
         self.core.closing.notify_waiters();
+    }
+
+    pub(crate) fn lift_restriction(&self) {
+        self.core.closed.fetch_and(!NESTED_ONLY, SeqCst);
     }
 
     pub(crate) fn is_restricted_to_nested(&self) -> bool {

@@ -41,7 +41,9 @@ impl Doc for Document {
     }
 
     async fn on_leave(&mut self, _: LeaveReason) {
-        StoreClient::new(&self.0).save("on_leave".into()).await.unwrap();
+        // As with a write-behind task, the call is not nested.
+        let store = StoreClient::new(&self.0);
+        tokio::spawn(async move { store.save("on_leave".into()).await }).await.unwrap().unwrap();
     }
 }
 
@@ -107,7 +109,7 @@ async fn handlers_and_group_workers_make_nested_calls_but_new_calls_are_rejected
         let web = cluster.node("web").start().await;
         let (app, mut saved) = start(&mut cluster, has_actors).await;
         let front = FrontClient::new(&web);
-        web.publish(Uploaded { millis: 4000 }).await.unwrap();
+        web.publish(Uploaded { millis: 3000 }).await.unwrap();
         let shutdown = async {
             sleep(ms(300)).await;
             cluster.shutdown(&app).await.unwrap();
@@ -135,8 +137,13 @@ async fn hung_handler_does_not_keep_actors_from_saving() {
     let (app, mut saved) = start(&mut cluster, true).await;
     DocClient::new(&app).key("a").edit(None).await.unwrap();
     FrontClient::new(&app).work(50_000).cast().await.unwrap();
-    assert!(cluster.shutdown(&app).await.is_err());
-    assert_eq!(Vec::from_iter(std::iter::from_fn(|| saved.try_recv().ok())), ["work", "on_leave"]);
+    let saved_early = async {
+        sleep(ms(6000)).await;
+        Vec::from_iter(std::iter::from_fn(|| saved.try_recv().ok()))
+    };
+    let (stopped, saved) = tokio::join!(cluster.shutdown(&app), saved_early);
+    assert!(stopped.is_err());
+    assert_eq!(saved, ["work", "on_leave"]);
 }
 
 struct SlowToLeave;

@@ -197,7 +197,7 @@ impl ServiceHandle {
         self.stop_boxed().await
     }
 
-    /// Permanently withdraws the service, except for the local calls of admitted work.
+    /// Withdraws the service, except for the local calls of admitted work.
     pub(crate) fn restrict_to_nested(&self) {
         self.instance.core().restrict_to_nested();
         self.instance.set_advertised(false);
