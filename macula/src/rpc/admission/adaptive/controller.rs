@@ -317,7 +317,7 @@ impl Controller {
         !(is_idle || is_bypassed || is_failing)
     }
 
-    /// Returns false if goodput has not collapsed after all, or is too low to measure.
+    /// Returns false if the capacity is no higher than the baseline, or too low to measure.
     fn advance_phase(&mut self, now: Duration, round: &Round) -> bool {
         let is_steady = (0.7..1.4).contains(&(round.calls.goodput() / self.capacity.rate));
         match self.phase {
@@ -338,9 +338,16 @@ impl Controller {
                 }
                 if !self.is_trial() {
                     self.spend_credit(round, is_steady);
+                } else if self.capacity.rate < self.unlimited_goodput {
+                    return false;
                 }
             }
-            Phase::ProbeLatency { sample, .. } if sample.completed > 0 => {
+            // The latency did not fall, perhaps because other nodes fill the same queue.
+            Phase::ProbeLatency { sample, .. } if sample.completed == 0 => {
+                self.min_latency = self.latency;
+                self.phase = Phase::ProbeCapacity;
+            }
+            Phase::ProbeLatency { sample, .. } => {
                 let may_fall = sample.latency() < self.min_latency * 2 / 3 && self.limit() > 1;
                 self.min_latency = sample.latency();
                 let until = now + self.timeout * MAX_CRUISE;
@@ -351,7 +358,7 @@ impl Controller {
                 self.mode = Mode::Shedding;
             }
             // The estimates are out of date, and so is most of the credit.
-            Phase::ProbeLatency { .. } | Phase::Cruise { .. } => {
+            Phase::Cruise { .. } => {
                 self.capacity.update(round.calls.goodput());
                 self.budget.credit /= 4.0;
                 self.mode = Mode::Queueing;

@@ -67,7 +67,7 @@ pub(super) struct Detector {
     /// The time after which callers have lately given up.
     effective_timeout: Duration,
     cooldown_until: Duration,
-    /// When a call was last far faster than the calls before it, and the latency of those.
+    /// When a call was last far faster than the calls before it, and their run time.
     last_bypass: Option<(Duration, Duration)>,
     /// The number of slow calls in a row, and when the last one ended.
     slow_calls: u32,
@@ -124,9 +124,9 @@ impl Detector {
             self.slow_at = now;
         }
         if outcome == Outcome::Completed {
-            let latency = self.history.front().map(CallStats::latency).unwrap_or_default();
-            if elapsed * 4 < latency {
-                self.last_bypass = Some((now, latency));
+            let usual = self.history.front().map(CallStats::run_time).unwrap_or_default();
+            if elapsed * 4 < usual {
+                self.last_bypass = Some((now, usual));
             }
             self.batch.add(outcome, elapsed, Duration::ZERO);
             if self.batch.completed == BATCH {
@@ -147,7 +147,7 @@ impl Detector {
         }
         self.window.add(outcome, elapsed, self.effective_timeout);
         self.window.span = now.saturating_sub(self.window_started);
-        let run_time = self.window.latency().max(self.window.effective_timeout());
+        let run_time = self.window.run_time();
         if self.window.count() < WINDOW_CALLS || self.window.span < MIN_WINDOW.max(run_time / 6) {
             return None;
         }

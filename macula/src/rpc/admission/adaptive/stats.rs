@@ -71,6 +71,11 @@ impl CallStats {
         seconds(self.useful.sum / f64::from(self.completed))
     }
 
+    /// For how long the completed or the lost calls ran, whichever is longer.
+    pub(super) fn run_time(&self) -> Duration {
+        self.latency().max(self.effective_timeout())
+    }
+
     /// The coefficient of variation of the latency, or zero.
     pub(super) fn variation(&self) -> f64 {
         let ratio = self.useful.squares * f64::from(self.completed) / self.useful.sum.powi(2);
