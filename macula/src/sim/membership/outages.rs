@@ -30,8 +30,16 @@ fn deaf_nodes(count: usize, kept_links: usize, seed: u64) -> Result<Time, String
     }
     cluster.run([40, 25, 12, 8, 3][(seed % 5) as usize] * SECOND)?;
     cluster.network.repair();
-    // A node that misses the gossip about a new generation learns of it only with a probe.
-    let taken = heals(&mut cluster, 90 * SECOND)?;
+    // A node that misses the gossip about a new generation lists the earlier one until the two
+    // nodes exchange a packet, so generations are not compared.
+    let mut taken = 0;
+    while cluster.nodes.iter().any(|node| node.alive.len() < count - 1) {
+        if taken >= 90 * SECOND {
+            return Err("some views still lack members after 90 s".into());
+        }
+        cluster.run(SECOND)?;
+        taken += SECOND;
+    }
     cluster.run(10 * SECOND)?;
     let mut deaths = cluster.view_changes.iter().filter(|change| !change.up);
     match deaths.find(|death| death.observer < healthy && death.subject < healthy) {
