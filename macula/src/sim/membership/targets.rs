@@ -1,8 +1,7 @@
 //! Compares membership metrics with their targets.
 //!
 //! The tests that run on every change use few seeds. The nightly tests measure and print the
-//! metrics in `tests/results.md`, and fail if a metric misses its target by more than a known
-//! gap.
+//! metrics in `tests/results.md`, and fail if a metric misses its target.
 
 use super::figures::TimingStats;
 use super::measure::{Detection, IdleStats, StopKind, ends, partition, restart, run_idle};

@@ -1,8 +1,4 @@
-//! Compares measurements with their targets and with the known gaps.
-
-/// Case, metric and upper bound of each measurement that is known to miss its target.
-/// `tests/results.md` gives the reasons.
-const KNOWN_GAPS: [(&str, &str, f64); 1] = [("N = 100, bursts, nodes", "false deaths", 160.0)];
+//! Compares measurements with their targets.
 
 /// Collects the missed targets of a long run, so that one miss does not hide later measurements.
 #[derive(Default)]
@@ -11,7 +7,7 @@ pub(super) struct Verdicts {
 }
 
 impl Verdicts {
-    /// Records a miss if the value exceeds its target and any known gap, or was not measured.
+    /// Records a miss if the value exceeds its target, or was not measured.
     pub(super) fn check(
         &mut self,
         case: &str,
@@ -20,11 +16,9 @@ impl Verdicts {
         target: f64,
         samples: u64,
     ) {
-        let gap = KNOWN_GAPS.iter().find(|gap| (gap.0, gap.1) == (case, metric));
-        let bound = gap.map_or(target, |gap| gap.2);
-        if samples == 0 || !(0.0..=bound).contains(&figure) {
+        if samples == 0 || !(0.0..=target).contains(&figure) {
             self.misses
-                .push(format!("{case}: {metric} {figure} of {samples} samples, bound {bound}"));
+                .push(format!("{case}: {metric} {figure} of {samples} samples, target {target}"));
         }
     }
 
@@ -36,20 +30,18 @@ impl Verdicts {
 
 fn misses(case: &str, figure: f64, samples: u64) -> bool {
     let mut verdicts = Verdicts::default();
-    verdicts.check(case, "false deaths", figure, 4.0, samples);
+    verdicts.check(case, "packets", figure, 4.0, samples);
     !verdicts.misses.is_empty()
 }
 
 #[test]
-fn metric_within_its_target_or_a_known_gap_passes() {
+fn metric_within_its_target_passes() {
     assert!(!misses("N = 10, no loss", 4.0, 1));
-    assert!(!misses(KNOWN_GAPS[0].0, KNOWN_GAPS[0].2, 1));
 }
 
 #[test]
-fn metric_beyond_its_target_and_any_known_gap_is_a_miss() {
+fn metric_beyond_its_target_is_a_miss() {
     assert!(misses("N = 10, no loss", 4.1, 1));
-    assert!(misses(KNOWN_GAPS[0].0, KNOWN_GAPS[0].2 + 0.1, 1));
 }
 
 #[test]
