@@ -18,6 +18,8 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("acked_group/bridged/*", "the bridge acknowledges the event, not the worker"),
     ("private/!local,nested/*", "only the local node can call the service"),
     ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),
+    ("private/*/dead_flow,address_change", "the call uses no connection"),
+    ("*/relayed/dead_flow", "the in-memory network cannot tell relayed connections apart"),
     ("feed/nested/*", "handlers publish the feed on every path"),
     ("feed/*/*errors,*panics,*hangs,*slow,hot_row", "they affect the work before an event exists"),
     ("feed/*/caller_stalls,caller_cancels,caller_shutdown", "the caller only subscribes"),

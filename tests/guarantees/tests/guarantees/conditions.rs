@@ -35,6 +35,8 @@ pub(crate) const CONDITIONS: &[Condition] = &[
     condition("shutdown", Nodes, 3, |it, id| shutdown(it, id).boxed()),
     condition("restart", Nodes, 7, |it, id| restart(it, id).boxed()),
     condition("partition", Nodes, 14, |it, _| partition(it).boxed()),
+    condition("dead_flow", Nodes, 6, |it, id| kill_flows(it, id).boxed()),
+    condition("address_change", Nodes, 8, |it, id| change_address(it, id).boxed()),
     condition("caller_freezes", Nodes, 3, |it, _| freeze_caller(it).boxed()),
     condition("caller_shutdown", Nodes, 2, |it, _| shut_down_caller(it).boxed()),
     condition("caller_stalls", Neighbour, 7, |it, _| neglect(it, UserMode::Stalls).boxed()),
@@ -100,6 +102,35 @@ async fn restart(world: Arc<World>, victim: ProviderId) {
     crash(world.clone(), victim..victim + 1).await;
     sleep(ms(300)).await;
     world.restart(victim).await;
+    // A hidden node learns of the replacement when it next polls its contact.
+    let is_polling = ["leaf", "cold"].contains(&world.path.name);
+    let delay = ms(if is_polling { 1100 } else { 0 });
+    world.record(|history, now| history.replaced = Some(now + delay));
+}
+
+/// The connections of a provider stop forwarding permanently, but new connections work.
+async fn kill_flows(world: Arc<World>, victim: ProviderId) {
+    disconnect(&world, victim, ms(3000)).await;
+    world.network.black_hole_connections(world.provider(victim).local_addr());
+}
+
+/// A running provider gets another address, and keeps it.
+async fn change_address(world: Arc<World>, victim: ProviderId) {
+    disconnect(&world, victim, ms(5000)).await;
+    let old = world.provider(victim).local_addr();
+    world.network.change_addr(old, ([10, 2, 0, 1], old.port()).into()).unwrap();
+}
+
+/// Resets TCP, and records a partition that the nodes must repair themselves within `limit`.
+async fn disconnect(world: &World, victim: ProviderId, limit: Duration) {
+    until_busy(world, victim).await;
+    let is_caller = world.provider(victim).id() == world.origin().id();
+    world.record_fault(
+        FaultKind::Partition,
+        (0..PROVIDERS).filter(|id| (*id == victim) != is_caller),
+    );
+    world.record(|history, now| history.reconnected = Some(now + limit));
+    world.network.reset_tcp();
 }
 
 /// Separates the near zone from all other nodes, for long enough that each side evicts the other.

@@ -92,6 +92,10 @@ pub(crate) struct History {
     pub(crate) repaired: Option<Time>,
     /// When the nodes had found each other again, or should have.
     pub(crate) recovered: Option<Time>,
+    /// When the nodes must have replaced their broken connections, without a repair.
+    pub(crate) reconnected: Option<Time>,
+    /// When the callers must know that a crashed provider has been replaced at its address.
+    pub(crate) replaced: Option<Time>,
     /// From the idle cluster before the faults to the idle cluster after them.
     pub(crate) growth_when_idle: Usage,
     /// From before the first node started until the last node had stopped.

@@ -27,12 +27,15 @@ pub(super) fn availability(history: &History) -> Verdict {
 }
 
 /// The loss of providers fails no idempotent call and no multicast, while enough others remain.
+/// Once a provider has been replaced, its crash fails no other call either.
 pub(super) fn failover(history: &History) -> Verdict {
     let contract = history.contract;
     let can_fail_over = contract.completion == Completion::Replied
         && (contract.is_idempotent || contract.is_multicast());
     forbid(history, "failed although enough providers were left", |request| {
-        can_fail_over
+        let is_replaced = contract.completion == Completion::Replied
+            && history.replaced.is_some_and(|at| at <= request.started);
+        (can_fail_over || is_replaced)
             && is_only_under(history, request, &[Crash, Partition])
             && has_failed(history, request)
     })
@@ -87,7 +90,12 @@ fn faults<'a>(history: &'a History, request: &Request) -> impl Iterator<Item = &
         _ => request.started + LATENCY_OBJECTIVE,
     };
     let has_recovered = history.recovered.is_some_and(|at| at <= request.started);
-    history.faults.iter().filter(move |fault| fault.at <= ended && !has_recovered)
+    let has_reconnected = history.reconnected.is_some_and(|at| at <= request.started);
+    history
+        .faults
+        .iter()
+        .filter(move |fault| fault.at <= ended && !has_recovered)
+        .filter(move |fault| !(has_reconnected && fault.kind == Partition))
 }
 
 /// Whether the request overlaps a fault of these kinds, and none of another kind.
