@@ -88,11 +88,13 @@ pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
         let id = target.id.to_string();
         let row = survey.nodes.iter().find(|node| node.id == id && !node.is_relayed());
         let advertised = row.and_then(|node| node.address).map(|addr| {
-            format!("set `advertise` on {} if others cannot dial {addr}. Otherwise ", target.name)
+            format!(". If others cannot dial {addr} at all, set `advertise` on {}", target.name)
         });
-        let remedy = advertised.unwrap_or_default()
-            + "check the firewalls and routes between these machines: UDP must pass in both \
-            directions. A node that has just started or stalled can also cause this briefly";
+        let remedy = format!(
+            "check the firewalls and routes between these machines: UDP must pass in both \
+             directions. A node that has just started or stalled can also cause this briefly{}",
+            advertised.unwrap_or_default()
+        );
         findings.push(Finding {
             is_problem: all_edges.iter().any(is_lost_call),
             ..notice(FindingId::PartialPartition, text, remedy)
