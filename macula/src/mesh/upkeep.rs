@@ -95,6 +95,12 @@ impl Upkeep {
     pub(super) fn pool_channel(self: &Arc<Self>, channel: &Arc<Channel>) {
         let replaced = self.connections.pool().insert(channel.clone());
         if let Some(replaced) = replaced {
+            // The winner of a tie-break may be the dead flow because of which the peer redialled.
+            if Arc::ptr_eq(&replaced, channel)
+                && let Some(kept) = self.connections.channel(&channel.link.peer.id)
+            {
+                kept.check_peer();
+            }
             let is_earlier_generation =
                 replaced.link.peer.generation < channel.link.peer.generation;
             self.connections.retire(replaced, is_earlier_generation);

@@ -31,8 +31,13 @@ impl Dialler {
             |it: &&Arc<Channel>| it.link.peer.addr == member.addr && it.link.peer.id != member.id;
         let channels = Vec::from_iter(self.connections.pool().channels().filter(has_addr).cloned());
         for channel in channels {
+            let link = &channel.link;
             // Generations are start times. Gossip may report a predecessor after its replacement.
-            if channel.link.peer.generation <= member.generation {
+            let is_earlier = link.peer.generation <= member.generation;
+            // Relays may share a load balancer, and containers on different hosts a private address.
+            let is_elsewhere = !link.is_tunnelled
+                && link.remote_addr().ip().to_canonical() != member.addr.ip().to_canonical();
+            if is_earlier && !is_elsewhere && !self.cluster.is_relay(&link.peer.id) {
                 self.evict_unless_alive(channel);
             } else {
                 channel.check_peer();

@@ -107,10 +107,16 @@ async fn dead_flow_is_replaced_from_either_end_without_an_eviction() {
     let mut events = a.watch_members();
     for (from, to) in [(&tool, &a), (&a, &b), (&b, &a)] {
         call(from, to).await.unwrap();
+        let in_flight = start_long_call(from, to);
+        sleep(SECOND / 10).await;
+        assert_eq!(to.serving(), 1);
         let dials = from.traffic().dials;
         world.network.black_hole_connections(from.addr());
         assert_calls_work_within(3 * SECOND, from, to).await;
         assert!(from.traffic().dials > dials);
+        assert_eq!(in_flight.await.unwrap(), Err(RpcError::Disconnected));
+        sleep(SECOND).await;
+        assert_eq!(to.serving(), 0);
         sleep(10 * SECOND).await;
     }
     assert!(events.try_recv().is_err());
