@@ -43,7 +43,7 @@ fn cfg_attr(input: ParseStream<'_>) -> syn::Result<(TokenStream, Punctuated<Meta
     Ok((predicate, Punctuated::parse_terminated(input)?))
 }
 
-fn named<'a>(
+fn filter_by_name<'a>(
     attrs: &'a [Attribute],
     name: &'a str,
 ) -> impl Iterator<Item = ConditionalAttribute> + 'a {
@@ -53,7 +53,7 @@ fn named<'a>(
 
 /// The attributes whose path ends in this name, as outer attributes.
 pub(crate) fn select(attrs: &[Attribute], name: &str) -> Vec<Attribute> {
-    named(attrs, name).map(|attribute| attribute.to_attribute()).collect()
+    filter_by_name(attrs, name).map(|attribute| attribute.to_attribute()).collect()
 }
 
 /// The lints that the user allows on the item. Generated code repeats the user's types and names,
@@ -62,8 +62,8 @@ pub(crate) fn select(attrs: &[Attribute], name: &str) -> Vec<Attribute> {
 pub(crate) fn allowed_lints<'a>(attrs: impl Iterator<Item = &'a [Attribute]>) -> TokenStream {
     let mut allowed: Vec<(String, Attribute)> = Vec::new();
     for attrs in attrs {
-        let deprecated = named(attrs, "deprecated").map(|it| (it.predicates, quote!(deprecated)));
-        let lints = named(attrs, "allow").chain(named(attrs, "expect"));
+        let deprecated = filter_by_name(attrs, "deprecated").map(|it| (it.predicates, quote!(deprecated)));
+        let lints = filter_by_name(attrs, "allow").chain(filter_by_name(attrs, "expect"));
         let lints = lints
             .filter_map(|it| Some((it.predicates, it.meta.require_list().ok()?.tokens.clone())));
         for (predicates, lints) in lints.chain(deprecated) {

@@ -35,7 +35,7 @@ impl CargoFeatures {
 
     /// Returns why `name` is not a valid role, or `None` if it is valid.
     pub(crate) fn role_error(&self, name: &str) -> Option<String> {
-        if !is_feature(name) {
+        if !is_valid_feature_name(name) {
             return Some(format!(
                 "invalid role `{name}`: a role is a Cargo feature, so its name may contain only \
                  letters, digits, `-`, `_`, `+` and `.`"
@@ -98,7 +98,7 @@ fn entries<'a>(
     table.flatten().map(|(name, value)| (name.get_ref().as_ref(), Spanned::get_ref(value)))
 }
 
-fn is_feature(name: &str) -> bool {
+fn is_valid_feature_name(name: &str) -> bool {
     name.chars().all(|c| c.is_alphanumeric() || "-_+.".contains(c))
         && name.starts_with(|c: char| c.is_alphanumeric() || c == '_')
 }

@@ -21,7 +21,7 @@ const MAX_ARGS: usize = 8;
 /// `macula::directory`.
 const MAX_GLOBAL_METHODS: usize = 256;
 /// Reserved names: the methods that every client has.
-pub(crate) const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
+pub(crate) const RESERVED_METHOD_NAMES: [&str; 5] = ["new", "local", "with", "within", "clone"];
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
 pub(crate) fn check_trait(item: &ItemTrait, errors: &mut CompileErrors) -> bool {
@@ -44,7 +44,7 @@ pub(crate) fn check_method(sig: &Signature, is_keyed: bool, errors: &mut Compile
     } else {
         takes_shared_self(sig, errors);
     }
-    plain_parameters(sig, errors);
+    check_parameter_patterns(sig, errors);
     context_comes_first(sig, errors);
     true
 }
@@ -105,7 +105,7 @@ pub(crate) fn warn_if_too_many_methods(methods: &[ApiMethod]) -> Option<TokenStr
 
 fn name_is_not_reserved(sig: &Signature, errors: &mut CompileErrors) {
     let name = sig.ident.unraw().to_string();
-    if RESERVED.contains(&name.as_str()) {
+    if RESERVED_METHOD_NAMES.contains(&name.as_str()) {
         errors.at(
             &sig.ident,
             format!(
@@ -213,7 +213,7 @@ fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
     }
 }
 
-fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
+fn check_parameter_patterns(sig: &Signature, errors: &mut CompileErrors) {
     for input in &sig.inputs {
         let (attrs, pat) = match input {
             FnArg::Receiver(receiver) => (&receiver.attrs, None),
@@ -306,7 +306,7 @@ pub(crate) const IDLE_NEEDS_STREAM: &str =
 /// Checks that only streaming methods have an idle timeout, as far as the syntax reveals.
 pub(crate) fn idle_requires_stream(method: &ApiMethod, errors: &mut CompileErrors) {
     let has_no_stream = method.input().is_none() && method.reply.is_stream() == Some(false);
-    if method.options.idle_ms.is_some() && has_no_stream {
+    if method.options.idle_timeout_ms.is_some() && has_no_stream {
         errors.at(&method.ident, IDLE_NEEDS_STREAM);
     }
 }
@@ -315,8 +315,8 @@ pub(crate) fn idle_requires_stream(method: &ApiMethod, errors: &mut CompileError
 pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
     let name = &method.ident;
     let reply = &method.reply;
-    let canonical = syntax::readable(&reply.canonical);
-    if reply.copy.is_some() {
+    let canonical = syntax::type_to_string(&reply.canonical);
+    if reply.to_owned.is_some() {
         errors.with_cause(
             "transparent: borrowed reply",
             &reply.declared,

@@ -32,7 +32,7 @@ struct EventArgs {
 /// `#[event(args)] item`.
 pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = CompileErrors::default();
-    let args = read(args, &mut errors);
+    let args = parse_args(args, &mut errors);
     let input: Option<DeriveInput> = match syn::parse2(item.clone()) {
         Ok(Item::Struct(item)) => Some(item.into()),
         Ok(Item::Enum(item)) => Some(item.into()),
@@ -52,38 +52,38 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
         }
         Err(error) => return recover::unparsable_item(item, error, errors),
     };
-    let generated = input.and_then(|input| implement(args, &input, &mut errors));
+    let generated = input.and_then(|input| expand_impls(args, &input, &mut errors));
     let errors = errors.into_tokens();
     quote!(#item #generated #errors)
 }
 
-fn read(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
+fn parse_args(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
     let mut args = EventArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
             // Validated later, by the same rules as the type's name.
-            "name" => args.name = option.text("users", |_| None, errors),
-            "version" => args.version = option.positive(errors),
+            "name" => args.name = option.string_value("users", |_| None, errors),
+            "version" => args.version = option.positive_integer(errors),
             "key" => args.key = Some(option),
             "keep_last" => args.keep_last = option.flag(errors),
             "idempotent" => args.idempotent = option.flag(errors),
             "deny_dropped_fields" => args.deny_dropped_fields = option.flag(errors),
             "crate" => args.krate = option.path(errors),
-            _ => option.unknown("`#[event]`", OPTIONS, &[], errors),
+            _ => option.report_unknown("`#[event]`", OPTIONS, &[], errors),
         }
     }
     args
 }
 
 /// Generates the `impl`s, unless the type is generic.
-fn implement(
+fn expand_impls(
     args: EventArgs,
     input: &DeriveInput,
     errors: &mut CompileErrors,
 ) -> Option<TokenStream> {
     let krate = args.krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let ident = &input.ident;
-    let name = name(args.name.as_ref(), ident, errors);
+    let name = wire_name(args.name.as_ref(), ident, errors);
     let version = args.version.unwrap_or(1);
     let keep_last = args.keep_last.then(|| quote!(.keep_last()));
     let idempotent = args.idempotent.then(|| quote!(.idempotent()));
@@ -97,9 +97,9 @@ fn implement(
             impl #krate::pubsub::KeyedEvent for #ident where for<'a> Self: #krate::pubsub::Event {}
         }
     });
-    let (key, key_expr, key_field) = match args.key.and_then(|option| key(&option, input, errors)) {
+    let (key, key_expr, key_field) = match args.key.and_then(|option| find_key_field(&option, input, errors)) {
         Some((member, ty)) => {
-            let field = text(&member);
+            let field = member_name(&member);
             (quote!(#ty), quote!(self.#member), Some(quote!(.key(#field))))
         }
         None => (quote!(#krate::pubsub::NoKey), quote!(#krate::pubsub::NoKey), None),
@@ -138,7 +138,7 @@ fn implement(
 }
 
 /// The wire name: the `name` option, or else the type's name.
-fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
+fn wire_name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
     let name = syntax::wire_name(option, ident);
     let error = name_error(&name, MAX_NAME_BYTES).or_else(|| {
         if name.contains('@') {
@@ -161,7 +161,7 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> S
 }
 
 /// The field that is the key, and its type.
-fn key<'i>(
+fn find_key_field<'i>(
     option: &AttrOption,
     input: &'i DeriveInput,
     errors: &mut CompileErrors,
@@ -182,7 +182,7 @@ fn key<'i>(
     found.map(|(_, field)| (member, &field.ty))
 }
 
-fn text(member: &Member) -> String {
+fn member_name(member: &Member) -> String {
     match member {
         Member::Named(name) => name.to_string(),
         Member::Unnamed(index) => index.index.to_string(),
@@ -193,8 +193,8 @@ fn unknown_field_message(ident: &Ident, member: &Member, fields: &Fields) -> Str
     if fields.is_empty() {
         return format!("`{ident}` has no fields; remove `key`");
     }
-    let known: Vec<_> = fields.members().map(|member| text(&member)).collect();
-    let member = text(member);
+    let known: Vec<_> = fields.members().map(|member| member_name(&member)).collect();
+    let member = member_name(member);
     format!("no field `{member}` on type `{ident}`{}", suggestion(&member, "fields", &known))
 }
 

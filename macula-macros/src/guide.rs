@@ -28,7 +28,7 @@ pub(crate) fn expand() -> TokenStream {
 }
 
 fn modules(root: &Path) -> io::Result<TokenStream> {
-    let documented = |page: &str| -> io::Result<TokenStream> {
+    let page_docs = |page: &str| -> io::Result<TokenStream> {
         let file = root.join(page);
         let text = for_rustdoc(page, &fs::read_to_string(&file)?);
         let file = file.to_string_lossy();
@@ -41,11 +41,11 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
             pages.push(format!("{folder}/{}", entry?.file_name().display()));
         }
     }
-    let mut guide = documented(INDEX)?;
+    let mut guide = page_docs(INDEX)?;
     for page in pages {
         if let Some(name) = module_name(&page) {
             let name = format_ident!("{name}");
-            let content = documented(&page)?;
+            let content = page_docs(&page)?;
             guide.extend(quote!(pub mod #name { #content }));
         }
     }

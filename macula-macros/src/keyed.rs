@@ -30,9 +30,9 @@ pub(crate) fn check(
          key and so cannot implement the trait; remove `transparent`",
         );
     }
-    no_routing_options(keyword, &args.calls, errors);
+    no_routing_options(keyword, &args.call_settings, errors);
     for method in methods {
-        no_routing_options(&method.ident, &method.options.calls, errors);
+        no_routing_options(&method.ident, &method.options.call_settings, errors);
     }
     if let Some(method) = methods.iter().find(|method| method.ident == "key") {
         errors.at(
@@ -50,11 +50,11 @@ pub(crate) fn check(
     }
 }
 
-fn no_routing_options(ident: &Ident, calls: &CallSettings, errors: &mut CompileErrors) {
+fn no_routing_options(ident: &Ident, call_settings: &CallSettings, errors: &mut CompileErrors) {
     let options = [
-        ("on", calls.on.is_some()),
-        ("policy", calls.policy.is_some()),
-        ("stragglers", calls.stragglers.is_some()),
+        ("on", call_settings.on.is_some()),
+        ("policy", call_settings.policy.is_some()),
+        ("stragglers", call_settings.stragglers.is_some()),
     ];
     for (option, _) in options.iter().filter(|(_, is_set)| *is_set) {
         errors

@@ -95,7 +95,7 @@ impl ApiMethod {
     }
 
     /// The alias of the method's `ReplyForm`, or `None` for a plain reply.
-    pub(crate) fn form(&self) -> Option<TokenStream> {
+    pub(crate) fn reply_kind(&self) -> Option<TokenStream> {
         let alias = format_ident!(
             "__Form{}",
             self.index,
@@ -119,7 +119,7 @@ pub(crate) struct ServiceArgs {
     pub(crate) keyed: Option<Ident>,
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<LitStr>,
-    pub(crate) calls: CallSettings,
+    pub(crate) call_settings: CallSettings,
     pub(crate) deny_dropped_fields: bool,
     pub(crate) transparent: bool,
     pub(crate) client: Option<Ident>,
@@ -139,8 +139,8 @@ impl ServiceArgs {
 pub(crate) struct ApiArgs {
     pub(crate) idempotent: bool,
     /// The idle timeout of a streaming method.
-    pub(crate) idle_ms: Option<u64>,
-    pub(crate) calls: CallSettings,
+    pub(crate) idle_timeout_ms: Option<u64>,
+    pub(crate) call_settings: CallSettings,
     pub(crate) spawn: bool,
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<u32>,
@@ -171,14 +171,14 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
             "singleton" => args.singleton = option.flag(errors),
             "keyed" => args.keyed = option.flag(errors).then(|| option.name.clone()),
             "name" => args.name = option.wire_name(errors),
-            "version" => args.version = option.text("1.2.0", version_error, errors),
+            "version" => args.version = option.string_value("1.2.0", version_error, errors),
             "deny_dropped_fields" => args.deny_dropped_fields = option.flag(errors),
             "transparent" => args.transparent = option.flag(errors),
             "client" => args.client = option.type_name(errors),
             "types" => args.types = option.bindings(errors).unwrap_or_default(),
             "crate" => args.krate = option.path(errors),
-            _ if args.calls.take(&option, errors) => {}
-            _ => option.unknown(
+            _ if args.call_settings.try_parse(&option, errors) => {}
+            _ => option.report_unknown(
                 "`#[service]`",
                 SERVICE_OPTIONS,
                 &[(API_OPTIONS, "in `#[api(..)]`")],
@@ -195,12 +195,12 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
             "idempotent" => args.idempotent = option.flag(errors),
-            "idle" => args.idle_ms = option.duration_ms("30s", errors),
+            "idle" => args.idle_timeout_ms = option.duration_ms("30s", errors),
             "spawn" => args.spawn = option.flag(errors),
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.number(errors),
-            _ if args.calls.take(&option, errors) => {}
-            _ => option.unknown(
+            _ if args.call_settings.try_parse(&option, errors) => {}
+            _ => option.report_unknown(
                 "`#[api]`",
                 API_OPTIONS,
                 &[(SERVICE_OPTIONS, "in `#[service(..)]`")],
@@ -213,11 +213,11 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
 
 impl CallSettings {
     /// Parses `option` and returns `true` if it is a call setting.
-    fn take(&mut self, option: &AttrOption, errors: &mut CompileErrors) -> bool {
+    fn try_parse(&mut self, option: &AttrOption, errors: &mut CompileErrors) -> bool {
         match option.name.unraw().to_string().as_str() {
             "timeout" => self.timeout_ms = option.duration_ms("2s", errors),
-            "max_extensions" => self.max_extensions = option.extensions(errors),
-            "max_concurrent" => self.max_concurrent = option.positive(errors),
+            "max_extensions" => self.max_extensions = option.max_extensions(errors),
+            "max_concurrent" => self.max_concurrent = option.positive_integer(errors),
             "queue" => self.queue = option.number(errors),
             "on" => self.on = option.selector(errors),
             "policy" => self.policy = option.policy(errors),
@@ -266,11 +266,11 @@ mod tests {
         );
         assert_eq!(errors.count(), 0, "{}", faults(errors));
         assert!(args.idempotent && args.spawn);
-        assert_eq!((args.calls.timeout_ms, args.calls.max_concurrent), (Some(2000), Some(64)));
-        assert_eq!((args.calls.queue, args.version), (Some(256), Some(2)));
-        assert_eq!(args.calls.stragglers.unwrap(), "stragglers_finish");
-        assert_eq!(args.calls.wait.unwrap(), "wait_for_provider");
-        assert_eq!(args.calls.on.map(|on| on.value()).as_deref(), Some("&db !@backup"));
+        assert_eq!((args.call_settings.timeout_ms, args.call_settings.max_concurrent), (Some(2000), Some(64)));
+        assert_eq!((args.call_settings.queue, args.version), (Some(256), Some(2)));
+        assert_eq!(args.call_settings.stragglers.unwrap(), "stragglers_finish");
+        assert_eq!(args.call_settings.wait.unwrap(), "wait_for_provider");
+        assert_eq!(args.call_settings.on.map(|on| on.value()).as_deref(), Some("&db !@backup"));
         assert_eq!(args.name.map(|name| name.value()).as_deref(), Some("store"));
 
         let mut errors = CompileErrors::default();
@@ -288,7 +288,7 @@ mod tests {
         );
         assert_eq!(errors.count(), 0, "{}", faults(errors));
         assert!(args.global && args.transparent && args.krate.is_some());
-        assert_eq!(args.calls.wait.unwrap(), "no_wait");
+        assert_eq!(args.call_settings.wait.unwrap(), "no_wait");
     }
 
     #[test]

@@ -39,7 +39,7 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
             errors.push(role.error(message));
         }
     }
-    if branches.body { branches.body(errors) } else { branches.items(errors) }
+    if branches.is_in_function { branches.expand_body(errors) } else { branches.expand_items(errors) }
 }
 
 fn role_error(role: &str, features: &CargoFeatures) -> Option<String> {
@@ -56,7 +56,7 @@ fn role_error(role: &str, features: &CargoFeatures) -> Option<String> {
 #[derive(Default)]
 struct RoleBranches {
     /// Whether the macro is used in a function body.
-    body: bool,
+    is_in_function: bool,
     /// In source order: a build contains the first branch that matches.
     arms: Vec<RoleBranch>,
 }
@@ -80,9 +80,9 @@ impl RoleBranches {
                 _ => false,
             }
         };
-        self.body = tokens.next_if(is_keyword("if")).is_some();
+        self.is_in_function = tokens.next_if(is_keyword("if")).is_some();
         loop {
-            self.arms.push(arm(tokens)?);
+            self.arms.push(parse_branch(tokens)?);
             let Some(word) = tokens.next() else { return Ok(()) };
             if !is_keyword("else")(&word) {
                 return Err(Error::new(
@@ -130,7 +130,7 @@ impl RoleBranches {
         predicates
     }
 
-    fn body(self, errors: CompileErrors) -> TokenStream {
+    fn expand_body(self, errors: CompileErrors) -> TokenStream {
         if errors.count() > 0 {
             let errors = errors.into_tokens();
             let first =
@@ -152,10 +152,10 @@ impl RoleBranches {
         quote!({ #(#arms)* })
     }
 
-    fn items(self, mut errors: CompileErrors) -> TokenStream {
+    fn expand_items(self, mut errors: CompileErrors) -> TokenStream {
         let mut arms = Vec::new();
         for RoleBranch { braces, .. } in &self.arms {
-            match items.parse2(braces.to_token_stream()) {
+            match parse_items.parse2(braces.to_token_stream()) {
                 Ok(items) => arms.push(items),
                 Err(error) => {
                     arms.push(Vec::new());
@@ -177,7 +177,7 @@ impl RoleBranches {
     }
 }
 
-fn arm(
+fn parse_branch(
     tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>,
 ) -> syn::Result<RoleBranch> {
     let mut selector_tokens = Vec::new();
@@ -199,7 +199,7 @@ fn arm(
 }
 
 /// Parses a braced list of items, as found in a module or an `impl` block.
-fn items(input: ParseStream<'_>) -> syn::Result<Vec<TokenStream>> {
+fn parse_items(input: ParseStream<'_>) -> syn::Result<Vec<TokenStream>> {
     let braced;
     syn::braced!(braced in input);
     let input = &braced;

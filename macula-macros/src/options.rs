@@ -108,7 +108,7 @@ impl AttrOption {
 
     /// The value of `name = "text"`, converted by `parse`. The error shows `example` if the value
     /// is not a string literal.
-    fn parsed<T, E: Display>(
+    fn parse_string<T, E: Display>(
         &self,
         example: &str,
         parse: impl FnOnce(&LitStr) -> Result<T, E>,
@@ -125,17 +125,17 @@ impl AttrOption {
     }
 
     /// The value of `name = "text"`, unless `validate` rejects it.
-    pub(crate) fn text(
+    pub(crate) fn string_value(
         &self,
         example: &str,
         validate: fn(&str) -> Option<String>,
         errors: &mut CompileErrors,
     ) -> Option<LitStr> {
-        self.parsed(example, |text| validate(&text.value()).map_or(Ok(text.clone()), Err), errors)
+        self.parse_string(example, |text| validate(&text.value()).map_or(Ok(text.clone()), Err), errors)
     }
 
     /// The value of `name = 2`, unless `rule` rejects it with an error message.
-    fn number_with(
+    fn validated_number(
         &self,
         rule: fn(u32) -> Result<u32, String>,
         errors: &mut CompileErrors,
@@ -161,27 +161,27 @@ impl AttrOption {
     }
 
     pub(crate) fn number(&self, errors: &mut CompileErrors) -> Option<u32> {
-        self.number_with(Ok, errors)
+        self.validated_number(Ok, errors)
     }
 
-    pub(crate) fn positive(&self, errors: &mut CompileErrors) -> Option<u32> {
+    pub(crate) fn positive_integer(&self, errors: &mut CompileErrors) -> Option<u32> {
         let rule =
             |value| if value > 0 { Ok(value) } else { Err("must be greater than zero".into()) };
-        self.number_with(rule, errors)
+        self.validated_number(rule, errors)
     }
 
-    pub(crate) fn extensions(&self, errors: &mut CompileErrors) -> Option<u32> {
+    pub(crate) fn max_extensions(&self, errors: &mut CompileErrors) -> Option<u32> {
         let rule = |value| match value {
             ..=MAX_EXTENSIONS => Ok(value),
             _ => {
                 Err(format!("must be at most {MAX_EXTENSIONS}; raise the timeout for longer calls"))
             }
         };
-        self.number_with(rule, errors)
+        self.validated_number(rule, errors)
     }
 
     pub(crate) fn wire_name(&self, errors: &mut CompileErrors) -> Option<LitStr> {
-        self.text("users", |name| name_error(name, MAX_NAME_BYTES), errors)
+        self.string_value("users", |name| name_error(name, MAX_NAME_BYTES), errors)
     }
 
     /// The field that the value names: `room`, or `0` for a tuple field.
@@ -196,14 +196,14 @@ impl AttrOption {
     pub(crate) fn selector(&self, errors: &mut CompileErrors) -> Option<LitStr> {
         let validate =
             |text: &str| macula_selector::parse(text).err().map(|error| error.to_string());
-        self.text("&db !@backup", validate, errors)
+        self.string_value("&db !@backup", validate, errors)
     }
 
     pub(crate) fn path(&self, errors: &mut CompileErrors) -> Option<Path> {
         const USAGE: &str = "`crate` expects a path; write `crate = \"my::nebula\"`";
         // The path has the span of the literal, so that errors about it are shown there.
         let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| USAGE);
-        self.parsed("my::nebula", parse, errors)
+        self.parse_string("my::nebula", parse, errors)
     }
 
     /// The value of `client = Name`, with or without quotes.
@@ -229,7 +229,7 @@ impl AttrOption {
                 .map(Vec::from_iter)
                 .map_err(|_| format!("invalid `types`: expected a list such as `\"{EXAMPLE}\"`"))
         };
-        self.parsed(EXAMPLE, parse, errors)
+        self.parse_string(EXAMPLE, parse, errors)
     }
 
     /// The name of the descriptor builder method that sets this `stragglers` value.
@@ -238,7 +238,7 @@ impl AttrOption {
             choice @ ("cancel" | "finish") => Ok(format_ident!("stragglers_{choice}")),
             _ => Err("`stragglers` must be `\"cancel\"` or `\"finish\"`"),
         };
-        self.parsed("finish", parse, errors)
+        self.parse_string("finish", parse, errors)
     }
 
     /// The name of the descriptor builder method that sets this flag, which is also the flag's
@@ -256,16 +256,16 @@ impl AttrOption {
     }
 
     pub(crate) fn policy(&self, errors: &mut CompileErrors) -> Option<Ident> {
-        self.parsed("round_robin", policy_variant, errors)
+        self.parse_string("round_robin", policy_variant, errors)
     }
 
     pub(crate) fn duration_ms(&self, example: &str, errors: &mut CompileErrors) -> Option<u64> {
-        self.parsed(example, |text| milliseconds(&text.value()), errors)
+        self.parse_string(example, |text| parse_duration_ms(&text.value()), errors)
     }
 
     /// Reports an unknown option: `attribute` accepts only the options in `known`. Each
     /// entry of `elsewhere` pairs a list of options with the place where they are valid.
-    pub(crate) fn unknown(
+    pub(crate) fn report_unknown(
         &self,
         attribute: &str,
         known: &str,
@@ -311,7 +311,7 @@ fn policy_variant(text: &LitStr) -> Result<Ident, String> {
     }
 }
 
-fn milliseconds(text: &str) -> Result<u64, &'static str> {
+fn parse_duration_ms(text: &str) -> Result<u64, &'static str> {
     const USAGE: &str = "invalid duration: expected an integer followed by `ms`, `s`, `m` or `h`, \
      such as `\"2s\"`";
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -348,11 +348,11 @@ mod tests {
 
     #[test]
     fn durations_need_a_unit_and_are_bounded() {
-        assert_eq!(milliseconds("250ms"), Ok(250));
-        assert_eq!(milliseconds("1m"), Ok(60_000));
-        assert_eq!(milliseconds("24h"), Ok(DAY_MS));
+        assert_eq!(parse_duration_ms("250ms"), Ok(250));
+        assert_eq!(parse_duration_ms("1m"), Ok(60_000));
+        assert_eq!(parse_duration_ms("24h"), Ok(DAY_MS));
         for bad in ["", "s", "1.5s", "-1s", "1 s", "1d", "86400001ms", "0h"] {
-            assert!(milliseconds(bad).is_err(), "{bad}");
+            assert!(parse_duration_ms(bad).is_err(), "{bad}");
         }
     }
 }

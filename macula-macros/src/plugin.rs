@@ -24,7 +24,7 @@ const HOOKS: [(&str, &str); 9] = [
 /// `#[plugin(args)] item`.
 pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = CompileErrors::default();
-    let krate = krate(args, &mut errors);
+    let krate = parse_crate_path(args, &mut errors);
     let item = match syn::parse2(item.clone()) {
         Ok(Item::Impl(mut item)) => {
             add_hooks_constant(&mut item, &krate, &mut errors);
@@ -43,7 +43,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
 const NOT_AN_IMPL: &str = "`#[plugin]` can only be applied to `impl Plugin for ..`";
 
 /// The path to the `nebula` crate.
-fn krate(args: TokenStream, errors: &mut CompileErrors) -> TokenStream {
+fn parse_crate_path(args: TokenStream, errors: &mut CompileErrors) -> TokenStream {
     let mut krate = None;
     for option in options::options(args, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -79,10 +79,10 @@ fn add_hooks_constant(item: &mut ItemImpl, krate: &TokenStream, errors: &mut Com
                  directly, or define `HOOKS` and remove `#[plugin]`",
             ),
             ImplItem::Fn(method) => {
-                if let Some(hook) = hook(&method.sig.ident) {
-                    let conditions = conditions(&method.attrs);
+                if let Some(hook) = hook_constant(&method.sig.ident) {
+                    let cfg_attributes = cfg_attributes(&method.attrs);
                     statements.push(quote! {
-                        #(#conditions)*
+                        #(#cfg_attributes)*
                         let hooks = hooks.and(#krate::plugin::Hooks::#hook);
                     });
                 }
@@ -104,14 +104,14 @@ fn add_hooks_constant(item: &mut ItemImpl, krate: &TokenStream, errors: &mut Com
     }
 }
 
-fn hook(method: &Ident) -> Option<Ident> {
+fn hook_constant(method: &Ident) -> Option<Ident> {
     let name = method.unraw().to_string();
     let (_, constant) = HOOKS.iter().find(|(known, _)| *known == name)?;
     Some(format_ident!("{constant}"))
 }
 
 /// The `#[cfg(..)]` attributes of a hook, which apply to its constant as well.
-fn conditions(attrs: &[Attribute]) -> impl Iterator<Item = &Attribute> {
+fn cfg_attributes(attrs: &[Attribute]) -> impl Iterator<Item = &Attribute> {
     attrs.iter().filter(|attr| attr.path().is_ident("cfg"))
 }
 

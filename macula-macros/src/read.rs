@@ -39,7 +39,7 @@ pub(crate) fn read_service(
             let mut method_errors = CompileErrors::default();
             let identity = MethodIdentity { index, marker, cfgs: cfgs.clone() };
             let method =
-                method(&sig, &function.attrs, api.options, identity, &args, &mut method_errors);
+                read_method(&sig, &function.attrs, api.options, identity, &args, &mut method_errors);
             if method_errors.count() > 0 {
                 errors.extend_from_method(&sig.ident, method_errors);
                 rejected.push(RejectedMethod { sig, cfgs });
@@ -78,7 +78,7 @@ pub(crate) fn read_service(
 }
 
 /// One `#[api]`, with a `#[cfg]` for each `cfg_attr` around it.
-struct Api {
+struct ApiAttribute {
     options: ApiArgs,
     cfgs: Vec<Attribute>,
 }
@@ -90,7 +90,7 @@ fn take_api(
     krate: Option<&Path>,
     paths: &mut Vec<Path>,
     errors: &mut CompileErrors,
-) -> Vec<Api> {
+) -> Vec<ApiAttribute> {
     let is_method = matches!(member, TraitItem::Fn(_));
     let attrs = match member {
         TraitItem::Fn(member) => &mut member.attrs,
@@ -99,7 +99,7 @@ fn take_api(
         TraitItem::Macro(member) => &mut member.attrs,
         _ => return Vec::new(),
     };
-    let mut apis: Vec<Api> = Vec::new();
+    let mut apis: Vec<ApiAttribute> = Vec::new();
     for ConditionalAttribute { predicates, meta } in remove_api(attrs, krate) {
         let text = |path: &Path| path.to_token_stream().to_string();
         if paths.iter().all(|path| text(path) != text(meta.path())) {
@@ -125,7 +125,7 @@ fn take_api(
             }
         };
         let cfgs = predicates.iter().map(|predicate| parse_quote!(#[cfg(#predicate)])).collect();
-        apis.push(Api { options: model::api(tokens, errors), cfgs });
+        apis.push(ApiAttribute { options: model::api(tokens, errors), cfgs });
     }
     apis
 }
@@ -138,7 +138,7 @@ struct MethodIdentity {
 }
 
 /// Returns `None` for a generic method, whose types would only cause further errors.
-fn method(
+fn read_method(
     sig: &Signature,
     attrs: &[Attribute],
     options: ApiArgs,

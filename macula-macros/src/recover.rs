@@ -123,7 +123,7 @@ pub(crate) fn span_range(tokens: &impl ToTokens) -> (Span, Span) {
     (first, spans.last().unwrap_or(first))
 }
 
-const MOCK_ORDER: &str = "`#[service]` must be placed on the trait, above `#[automock]`";
+const MOCK_ORDER_ERROR: &str = "`#[service]` must be placed on the trait, above `#[automock]`";
 
 /// Expands `#[service]` on an item that is not a trait: the unchanged item and an error.
 pub(crate) fn not_a_trait(
@@ -134,10 +134,10 @@ pub(crate) fn not_a_trait(
     match &mut item {
         // mockall copies the attributes of the trait to the items that it generates.
         Item::Mod(module) if module.ident.to_string().starts_with("__mock") => {
-            errors.at_span(Span::call_site(), MOCK_ORDER);
+            errors.at_span(Span::call_site(), MOCK_ORDER_ERROR);
         }
         Item::Struct(mock) if mock.ident.to_string().starts_with("Mock") => {
-            errors.at_span(Span::call_site(), MOCK_ORDER);
+            errors.at_span(Span::call_site(), MOCK_ORDER_ERROR);
         }
         Item::Impl(item) => {
             // Otherwise each `#[api]` would cause an error of its own.
@@ -183,14 +183,14 @@ pub(crate) fn generated_span(location: Span) -> Span {
 
 /// Respans all tokens to the span that [`generated_span`] returns for `location`.
 pub(crate) fn respan(location: Span, tokens: impl ToTokens) -> TokenStream {
-    let moved = tokens.into_token_stream().into_iter().map(|mut token| {
+    let respanned = tokens.into_token_stream().into_iter().map(|mut token| {
         if let TokenTree::Group(group) = &token {
             token = Group::new(group.delimiter(), respan(location, group.stream())).into();
         }
         token.set_span(generated_span(location));
         token
     });
-    moved.collect()
+    respanned.collect()
 }
 
 /// Expands an item that cannot be parsed: the unchanged item and the error.

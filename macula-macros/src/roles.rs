@@ -26,7 +26,7 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
             return quote!({ #error });
         }
     };
-    let names = names(tokens, features, &mut errors);
+    let names = parse_role_names(tokens, features, &mut errors);
     if names.is_empty() && errors.count() == 0 {
         errors.at_span(Span::call_site(), "expected at least one role, such as `roles![db, web]`");
     }
@@ -41,7 +41,7 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
     }
 }
 
-fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErrors) -> Vec<LitStr> {
+fn parse_role_names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErrors) -> Vec<LitStr> {
     let tokens = selector::flatten_groups(tokens);
     let is_comma = |token: &TokenTree| matches!(token, TokenTree::Punct(p) if p.as_char() == ',');
     let mut roles = Vec::new();

@@ -23,8 +23,8 @@ pub(crate) struct SpannedSelector {
 #[derive(Debug)]
 pub(crate) struct SpannedName {
     pub(crate) clause: Selector,
-    sigil: Span,
-    last: Span,
+    sigil_span: Span,
+    end_span: Span,
 }
 
 /// Parses the selector in `tokens`.
@@ -32,9 +32,9 @@ pub(crate) fn from_tokens(tokens: TokenStream) -> syn::Result<SpannedSelector> {
     let source = SourceText::new(&flatten_groups(tokens))?;
     let mut names = Vec::new();
     let parsed = parse_with_names(&source.text, &mut |clause, bytes| {
-        let sigil = source.span_at(bytes.start);
-        let last = source.span_at(bytes.end - 1);
-        names.push(SpannedName { clause: clause.clone(), sigil, last });
+        let sigil_span = source.span_at(bytes.start);
+        let end_span = source.span_at(bytes.end - 1);
+        names.push(SpannedName { clause: clause.clone(), sigil_span, end_span });
     });
     let selector = parsed.map_err(|error| Error::new(source.span_at(error.offset()), error))?;
     // At runtime the printed form is parsed, which has more spaces and may exceed the length limit.
@@ -53,7 +53,7 @@ impl SpannedSelector {
         let (operator, operands) = match expression(clause) {
             SelectorExpr::Tag(name) | SelectorExpr::Node(name) => {
                 let spanned = self.names.iter().find(|spanned| spanned.clause == *clause);
-                let feature = LitStr::new(name, spanned.map_or_else(Span::call_site, |it| it.last));
+                let feature = LitStr::new(name, spanned.map_or_else(Span::call_site, |it| it.end_span));
                 return quote!(feature = #feature);
             }
             SelectorExpr::Any => (quote!(all), &[][..]),
@@ -77,7 +77,7 @@ impl SpannedName {
 
     /// Creates an error that spans the whole name.
     pub(crate) fn error(&self, message: impl std::fmt::Display) -> Error {
-        error_between(self.sigil, self.last, message)
+        error_between(self.sigil_span, self.end_span, message)
     }
 }
 

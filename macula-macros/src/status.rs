@@ -10,7 +10,7 @@ use syn::spanned::Spanned as _;
 use syn::{Data, DeriveInput, Fields, LitStr, Member, Path, Type, WhereClause, WherePredicate};
 
 use self::attribute::{
-    CaseOptions, code_error, parse_case_options, parse_field_options, reject_on_enum,
+    VariantOptions, code_error, parse_variant_options, parse_field_options, reject_on_enum,
     status_options, take_crate,
 };
 use crate::recover::{CompileErrors, generated_span};
@@ -23,14 +23,14 @@ pub(crate) fn derive(item: TokenStream) -> TokenStream {
         Ok(input) => input,
         Err(error) => return error.to_compile_error(),
     };
-    let read = read(&input, &mut errors);
-    let expanded = read.map(|(cases, krate)| expand(&input, &cases, krate.as_ref()));
+    let parsed = parse_variants(&input, &mut errors);
+    let expanded = parsed.map(|(cases, krate)| expand(&input, &cases, krate.as_ref()));
     let errors = errors.into_tokens();
     quote!(#expanded #errors)
 }
 
 /// A variant, or a whole struct.
-struct StatusCase {
+struct StatusVariant {
     /// `Self::NotFound`, `Self`.
     path: TokenStream,
     status: StatusSource,
@@ -41,7 +41,7 @@ enum StatusSource {
     /// The variant itself.
     Declared {
         code: String,
-        http: u16,
+        http_status: u16,
         public: bool,
         message: Option<LitStr>,
         data: Vec<DataField>,
@@ -58,10 +58,10 @@ struct DataField {
 }
 
 /// Parses the variants and the path to the `nebula` crate; `None` if the status cannot be derived.
-fn read(
+fn parse_variants(
     input: &DeriveInput,
     errors: &mut CompileErrors,
-) -> Option<(Vec<StatusCase>, Option<Path>)> {
+) -> Option<(Vec<StatusVariant>, Option<Path>)> {
     let mut options = status_options(&input.attrs, errors);
     let krate = take_crate(&mut options, errors);
     let cases = match &input.data {
@@ -69,16 +69,16 @@ fn read(
             reject_on_enum(&options, errors);
             let cases = data.variants.iter().map(|variant| {
                 let name = &variant.ident;
-                let options = parse_case_options(&status_options(&variant.attrs, errors), errors);
+                let options = parse_variant_options(&status_options(&variant.attrs, errors), errors);
                 let status = status_source(name, options, &variant.fields, errors);
-                StatusCase { path: quote!(Self::#name), status }
+                StatusVariant { path: quote!(Self::#name), status }
             });
             cases.collect()
         }
         Data::Struct(data) => {
-            let options = parse_case_options(&options, errors);
+            let options = parse_variant_options(&options, errors);
             let status = status_source(&input.ident, options, &data.fields, errors);
-            vec![StatusCase { path: quote!(Self), status }]
+            vec![StatusVariant { path: quote!(Self), status }]
         }
         Data::Union(data) => {
             errors.at(
@@ -93,11 +93,11 @@ fn read(
 
 fn status_source(
     name: &Ident,
-    options: CaseOptions,
+    options: VariantOptions,
     fields: &Fields,
     errors: &mut CompileErrors,
 ) -> StatusSource {
-    let data = data(fields, options.transparent.as_ref(), errors);
+    let data = data_fields(fields, options.transparent.as_ref(), errors);
     if let Some(keyword) = &options.transparent {
         let mut members = fields.members().zip(fields);
         match (members.next(), members.next()) {
@@ -124,12 +124,12 @@ fn status_source(
              code for every withheld status; choose another `name`",
         );
     }
-    let http = options.http.unwrap_or(500);
+    let http_status = options.http_status.unwrap_or(500);
     let public = options.public.is_some();
-    StatusSource::Declared { code, http, public, message: options.message, data }
+    StatusSource::Declared { code, http_status, public, message: options.message, data }
 }
 
-fn data(
+fn data_fields(
     fields: &Fields,
     transparent: Option<&Ident>,
     errors: &mut CompileErrors,
@@ -168,13 +168,13 @@ fn data(
     data
 }
 
-fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> TokenStream {
+fn expand(input: &DeriveInput, cases: &[StatusVariant], krate: Option<&Path>) -> TokenStream {
     let krate = krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let name = &input.ident;
     let (impl_generics, type_generics, _) = input.generics.split_for_impl();
     let (status_where, from_where) = where_clauses(input, cases);
-    let status = match_self(cases, cases.iter().map(|case| status(name, case)));
-    let shown = shown(cases);
+    let status = match_self(cases, cases.iter().map(|case| status_arm(name, case)));
+    let shown = expand_shown_method(cases);
     quote! {
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
         #[allow(deprecated, unused_qualifications)]
@@ -198,17 +198,17 @@ fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> To
 }
 
 /// A `match` with these arms, or an empty `match` for an uninhabited type.
-fn match_self(cases: &[StatusCase], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
+fn match_self(cases: &[StatusVariant], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
     match cases {
         [] => quote!(match *self {}),
         _ => quote!(match self { #(#arms)* }),
     }
 }
 
-fn status(name: &Ident, StatusCase { path, status }: &StatusCase) -> TokenStream {
-    let (code, http, public, message, data) = match status {
-        StatusSource::Declared { code, http, public, message, data } => {
-            (code, http, public, message, data)
+fn status_arm(name: &Ident, StatusVariant { path, status }: &StatusVariant) -> TokenStream {
+    let (code, http_status, public, message, data) = match status {
+        StatusSource::Declared { code, http_status, public, message, data } => {
+            (code, http_status, public, message, data)
         }
         StatusSource::Field(member, ty) => {
             let field_status =
@@ -232,13 +232,13 @@ fn status(name: &Ident, StatusCase { path, status }: &StatusCase) -> TokenStream
     let internal = (!public).then(|| quote!(.internal()));
     quote! {
         #path { #(#members: #bindings,)* .. } =>
-            __nebula::Status::new(#code, #http, #message) #(#with_calls)* #internal,
+            __nebula::Status::new(#code, #http_status, #message) #(#with_calls)* #internal,
     }
 }
 
 /// Generates `shown`, which is only needed for transparent variants.
-fn shown(cases: &[StatusCase]) -> Option<TokenStream> {
-    let arms = cases.iter().filter_map(|StatusCase { path, status }| match status {
+fn expand_shown_method(cases: &[StatusVariant]) -> Option<TokenStream> {
+    let arms = cases.iter().filter_map(|StatusVariant { path, status }| match status {
         StatusSource::Declared { .. } => None,
         StatusSource::Field(member, ty) => {
             let shown =
@@ -262,7 +262,7 @@ fn shown(cases: &[StatusCase]) -> Option<TokenStream> {
 /// otherwise the concrete types are checked.
 fn where_clauses(
     input: &DeriveInput,
-    cases: &[StatusCase],
+    cases: &[StatusVariant],
 ) -> (Option<WhereClause>, Option<WhereClause>) {
     let generics = &input.generics;
     let clause = || generics.where_clause.clone();
@@ -270,7 +270,7 @@ fn where_clauses(
         return (clause(), clause());
     }
     let uses_display =
-        |case: &StatusCase| matches!(&case.status, StatusSource::Declared { message: None, .. });
+        |case: &StatusVariant| matches!(&case.status, StatusSource::Declared { message: None, .. });
     let mut predicates: Vec<WherePredicate> = Vec::new();
     if cases.iter().any(uses_display) {
         predicates.push(syn::parse_quote!(Self: ::core::fmt::Display));

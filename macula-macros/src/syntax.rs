@@ -73,7 +73,7 @@ pub(crate) fn marker_ident<'n>(
 }
 
 /// The formatted text of a type: `Result<(), PutError>`.
-pub(crate) fn readable(ty: &Type) -> String {
+pub(crate) fn type_to_string(ty: &Type) -> String {
     render(ty, " ")
 }
 
@@ -290,13 +290,13 @@ mod tests {
         let ty = |text: &str| syn::parse_str::<Type>(text).unwrap();
         let reply = ty("Result< Vec<u8 ,> , crate :: E>");
         let args = [ty("[u8 ;32]"), ty("(u8,)"), ty("<T as Tr>::X")];
-        assert_eq!(readable(&reply), "Result<Vec<u8>, crate::E>");
+        assert_eq!(type_to_string(&reply), "Result<Vec<u8>, crate::E>");
         assert_eq!(
             signature(args.iter(), &reply),
             "([u8;32],(u8,),<T as Tr>::X)->Result<Vec<u8>,crate::E>"
         );
         assert_eq!(signature([].iter(), &ty("()")), "()->()");
-        assert_eq!(readable(&ty("impl Stream<Item=u8>")), "impl Stream<Item = u8>");
+        assert_eq!(type_to_string(&ty("impl Stream<Item=u8>")), "impl Stream<Item = u8>");
         assert_eq!(signature([].iter(), &ty("impl Stream<Item = u8>")), "()->impl Stream<Item=u8>");
     }
 

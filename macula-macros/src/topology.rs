@@ -2,7 +2,7 @@
 //!
 //! The file is read during expansion. The generated code references it with `include_bytes!`, so
 //! that a change recompiles the crate. The code embeds the parsed nodes, one line each
-//! ([`compact`]), rather than the file, so `topology()` cannot fail or differ from what was
+//! ([`encode_nodes`]), rather than the file, so `topology()` cannot fail or differ from what was
 //! checked.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,21 +29,21 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
         Ok(parts) => parts,
         Err(error) => return error.to_compile_error(),
     };
-    let declared = match require_absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest))
+    let input = match require_absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest))
     {
-        Ok(declared) => declared,
+        Ok(input) => input,
         Err(error) => return error.to_compile_error(),
     };
     let mut errors = CompileErrors::default();
-    let path = declared.path.value();
-    let (known, readable) = match nodes(&path) {
-        Ok(known) => (known, true),
+    let path = input.path.value();
+    let (node_tags, is_loaded) = match load_nodes(&path) {
+        Ok(node_tags) => (node_tags, true),
         Err(error) => {
-            errors.at(&declared.path, error);
+            errors.at(&input.path, error);
             (NodeTags::default(), false)
         }
     };
-    let module = module(&krate, &declared, &known, readable, &mut errors);
+    let module = module(&krate, &input, &node_tags, is_loaded, &mut errors);
     let errors = errors.into_tokens();
     quote!(#module #errors)
 }
@@ -51,39 +51,39 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
 /// `[path of nebula] "known nodes" tokens`: expands the generated `sel!`.
 pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
     let mut tokens = tokens.into_iter();
-    let (Some(TokenTree::Group(krate)), Some(known)) = (tokens.next(), tokens.next()) else {
+    let (Some(TokenTree::Group(krate)), Some(node_tags)) = (tokens.next(), tokens.next()) else {
         return TokenStream::new();
     };
-    let known = from_compact(&selector::string_literal(&known).unwrap_or_default());
-    expand::selector(&krate.stream(), select(&known, tokens.collect()))
+    let node_tags = decode_nodes(&selector::string_literal(&node_tags).unwrap_or_default());
+    expand::selector(&krate.stream(), parse_checked_selector(&node_tags, tokens.collect()))
 }
 
 /// Parses a selector. All its tags and nodes must be known, and at least one node must match.
 /// Every unknown name is reported.
-fn select(known: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
+fn parse_checked_selector(node_tags: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
     let (first, last) = span_range(&tokens);
     let read = selector::from_tokens(tokens)?;
     let mut errors = CompileErrors::default();
     for name in &read.names {
-        if let Err(unknown) = check(known, &name.clause) {
+        if let Err(unknown) = check(node_tags, &name.clause) {
             errors.push(name.error(unknown));
         }
     }
     errors.into_result()?;
-    check(known, &read.selector).map_err(|no_match| error_between(first, last, no_match))?;
+    check(node_tags, &read.selector).map_err(|no_match| error_between(first, last, no_match))?;
     Ok(read.selector)
 }
 
 /// Encodes the nodes as `name tag tag`, one line each. Names contain no white space.
-fn compact(known: &NodeTags) -> String {
+fn encode_nodes(node_tags: &NodeTags) -> String {
     let line = |(name, tags): (&String, &BTreeSet<String>)| {
         tags.iter().fold(name.clone(), |line, tag| line + " " + tag) + "\n"
     };
-    known.iter().map(line).collect()
+    node_tags.iter().map(line).collect()
 }
 
-/// Decodes the output of [`compact`].
-fn from_compact(text: &str) -> NodeTags {
+/// Decodes the output of [`encode_nodes`].
+fn decode_nodes(text: &str) -> NodeTags {
     let node = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
         Some((words.next()?, words.collect()))
@@ -130,7 +130,7 @@ fn require_absolute(krate: &TokenStream) -> syn::Result<()> {
     }
 }
 
-fn nodes(path: &str) -> Result<NodeTags, String> {
+fn load_nodes(path: &str) -> Result<NodeTags, String> {
     if path.starts_with(['/', '\\']) || Path::new(path).is_absolute() {
         return Err(format!(
             "invalid path `{path}`: an absolute path is specific to one machine; use a path \
@@ -162,30 +162,30 @@ fn nodes(path: &str) -> Result<NodeTags, String> {
 
 fn module(
     krate: &TokenStream,
-    declared: &TopologyInput,
-    known: &NodeTags,
-    readable: bool,
+    input: &TopologyInput,
+    node_tags: &NodeTags,
+    is_loaded: bool,
     errors: &mut CompileErrors,
 ) -> TokenStream {
-    let TopologyInput { attrs, vis, name, path } = declared;
+    let TopologyInput { attrs, vis, name, path } = input;
     let text = path.value();
     let path_suffix = format!("/{text}");
     let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #path_suffix));
     // Recompiles the crate when the file changes; a missing file has already been reported.
-    let tracked = readable.then(|| {
+    let tracked = is_loaded.then(|| {
         quote!(
             const _: &[u8] = ::core::include_bytes!(#included);
         )
     });
     let module_doc = format!(" The nodes declared in `{text}`, loaded at compile time.");
-    let compact = compact(known);
+    let encoded_nodes = encode_nodes(node_tags);
 
-    let tags: BTreeSet<_> = known.values().flatten().map(String::as_str).collect();
-    let (tags, clashes) = constants(tags.into_iter());
-    clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the tags {clash}")));
+    let tags: BTreeSet<_> = node_tags.values().flatten().map(String::as_str).collect();
+    let (tags, collisions) = constants(tags.into_iter());
+    collisions.iter().for_each(|collision| errors.at(path, format!("`{text}`: the tags {collision}")));
     let tags = tags.into_iter().map(|(constant, tag)| {
-        let tagged_nodes = known.iter().filter(|(_, tags)| tags.contains(tag));
-        let doc = format!(" The tag `{tag}`, set on {}.", list(tagged_nodes.map(|(node, _)| node)));
+        let tagged_nodes = node_tags.iter().filter(|(_, tags)| tags.contains(tag));
+        let doc = format!(" The tag `{tag}`, set on {}.", format_list(tagged_nodes.map(|(node, _)| node)));
         let constant = ident(&constant);
         quote! {
             #[doc = #doc]
@@ -193,11 +193,11 @@ fn module(
         }
     });
 
-    let names = known.keys().flat_map(|name| [name.as_str(), short_name(name)]);
-    let (nodes, clashes) = constants(names);
-    clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the nodes {clash}")));
+    let names = node_tags.keys().flat_map(|name| [name.as_str(), short_name(name)]);
+    let (nodes, collisions) = constants(names);
+    collisions.iter().for_each(|collision| errors.at(path, format!("`{text}`: the nodes {collision}")));
     let nodes = nodes.into_iter().map(|(constant, name)| {
-        let doc = node_doc(known, name);
+        let doc = node_doc(node_tags, name);
         let constant = ident(&constant);
         quote! {
             #[doc = #doc]
@@ -217,12 +217,12 @@ fn module(
             pub mod nodes { #(#nodes)* }
             #[doc = " The nodes with their tags."]
             pub fn topology() -> #krate::Topology {
-                #krate::__private::topology(#compact)
+                #krate::__private::topology(#encoded_nodes)
             }
             #[doc = " Creates a selector whose tags and nodes must exist in this topology."]
             macro_rules! sel {
                 ($($tokens:tt)*) => {
-                    #krate::__private::sel_of! { [#krate] #compact $($tokens)* }
+                    #krate::__private::sel_of! { [#krate] #encoded_nodes $($tokens)* }
                 };
             }
             pub(crate) use sel;
@@ -231,20 +231,20 @@ fn module(
     }
 }
 
-fn node_doc(known: &NodeTags, name: &str) -> String {
-    let matching = known.iter().filter(|(node, _)| *node == name || short_name(node) == name);
+fn node_doc(node_tags: &NodeTags, name: &str) -> String {
+    let matching = node_tags.iter().filter(|(node, _)| *node == name || short_name(node) == name);
     let matching: Vec<_> = matching.collect();
     match matching.as_slice() {
         [(node, tags)] => match tags.len() {
             0 => format!(" The node `{node}`, which has no tags."),
-            1 => format!(" The node `{node}`, with the tag {}.", list(tags.iter())),
-            _ => format!(" The node `{node}`, with the tags {}.", list(tags.iter())),
+            1 => format!(" The node `{node}`, with the tag {}.", format_list(tags.iter())),
+            _ => format!(" The node `{node}`, with the tags {}.", format_list(tags.iter())),
         },
-        several => format!(" The nodes {}.", list(several.iter().map(|(node, _)| *node))),
+        several => format!(" The nodes {}.", format_list(several.iter().map(|(node, _)| *node))),
     }
 }
 
-fn list<'a>(words: impl Iterator<Item = &'a String>) -> String {
+fn format_list<'a>(words: impl Iterator<Item = &'a String>) -> String {
     let words: Vec<_> = words.map(|word| format!("`{word}`")).collect();
     match words.get(MAX_LISTED_NAMES..) {
         Some(more @ [_, ..]) => {
@@ -261,23 +261,23 @@ pub(crate) fn constants<'a>(
     names: impl Iterator<Item = &'a str>,
 ) -> (BTreeMap<String, &'a str>, Vec<String>) {
     let mut constants = BTreeMap::new();
-    let mut clashes = Vec::new();
+    let mut collisions = Vec::new();
     for name in names {
-        let constant = constant(name);
+        let constant = constant_name(name);
         match constants.get(&constant) {
             Some(first) if *first != name => {
-                clashes.push(format!(
+                collisions.push(format!(
                     "`{first}` and `{name}` both map to the constant `{constant}`; rename one of them"
                 ));
             }
             _ => drop(constants.insert(constant, name)),
         }
     }
-    (constants, clashes)
+    (constants, collisions)
 }
 
 /// The constant for a name: in upper case, with `_` for invalid characters.
-fn constant(name: &str) -> String {
+fn constant_name(name: &str) -> String {
     let is_ident_char = |c: char| {
         if c.is_ascii() {
             c.is_ascii_alphanumeric() || c == '_'
@@ -326,15 +326,15 @@ mod constants_tests {
             ("self", "SELF"),
             ("東京", "東京"),
         ] {
-            assert_eq!(constant(name), expected, "{name}");
-            assert_eq!(ident(&constant(name)), expected);
+            assert_eq!(constant_name(name), expected, "{name}");
+            assert_eq!(ident(&constant_name(name)), expected);
         }
     }
 
     #[test]
     fn colliding_names_are_both_reported() {
-        let (constants, clashes) = constants(["web", "a-b", "a.b", "a-b"].into_iter());
+        let (constants, collisions) = constants(["web", "a-b", "a.b", "a-b"].into_iter());
         assert_eq!(constants.into_values().collect::<Vec<_>>(), ["a-b", "web"]);
-        assert_eq!(clashes, ["`a-b` and `a.b` both map to the constant `A_B`; rename one of them"]);
+        assert_eq!(collisions, ["`a-b` and `a.b` both map to the constant `A_B`; rename one of them"]);
     }
 }

@@ -240,9 +240,9 @@ pub fn name_fault(name: &str) -> Option<&'static str> {
         return Some("must be at most 255 bytes long");
     }
     match name.split_once('@') {
-        None => word_error(name),
+        None => bare_name_error(name),
         Some((_, host)) if host.contains('@') => Some("must not contain more than one `@`"),
-        Some((short, host)) => word_error(short).or_else(|| word_error(host)),
+        Some((short, host)) => bare_name_error(short).or_else(|| bare_name_error(host)),
     }
 }
 
@@ -251,11 +251,11 @@ pub fn tag_fault(tag: &str) -> Option<&'static str> {
     if tag.len() > MAX_TAG_BYTES {
         return Some("must be at most 64 bytes long");
     }
-    word_error(tag)
+    bare_name_error(tag)
 }
 
 /// Returns why the word cannot be written in a selector without quotes, or `None` if it can.
-fn word_error(word: &str) -> Option<&'static str> {
+fn bare_name_error(word: &str) -> Option<&'static str> {
     if word.is_empty() {
         return Some("must not be empty or have an empty part");
     }

@@ -58,8 +58,8 @@ fn put_long_head(major_type: u8, number: u64, out: &mut Vec<u8>) {
 
 /// Appends an initial byte and its argument.
 #[inline]
-pub(crate) fn put_fixed<const N: usize>(first: u8, argument: [u8; N], out: &mut Vec<u8>) {
-    let mut bytes = [first; 9];
+pub(crate) fn put_fixed<const N: usize>(initial_byte: u8, argument: [u8; N], out: &mut Vec<u8>) {
+    let mut bytes = [initial_byte; 9];
     bytes[1..=N].copy_from_slice(&argument);
     out.extend_from_slice(&bytes[..=N]);
 }
@@ -102,17 +102,17 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
 /// token is never built.
 #[inline(always)]
 pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
-    let first = take_array::<1>(bytes)?[0];
-    let major_type = first >> 5;
-    let additional_info = first & 31;
+    let initial_byte = take_array::<1>(bytes)?[0];
+    let major_type = initial_byte >> 5;
+    let additional_info = initial_byte & 31;
     if major_type == SIMPLE_OR_FLOAT {
-        return Ok(match first {
+        return Ok(match initial_byte {
             FALSE => CborToken::Bool(false),
             TRUE => CborToken::Bool(true),
             NULL => CborToken::Null,
             FLOAT_32 => CborToken::Float32(f32::from_be_bytes(take_array(bytes)?)),
             FLOAT_64 => CborToken::Float64(f64::from_be_bytes(take_array(bytes)?)),
-            _ => return Err(invalid_initial_byte(first)),
+            _ => return Err(invalid_initial_byte(initial_byte)),
         });
     }
     let number = match additional_info {
@@ -123,7 +123,7 @@ pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, 
         27 => u64::from_be_bytes(take_array(bytes)?),
         31 if major_type == ARRAY => return Ok(CborToken::Array(None)),
         31 if major_type == MAP => return Ok(CborToken::Map(None)),
-        _ => return Err(invalid_initial_byte(first)),
+        _ => return Err(invalid_initial_byte(initial_byte)),
     };
     Ok(match major_type {
         UNSIGNED => CborToken::Unsigned(number),
@@ -134,13 +134,13 @@ pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, 
         ARRAY | MAP if number > bytes.len() as u64 => return Err(ReadError::unexpected_end()),
         ARRAY => CborToken::Array(Some(number as usize)),
         MAP => CborToken::Map(Some(number as usize)),
-        TAG => match first {
+        TAG => match initial_byte {
             SOME => CborToken::Some,
             BIGNUM => CborToken::Big(take_bignum(bytes)?),
             NEGATIVE_BIGNUM => CborToken::BigNegative(take_bignum(bytes)?),
-            _ => return Err(invalid_initial_byte(first)),
+            _ => return Err(invalid_initial_byte(initial_byte)),
         },
-        _ => return Err(invalid_initial_byte(first)),
+        _ => return Err(invalid_initial_byte(initial_byte)),
     })
 }
 
@@ -148,8 +148,8 @@ pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, 
 /// consumes nothing, if `bytes` start with anything else.
 #[inline]
 pub(crate) fn try_take_head(major_type: u8, bytes: &mut &[u8]) -> Option<u64> {
-    let (first, rest) = bytes.split_first()?;
-    let (number, length) = match first ^ (major_type << 5) {
+    let (initial_byte, rest) = bytes.split_first()?;
+    let (number, length) = match initial_byte ^ (major_type << 5) {
         additional_info @ 0..=23 => (additional_info.into(), 0),
         24 => ((*rest.first()?).into(), 1),
         25 => (u16::from_be_bytes(*rest.first_chunk()?).into(), 2),
@@ -215,8 +215,8 @@ pub(crate) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], R
 }
 
 #[cold]
-fn invalid_initial_byte(first: u8) -> ReadError {
-    ReadError::new(format!("invalid CBOR initial byte {first:#04x}"))
+fn invalid_initial_byte(initial_byte: u8) -> ReadError {
+    ReadError::new(format!("invalid CBOR initial byte {initial_byte:#04x}"))
 }
 
 /// Describes an unexpected item for an error.

@@ -28,7 +28,7 @@ use crate::{Format, read};
 /// How many times one input is decoded again, to tell ignored fields from aliases.
 const MAX_DECODES: usize = 16;
 /// How many unknown fields of one struct are considered.
-const MAX_UNMATCHED: usize = 1024;
+const MAX_UNKNOWN_FIELDS: usize = 1024;
 /// The comparison scans each level of nesting once. It stops after this many times the size of the
 /// input, but not before this many bytes.
 const MAX_SCANS: usize = 32;
@@ -60,7 +60,7 @@ thread_local! {
     /// Whether this thread is inside [`watch`], and has found nothing yet.
     static IS_WATCHING: Cell<bool> = const { Cell::new(false) };
     static IS_SUSPECT: Cell<bool> = const { Cell::new(false) };
-    static FOUND: RefCell<Option<DroppedField>> = const { RefCell::new(None) };
+    static FIRST_DROPPED: RefCell<Option<DroppedField>> = const { RefCell::new(None) };
 }
 
 /// Runs `decode`, which must not panic, and returns the first field that it has dropped.
@@ -68,7 +68,7 @@ pub fn watch<T>(decode: impl FnOnce() -> T) -> (T, Option<DroppedField>) {
     let was_watching = IS_WATCHING.replace(true);
     let decoded = decode();
     let has_found = !IS_WATCHING.replace(was_watching);
-    (decoded, if has_found { FOUND.take() } else { None })
+    (decoded, if has_found { FIRST_DROPPED.take() } else { None })
 }
 
 /// Marks the value that is being decoded as one that may have dropped a field.
@@ -92,12 +92,12 @@ pub(crate) fn check<T: DeserializeOwned + Serialize>(value: &T, sent: &[u8]) {
 fn compare(sent: &[u8], encode: &dyn Fn() -> Option<Vec<u8>>, accepts: fn(&[u8]) -> bool) {
     let found = probing::catch(|| {
         let reencoded = encode()?;
-        let budget = (sent.len() + reencoded.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
-        Comparison { input: sent, accepts, budget, ignored: BTreeMap::new() }
+        let scan_budget = (sent.len() + reencoded.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
+        Comparison { input: sent, accepts, scan_budget, ignored: BTreeMap::new() }
             .compare_values(sent, &reencoded)
     });
     if let Some(found) = found.flatten() {
-        FOUND.set(Some(found));
+        FIRST_DROPPED.set(Some(found));
         IS_WATCHING.set(false);
     }
 }
@@ -111,7 +111,7 @@ struct Comparison<'b> {
     /// Whether the type can decode these bytes.
     accepts: fn(&[u8]) -> bool,
     /// The number of bytes that may still be scanned.
-    budget: usize,
+    scan_budget: usize,
     /// Whether a key is ignored, by that key and a missing key, which identifies the struct.
     ignored: BTreeMap<[&'b [u8]; 2], bool>,
 }
@@ -119,7 +119,7 @@ struct Comparison<'b> {
 impl<'b> Comparison<'b> {
     /// `sent` is a part of the input.
     fn compare_values(&mut self, sent: &'b [u8], reencoded: &'b [u8]) -> Option<DroppedField> {
-        self.budget = self.budget.checked_sub(sent.len() + reencoded.len())?;
+        self.scan_budget = self.scan_budget.checked_sub(sent.len() + reencoded.len())?;
         if sent == reencoded {
             return None;
         }
@@ -158,7 +158,7 @@ impl<'b> Comparison<'b> {
                 if let Some(found) = self.compare_values(value, reencoded) {
                     return Some(found);
                 }
-            } else if unmatched.len() < MAX_UNMATCHED {
+            } else if unmatched.len() < MAX_UNKNOWN_FIELDS {
                 unmatched.push((key, value));
             }
         }
@@ -192,9 +192,9 @@ impl<'b> Comparison<'b> {
             // Nothing is lost if the value equals the default.
             let defaulted = missing.iter().filter(|(_, default)| **default != value);
             let defaulted = Vec::from_iter(
-                defaulted.filter_map(|(key, _)| name(key)).take(MAX_REPORTED_FIELDS),
+                defaulted.filter_map(|(key, _)| field_name(key)).take(MAX_REPORTED_FIELDS),
             );
-            let dropped = name(key).filter(|_| !defaulted.is_empty())?;
+            let dropped = field_name(key).filter(|_| !defaulted.is_empty())?;
             Some(DroppedField { dropped, defaulted })
         })
     }
@@ -204,14 +204,14 @@ impl<'b> Comparison<'b> {
     fn is_ignored(&mut self, map: &'b [u8], entry: Entry<'b>, missing: &'b [u8]) -> Option<bool> {
         let key = [entry.0, missing];
         if self.ignored.len() < MAX_DECODES && !self.ignored.contains_key(&key) {
-            let input = self.input_with(map, entry);
+            let input = self.input_with_entry(map, entry);
             self.ignored.insert(key, input.is_some_and(|input| (self.accepts)(&input)));
         }
         self.ignored.get(&key).copied()
     }
 
     /// The input, with one more entry at the start of `map`.
-    fn input_with(&self, map: &[u8], (key, value): Entry<'_>) -> Option<Vec<u8>> {
+    fn input_with_entry(&self, map: &[u8], (key, value): Entry<'_>) -> Option<Vec<u8>> {
         let (before, rest) = self.input.split_at(self.input.element_offset(map.first()?)?);
         let (head, after) = split_head(rest)?;
         let mut input = before.to_vec();
@@ -252,7 +252,7 @@ fn entries(content: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     std::iter::from_fn(move || Some((items.next()?, items.next()?)))
 }
 
-fn name(key: &[u8]) -> Option<String> {
+fn field_name(key: &[u8]) -> Option<String> {
     let (CborToken::Text(name), _) = split_head(key)? else { return None };
     name.get(..name.floor_char_boundary(MAX_NAME_BYTES)).map(str::to_owned)
 }

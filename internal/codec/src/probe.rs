@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use nebula_util::fnv::FNV_OFFSET;
 
 use crate::read::error::ReadError;
-use crate::samples::{TypeKind, encoded_number, sample};
+use crate::samples::{TypeKind, encoded_varint, sample};
 use crate::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
 
 /// The maximum nesting depth of types.
-const MAX_LEVELS: usize = 64;
+const MAX_TYPE_DEPTH: usize = 64;
 
 /// The check that rejected a sample, so that the next pass tries another sample: either a visitor's
 /// own check, or a check that runs after the visitor at some position.
@@ -25,9 +25,9 @@ enum RejectingCheck {
 /// The last sample that was supplied.
 #[derive(Clone, Copy)]
 struct LastSample {
-    key: RejectingCheck,
+    check: RejectingCheck,
     /// The number of samples of this kind.
-    samples: usize,
+    sample_count: usize,
     kind: TypeKind,
     position: TypePosition,
 }
@@ -38,7 +38,7 @@ pub(super) struct TypeProbe {
     frames: Vec<ProbeFrame>,
     /// The number of samples that each check has rejected.
     rejections: BTreeMap<RejectingCheck, usize>,
-    last: Option<LastSample>,
+    last_sample: Option<LastSample>,
     /// The reason why the shape cannot be determined.
     failure: Option<String>,
     steps: usize,
@@ -47,7 +47,7 @@ pub(super) struct TypeProbe {
     /// Whether every option and list is empty in this pass.
     forces_empty: bool,
     /// Whether an enum had no variant left to choose.
-    is_stuck: bool,
+    ran_out_of_variants: bool,
     /// The state of the random number generator that chooses options, lists and variants. It is set
     /// once the shape is known.
     rng_state: Option<u64>,
@@ -70,12 +70,12 @@ impl TypeProbe {
             graph: TypeGraph::new(name),
             frames: Vec::new(),
             rejections: BTreeMap::new(),
-            last: None,
+            last_sample: None,
             failure: None,
             steps: 0,
             newly_read: 0,
             forces_empty: false,
-            is_stuck: false,
+            ran_out_of_variants: false,
             rng_state: None,
             uses_nonzero_samples,
         }
@@ -95,47 +95,47 @@ impl TypeProbe {
     }
 
     pub(super) fn begin_pass(&mut self) {
-        self.graph.reset_open_counts();
+        self.graph.reset_in_progress();
         self.frames.clear();
         self.frames.push(ProbeFrame { next: TypePosition::default(), is_empty: false });
-        self.last = None;
-        self.is_stuck = false;
+        self.last_sample = None;
+        self.ran_out_of_variants = false;
         self.newly_read = 0;
     }
 
     /// Finishes a pass. Once the outcome is known, returns the shape hash or the reason why the
     /// type has none.
-    pub(super) fn end_pass(&mut self, passed: bool) -> Option<Result<u64, String>> {
+    pub(super) fn end_pass(&mut self, is_accepted: bool) -> Option<Result<u64, String>> {
         if let Some(reason) = self.failure.take() {
             return Some(Err(reason));
         }
         let root = TypePosition::default();
-        if passed {
-            self.graph.alternative(root).is_done = true;
+        if is_accepted {
+            self.graph.alternative(root).is_complete = true;
         }
         let was_forced_empty = std::mem::take(&mut self.forces_empty);
         let name = self.graph.node(root.parent).name;
-        if self.is_stuck {
+        if self.ran_out_of_variants {
             if was_forced_empty {
                 return Some(Err(format!("{name} has no finite value")));
             }
             self.forces_empty = true;
             return None;
         }
-        if passed {
+        if is_accepted {
             if self.graph.update_distances() {
                 return Some(self.graph.hash());
             }
             if self.newly_read == 0 {
                 return Some(Err(format!("{name} has parts that probing cannot reach")));
             }
-        } else if self.newly_read == 0 || self.last.is_some() {
-            let Some(LastSample { key, samples, kind, position }) = self.last else {
+        } else if self.newly_read == 0 || self.last_sample.is_some() {
+            let Some(LastSample { check, sample_count, kind, position }) = self.last_sample else {
                 return Some(Err(format!("{name} rejects a variant")));
             };
-            let rejections = self.rejections.entry(key).or_default();
+            let rejections = self.rejections.entry(check).or_default();
             *rejections += 1;
-            if *rejections >= samples {
+            if *rejections >= sample_count {
                 let location = self.graph.describe(position);
                 return Some(Err(format!("{location} rejects every sample of {kind:?}")));
             }
@@ -164,7 +164,7 @@ impl TypeProbe {
     fn add_child(
         &mut self,
         kind: TypeKind,
-        types: (&'static str, &'static str),
+        type_names: (&'static str, &'static str),
         names: MemberNames,
         (length, alternatives): (usize, usize),
     ) -> Result<(usize, TypePosition), ReadError> {
@@ -172,10 +172,10 @@ impl TypeProbe {
         if self.steps > MAX_STEPS {
             return Err(self.fail("type has too many fields"));
         }
-        if self.frames.len() > MAX_LEVELS {
+        if self.frames.len() > MAX_TYPE_DEPTH {
             return Err(self.fail("type is nested too deeply"));
         }
-        let index = self.graph.intern(kind, types, names, (length, alternatives));
+        let index = self.graph.intern(kind, type_names, names, (length, alternatives));
         let position = self.next_position();
         let children = &mut self.graph.alternative(position).children;
         if children.len() == position.child {
@@ -190,20 +190,20 @@ impl TypeProbe {
 
     /// Returns the sample for a scalar.
     #[cold]
-    pub(super) fn leaf(
+    pub(super) fn scalar_sample(
         &mut self,
         kind: TypeKind,
         visitor: &'static str,
     ) -> Result<&'static [u8], ReadError> {
         let (_, position) = self.add_child(kind, (visitor, ""), &[], (0, 0))?;
-        let key = RejectingCheck::Visitor(visitor);
-        let rejections = |key| self.rejections.get(&key).copied().unwrap_or(0);
-        let index = rejections(RejectingCheck::Position(position)) + rejections(key);
-        let (_, samples) = sample(kind, index);
+        let check = RejectingCheck::Visitor(visitor);
+        let rejections = |check| self.rejections.get(&check).copied().unwrap_or(0);
+        let index = rejections(RejectingCheck::Position(position)) + rejections(check);
+        let (_, sample_count) = sample(kind, index);
         let offset = usize::from(self.uses_nonzero_samples && !self.is_in_map_key());
-        let offset = offset + self.random_sample_offset(index > 0, samples);
+        let offset = offset + self.random_sample_offset(index > 0, sample_count);
         let (bytes, _) = sample(kind, index + offset);
-        self.last = Some(LastSample { key, samples, kind, position });
+        self.last_sample = Some(LastSample { check, sample_count, kind, position });
         Ok(bytes)
     }
 
@@ -222,8 +222,8 @@ impl TypeProbe {
     /// Records that the visitor accepted the last sample. Only a later check can still reject it.
     #[cold]
     pub(super) fn accept(&mut self) {
-        if let Some(last) = &mut self.last {
-            last.key = RejectingCheck::Position(last.position);
+        if let Some(last_sample) = &mut self.last_sample {
+            last_sample.check = RejectingCheck::Position(last_sample.position);
         }
     }
 
@@ -232,18 +232,18 @@ impl TypeProbe {
     pub(super) fn enter(
         &mut self,
         kind: TypeKind,
-        types: (&'static str, &'static str),
+        type_names: (&'static str, &'static str),
         names: MemberNames,
         length: usize,
     ) -> Result<&'static [u8], ReadError> {
         let alternatives = if kind == TypeKind::Enum { length } else { 1 };
-        let (parent, _) = self.add_child(kind, types, names, (length, alternatives))?;
+        let (parent, _) = self.add_child(kind, type_names, names, (length, alternatives))?;
         let alternative = match kind {
             TypeKind::Enum => self
                 .random_variant(parent)
                 .or_else(|| self.graph.next_variant(parent))
                 .ok_or_else(|| {
-                    self.is_stuck = true;
+                    self.ran_out_of_variants = true;
                     sample_rejected()
                 })?,
             _ => 0,
@@ -251,26 +251,26 @@ impl TypeProbe {
         let next = TypePosition { parent, alternative, child: 0 };
         let can_be_empty = matches!(kind, TypeKind::Option | TypeKind::List | TypeKind::Map);
         let is_randomly_empty = can_be_empty && self.random_below(2) == Some(0);
-        let open_count = &mut self.graph.alternative(next).open_count;
+        let in_progress = &mut self.graph.alternative(next).in_progress;
         // A recursive occurrence of an option or list is empty, which terminates the recursion.
-        let is_empty = can_be_empty && (self.forces_empty || is_randomly_empty || *open_count > 0);
+        let is_empty = can_be_empty && (self.forces_empty || is_randomly_empty || *in_progress > 0);
         if !is_empty {
-            *open_count += 1;
+            *in_progress += 1;
         }
         self.frames.push(ProbeFrame { next, is_empty });
         Ok(match kind {
-            TypeKind::Enum => encoded_number(alternative),
-            _ if can_be_empty => encoded_number(usize::from(!is_empty)),
+            TypeKind::Enum => encoded_varint(alternative),
+            _ if can_be_empty => encoded_varint(usize::from(!is_empty)),
             _ => &[],
         })
     }
 
     /// Returns a random offset from the default sample, for generating random values. Offset zero
-    /// selects the default sample, so that some generated values are equal. If `is_checked`, the
+    /// selects the default sample, so that some generated values are equal. If `has_rejections`, the
     /// type has already rejected samples and may reject others, so zero is returned more often.
-    fn random_sample_offset(&mut self, is_checked: bool, samples: usize) -> usize {
-        match self.random_below(if is_checked { 8 } else { 2 }) {
-            Some(1) => self.random_below(samples).unwrap_or(0),
+    fn random_sample_offset(&mut self, has_rejections: bool, sample_count: usize) -> usize {
+        match self.random_below(if has_rejections { 8 } else { 2 }) {
+            Some(1) => self.random_below(sample_count).unwrap_or(0),
             _ => 0,
         }
     }
@@ -279,7 +279,7 @@ impl TypeProbe {
     fn random_variant(&mut self, index: usize) -> Option<usize> {
         let variant = self.random_below(self.graph.node(index).alternatives.len())?;
         let alternatives = &self.graph.node(index).alternatives;
-        let is_recursive = alternatives.iter().any(|alternative| alternative.open_count > 0);
+        let is_recursive = alternatives.iter().any(|alternative| alternative.in_progress > 0);
         let is_variant =
             alternatives.get(variant).is_some_and(|alternative| alternative.variant_kind != ALIAS);
         (is_variant && !is_recursive).then_some(variant)
@@ -296,14 +296,14 @@ impl TypeProbe {
     /// Records whether the type has a variant with the chosen index. The index may be out of range,
     /// because serde's list of variant names includes each `alias`.
     #[cold]
-    pub(super) fn choose_variant(&mut self, exists: bool) {
-        self.last = None;
+    pub(super) fn record_variant_exists(&mut self, exists: bool) {
+        self.last_sample = None;
         if let Some(frame) = self.frames.last()
             && !exists
         {
             let alternative = self.graph.alternative(frame.next);
             alternative.variant_kind = ALIAS;
-            alternative.is_done = true;
+            alternative.is_complete = true;
             self.newly_read += 1;
         }
     }

@@ -91,7 +91,7 @@ pub(super) fn sample(kind: TypeKind, number: usize) -> (&'static [u8], usize) {
 }
 
 /// Encodes a number below 1024 in postcard.
-pub(super) fn encoded_number(number: usize) -> &'static [u8] {
+pub(super) fn encoded_varint(number: usize) -> &'static [u8] {
     static NUMBERS: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
         (0..1024_u16)
             .map(|n| if n < 0x80 { [n as u8, 0] } else { [n as u8 | 0x80, (n >> 7) as u8] })

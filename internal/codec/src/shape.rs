@@ -21,7 +21,7 @@ use crate::write::{WriteError, write};
 const MAX_PASSES: usize = 1_000;
 /// The number of random values to round-trip once the shape is known. Needed because a tuple can
 /// silently skip fields when serialized.
-const RANDOM_VALUES: usize = 64;
+const RANDOM_ROUND_TRIPS: usize = 64;
 
 /// The reason why a type has no shape.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -151,7 +151,7 @@ fn find_shape(
 /// Whether random values of the type also round-trip.
 fn random_values_round_trip(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'_>) -> bool {
     probe.randomize();
-    for _ in 0..RANDOM_VALUES {
+    for _ in 0..RANDOM_ROUND_TRIPS {
         let Some((returned, result)) = run_pass(probe, read) else { break };
         probe = returned;
         if result == Some(RoundTripResult::Changed) {

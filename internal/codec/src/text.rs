@@ -49,11 +49,11 @@ fn write_value(bytes: &mut &[u8], depth: usize, out: &mut String) -> Option<()> 
 fn write_entries(
     bytes: &mut &[u8],
     length: Option<usize>,
-    has_keys: bool,
+    is_map: bool,
     depth: usize,
     out: &mut String,
 ) -> Option<()> {
-    out.push(if has_keys { '{' } else { '[' });
+    out.push(if is_map { '{' } else { '[' });
     for index in 0..length.unwrap_or(usize::MAX) {
         if let (None, [cbor::BREAK, rest @ ..]) = (length, *bytes) {
             *bytes = rest;
@@ -62,12 +62,12 @@ fn write_entries(
         if index > 0 {
             out.push_str(", ");
         }
-        if has_keys {
+        if is_map {
             write_value(bytes, depth + 1, out)?;
             out.push_str(": ");
         }
         write_value(bytes, depth + 1, out)?;
     }
-    out.push(if has_keys { '}' } else { ']' });
+    out.push(if is_map { '}' } else { ']' });
     Some(())
 }

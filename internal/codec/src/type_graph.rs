@@ -1,7 +1,7 @@
 //! The graph of the types inside a value, as recorded by a [`TypeProbe`](crate::probe::TypeProbe),
 //! and its hash.
 //!
-//! Types can be recursive, so they are numbered, and refer to each other by number.
+//! Types can be recursive, so they are numbered, and refer to each other by index.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,12 @@ pub(super) type MemberNames = &'static [&'static str];
 pub(super) struct Alternative {
     pub(super) variant_kind: &'static str,
     pub(super) names: MemberNames,
-    /// The numbers of the nested types.
+    /// The indices of the nested types.
     pub(super) children: Vec<usize>,
     /// The number of values of this alternative that are being read.
-    pub(super) open_count: usize,
+    pub(super) in_progress: usize,
     /// Whether a value of this alternative was read completely.
-    pub(super) is_done: bool,
+    pub(super) is_complete: bool,
 }
 
 pub(super) struct TypeNode {
@@ -38,9 +38,9 @@ pub(super) struct TypeNode {
     pub(super) alternatives: Vec<Alternative>,
     /// The first alternative that was read completely. It is finite, so it serves as the base case
     /// of a recursive type.
-    pub(super) first_done: Option<usize>,
+    pub(super) base_case: Option<usize>,
     /// The number of levels down to the nearest unread alternative; `usize::MAX` if there is none.
-    pub(super) distance: usize,
+    pub(super) distance_to_unread: usize,
 }
 
 /// The position of a type inside another type.
@@ -51,16 +51,16 @@ pub(super) struct TypePosition {
     pub(super) child: usize,
 }
 
-/// The types, indexed by number. The first is the root, whose only child is the probed type.
+/// The types, by index. The first is the root, whose only child is the probed type.
 pub(super) struct TypeGraph {
     types: Vec<TypeNode>,
-    /// Maps a type's kind, visitor type and length to its number.
-    numbers: BTreeMap<(TypeKind, &'static str, usize), usize>,
+    /// Maps a type's kind, visitor type and length to its index.
+    indices: BTreeMap<(TypeKind, &'static str, usize), usize>,
 }
 
 impl TypeGraph {
     pub(super) fn new(name: &'static str) -> Self {
-        let mut graph = Self { types: Vec::new(), numbers: BTreeMap::new() };
+        let mut graph = Self { types: Vec::new(), indices: BTreeMap::new() };
         graph.push(TypeKind::Root, name, &[], 1);
         graph
     }
@@ -78,12 +78,12 @@ impl TypeGraph {
             name,
             names,
             alternatives,
-            first_done: None,
-            distance: 0,
+            base_case: None,
+            distance_to_unread: 0,
         });
     }
 
-    /// Returns the number of a type, and adds the type if it is new.
+    /// Returns the index of a type, and adds the type if it is new.
     pub(super) fn intern(
         &mut self,
         kind: TypeKind,
@@ -95,15 +95,15 @@ impl TypeGraph {
         // and fields.
         let key = (kind, if alternatives == 0 { "" } else { visitor }, length);
         let next = self.types.len();
-        let number = *self.numbers.entry(key).or_insert(next);
-        if number == next {
+        let type_index = *self.indices.entry(key).or_insert(next);
+        if type_index == next {
             self.push(kind, name, names, alternatives);
         }
-        number
+        type_index
     }
 
-    pub(super) fn node(&self, number: usize) -> &TypeNode {
-        &self.types[number]
+    pub(super) fn node(&self, type_index: usize) -> &TypeNode {
+        &self.types[type_index]
     }
 
     pub(super) fn alternative(&mut self, position: TypePosition) -> &mut Alternative {
@@ -116,26 +116,26 @@ impl TypeGraph {
         self.types.iter().map(|node| node.names).chain(variant_fields)
     }
 
-    /// Resets the `open_count` of every alternative.
-    pub(super) fn reset_open_counts(&mut self) {
+    /// Resets the `in_progress` of every alternative.
+    pub(super) fn reset_in_progress(&mut self) {
         let alternatives = self.types.iter_mut().flat_map(|node| &mut node.alternatives);
-        alternatives.for_each(|alternative| alternative.open_count = 0);
+        alternatives.for_each(|alternative| alternative.in_progress = 0);
     }
 
     /// Records that a value was read completely. Returns whether it is the first one of its
     /// alternative.
     pub(super) fn finish(&mut self, position: TypePosition) -> bool {
-        self.types[position.parent].first_done.get_or_insert(position.alternative);
+        self.types[position.parent].base_case.get_or_insert(position.alternative);
         let alternative = self.alternative(position);
-        alternative.open_count = alternative.open_count.saturating_sub(1);
-        !std::mem::replace(&mut alternative.is_done, true)
+        alternative.in_progress = alternative.in_progress.saturating_sub(1);
+        !std::mem::replace(&mut alternative.is_complete, true)
     }
 
     /// Updates all distances. Returns whether every alternative was read.
     pub(super) fn update_distances(&mut self) -> bool {
         for node in &mut self.types {
-            let all_done = node.alternatives.iter().all(|alternative| alternative.is_done);
-            node.distance = if all_done { usize::MAX } else { 0 };
+            let all_done = node.alternatives.iter().all(|alternative| alternative.is_complete);
+            node.distance_to_unread = if all_done { usize::MAX } else { 0 };
         }
         let mut changed = true;
         while std::mem::take(&mut changed) {
@@ -143,37 +143,37 @@ impl TypeGraph {
                 let nearest = self.types[index]
                     .alternatives
                     .iter()
-                    .map(|alternative| self.distance(alternative))
+                    .map(|alternative| self.distance_to_unread(alternative))
                     .min();
                 let nearest = nearest.unwrap_or(usize::MAX);
-                if nearest < self.types[index].distance {
-                    self.types[index].distance = nearest;
+                if nearest < self.types[index].distance_to_unread {
+                    self.types[index].distance_to_unread = nearest;
                     changed = true;
                 }
             }
         }
-        self.types[0].distance == usize::MAX
+        self.types[0].distance_to_unread == usize::MAX
     }
 
-    fn distance(&self, alternative: &Alternative) -> usize {
+    fn distance_to_unread(&self, alternative: &Alternative) -> usize {
         let children = alternative.children.iter();
-        let distances = children.map(|child| self.types[*child].distance.saturating_add(1));
+        let distances = children.map(|child| self.types[*child].distance_to_unread.saturating_add(1));
         distances.min().unwrap_or(usize::MAX)
     }
 
     /// Chooses the variant to read next: an unread variant, else the variant closest to an unread
     /// alternative, else the variant that was completed first.
-    pub(super) fn next_variant(&self, number: usize) -> Option<usize> {
-        let node = &self.types[number];
+    pub(super) fn next_variant(&self, type_index: usize) -> Option<usize> {
+        let node = &self.types[type_index];
         let variants = &node.alternatives;
         let unread = variants
             .iter()
-            .position(|alternative| !alternative.is_done && alternative.open_count == 0);
-        let is_recursive = variants.iter().any(|alternative| alternative.open_count > 0);
-        let nearest = (0..variants.len()).min_by_key(|index| self.distance(&variants[*index]));
+            .position(|alternative| !alternative.is_complete && alternative.in_progress == 0);
+        let is_recursive = variants.iter().any(|alternative| alternative.in_progress > 0);
+        let nearest = (0..variants.len()).min_by_key(|index| self.distance_to_unread(&variants[*index]));
         let nearest =
-            nearest.filter(|index| !is_recursive && self.distance(&variants[*index]) < usize::MAX);
-        unread.or(nearest).or(node.first_done)
+            nearest.filter(|index| !is_recursive && self.distance_to_unread(&variants[*index]) < usize::MAX);
+        unread.or(nearest).or(node.base_case)
     }
 
     /// Describes a position as in source code: the type, with the variant and the field if there
@@ -217,23 +217,23 @@ struct TypeGraphHasher<'g> {
 impl TypeGraphHasher<'_> {
     /// Returns the hash of a type, and the index in `ancestors` of the outermost type that it
     /// refers to; `usize::MAX` for none.
-    fn hash(&mut self, number: usize) -> (u64, usize) {
+    fn hash(&mut self, type_index: usize) -> (u64, usize) {
         self.steps += 1;
-        if let Some(hash) = self.hashes.get(&number) {
+        if let Some(hash) = self.hashes.get(&type_index) {
             return (*hash, usize::MAX);
         }
-        if let Some(index) = self.ancestors.iter().rposition(|other| *other == number) {
+        if let Some(index) = self.ancestors.iter().rposition(|other| *other == type_index) {
             let levels = (self.ancestors.len() - index) as u64;
             return (fnv1a(fnv1a_text(FNV_OFFSET, "back"), &levels.to_le_bytes()), index);
         }
         if self.steps > MAX_STEPS {
             return (0, 0);
         }
-        let node = self.graph.node(number);
+        let node = self.graph.node(type_index);
         let mut hash = fnv1a(FNV_OFFSET, &[node.kind as u8]);
         hash = node.names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
         let mut outermost = usize::MAX;
-        self.ancestors.push(number);
+        self.ancestors.push(type_index);
         for Alternative { variant_kind, names, children, .. } in &node.alternatives {
             hash = fnv1a(fnv1a_text(hash, variant_kind), &(children.len() as u64).to_le_bytes());
             hash = names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
@@ -245,7 +245,7 @@ impl TypeGraphHasher<'_> {
         }
         self.ancestors.pop();
         if outermost >= self.ancestors.len() {
-            self.hashes.insert(number, hash);
+            self.hashes.insert(type_index, hash);
             outermost = usize::MAX;
         }
         (hash, outermost)

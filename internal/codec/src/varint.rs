@@ -38,7 +38,7 @@ pub(crate) fn encode(number: u64, out: &mut [u8; MAX_LENGTH]) -> usize {
         return 2;
     }
     let [word @ .., ninth, tenth] = out;
-    let groups = spread(number);
+    let groups = spread_7bit_groups(number);
     // The loop is unrolled. Its branches let the CPU predict where the next value starts.
     for length in 3..9 {
         if number < 1 << (7 * length) {
@@ -110,7 +110,7 @@ pub(crate) fn unzigzag(number: u64) -> i64 {
 
 /// Moves each of the lowest eight groups of seven bits into its own byte.
 #[inline]
-fn spread(bits: u64) -> u64 {
+fn spread_7bit_groups(bits: u64) -> u64 {
     let bits = (bits & 0x0000_0000_0fff_ffff) | ((bits & 0x00ff_ffff_f000_0000) << 4);
     // Adding a part three times shifts it by two bits, and adding it once by one bit.
     let bits = bits + 3 * (bits & 0x0fff_c000_0fff_c000);

@@ -136,7 +136,7 @@ pub struct Watched<C> {
     state: Arc<ArcSwap<ConfigSnapshot>>,
     version: watch::Receiver<u64>,
     section_id: SectionId,
-    seen: Arc<C>,
+    last_seen: Arc<C>,
 }
 
 impl<C: Send + Sync + 'static> Watched<C> {
@@ -145,8 +145,8 @@ impl<C: Send + Sync + 'static> Watched<C> {
         version: watch::Receiver<u64>,
         section_id: SectionId,
     ) -> Option<Self> {
-        let seen = state.load().get(&section_id)?;
-        Some(Self { state, version, section_id, seen })
+        let last_seen = state.load().get(&section_id)?;
+        Some(Self { state, version, section_id, last_seen })
     }
 
     /// Returns the current configuration of the service or plugin. A plugin is looked up by name,
@@ -156,7 +156,7 @@ impl<C: Send + Sync + 'static> Watched<C> {
     /// removed, returns the last one seen. Does not mark a change as seen:
     /// [`changed`](Self::changed) still returns it.
     pub fn current(&self) -> Arc<C> {
-        self.state.load().get(&self.section_id).unwrap_or_else(|| self.seen.clone())
+        self.state.load().get(&self.section_id).unwrap_or_else(|| self.last_seen.clone())
     }
 
     /// Waits for a configuration change, and returns the latest configuration. Returns `None` once
@@ -172,8 +172,8 @@ impl<C: Send + Sync + 'static> Watched<C> {
             // Read the version before the configuration, so that a later change is not missed.
             let is_closed = *self.version.borrow_and_update() == CLOSED_VERSION;
             let current = self.current();
-            if !Arc::ptr_eq(&current, &self.seen) {
-                self.seen = current.clone();
+            if !Arc::ptr_eq(&current, &self.last_seen) {
+                self.last_seen = current.clone();
                 return Some(current);
             }
             if is_closed || self.version.changed().await.is_err() {
@@ -189,7 +189,7 @@ impl<C> Clone for Watched<C> {
             state: self.state.clone(),
             version: self.version.clone(),
             section_id: self.section_id.clone(),
-            seen: self.seen.clone(),
+            last_seen: self.last_seen.clone(),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Validates a type's serialized output against the schema inferred from its deserialization.
 //!
 //! The two differ with `serialize_with`, `skip_serializing_if` and `rename(serialize = ..)`, or if
-//! `into` and `from` name different types. A mismatching subschema is loosened and marked as a gap,
+//! `into` and `from` name different types. A mismatching subschema is loosened and marked incomplete,
 //! so that no client relies on it.
 
 use serde_json::Value;
 
-use crate::definitions::{SchemaDefinitions, gap, referenced_name, with_gap};
+use crate::definitions::{SchemaDefinitions, unknown_schema, referenced_name, mark_incomplete};
 use crate::sample::TEXT;
 use crate::strings::has_format;
 
@@ -48,9 +48,9 @@ impl Repair {
                     required.retain(|it| *it != name);
                 }
             }
-            _ => *schema = gap(reason),
+            _ => *schema = unknown_schema(reason),
         }
-        *schema = with_gap(schema.take(), reason);
+        *schema = mark_incomplete(schema.take(), reason);
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, val
         let Some(subschema) = subschema else { break };
         mismatch.repair.apply(subschema, reason);
     }
-    *schema = gap(reason);
+    *schema = unknown_schema(reason);
 }
 
 pub(super) struct Validator<'d> {

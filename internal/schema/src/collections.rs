@@ -2,19 +2,19 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::definitions::{gap, with_gap};
+use crate::definitions::{unknown_schema, mark_incomplete};
 use crate::expected_type::{ExpectedType, Kind, pascal_case};
 use crate::explorer::{Explorer, Inferred, MAX_SAMPLES};
-use crate::notes::{Note, kinds};
-use crate::position::{Position, Step};
-use crate::sample::{Sample, UNKNOWN};
+use crate::notes::{TraceEvent, expected_kinds};
+use crate::position::{Position, PathSegment};
+use crate::sample::{Sample, UNKNOWN_NAME};
 
 /// The maximum number of tuple elements that are described.
-const MAX_ELEMENTS: usize = 128;
+const MAX_TUPLE_ELEMENTS: usize = 128;
 /// Longer homogeneous tuples are described like lists.
 const MAX_PREFIX_ITEMS: usize = 4;
 /// The maximum total number of fields or elements across the samples of one struct or tuple.
-const MAX_PARTS: usize = 2048;
+const MAX_TOTAL_ELEMENTS: usize = 2048;
 
 /// Returns combinations of one sample per field or element. Together they cover every sample,
 /// within the limits. A field or element without samples yields `None`.
@@ -22,7 +22,7 @@ pub(super) fn combinations<'f>(
     parts: &'f [&'f Inferred],
 ) -> impl Iterator<Item = impl Iterator<Item = Option<Sample>>> + 'f {
     let rows = parts.iter().map(|part| part.samples.len()).max().unwrap_or(0);
-    (0..rows.min(MAX_PARTS / parts.len().max(1)).clamp(1, MAX_SAMPLES)).map(move |row| {
+    (0..rows.min(MAX_TOTAL_ELEMENTS / parts.len().max(1)).clamp(1, MAX_SAMPLES)).map(move |row| {
         parts
             .iter()
             .map(move |part| part.samples.get(row.checked_rem(part.samples.len())?).cloned())
@@ -30,22 +30,22 @@ pub(super) fn combinations<'f>(
 }
 
 impl Explorer<'_, '_> {
-    pub(super) fn list(&mut self, position: &Position) -> Inferred {
-        let item = self.explore_child(position, Step::Item, "");
+    pub(super) fn infer_list(&mut self, position: &Position) -> Inferred {
+        let item = self.explore_child(position, PathSegment::Item, "");
         let lengths = [0, 1, 2, 3].into_iter();
         let mut lists =
-            lengths.map(|length| Sample::list(item.minimal.iter().cycle().take(length).cloned()));
-        let minimal = self.first_accepted(position, &mut lists);
+            lengths.map(|length| Sample::list(item.minimal_sample.iter().cycle().take(length).cloned()));
+        let minimal_sample = self.first_accepted(position, &mut lists);
         let lists = item.samples.iter().map(|item| Sample::list([item.clone()]));
-        let samples = lists.chain(minimal.clone()).collect();
+        let samples = lists.chain(minimal_sample.clone()).collect();
         Inferred {
             schema: object([("type", "array".into()), ("items", item.schema)]),
-            minimal,
+            minimal_sample,
             samples,
         }
     }
 
-    pub(super) fn tuple(&mut self, position: &Position, length: Option<usize>) -> Inferred {
+    pub(super) fn infer_tuple(&mut self, position: &Position, length: Option<usize>) -> Inferred {
         let mut parts = Vec::new();
         let mut preceding = Vec::new();
         let is_complete = loop {
@@ -55,11 +55,11 @@ impl Explorer<'_, '_> {
                     !parts.is_empty() && self.accepts(position, &Sample::list(preceding.clone()))
                 }
             };
-            if is_complete || preceding.len() < parts.len() || parts.len() == MAX_ELEMENTS {
+            if is_complete || preceding.len() < parts.len() || parts.len() == MAX_TUPLE_ELEMENTS {
                 break is_complete;
             }
-            let part = self.explore_child(position, Step::Element(preceding.clone()), "");
-            preceding.extend(part.minimal.clone());
+            let part = self.explore_child(position, PathSegment::Element(preceding.clone()), "");
+            preceding.extend(part.minimal_sample.clone());
             parts.push(part);
         };
         let items: Vec<_> = parts.iter().map(|part| part.schema.clone()).collect();
@@ -76,44 +76,44 @@ impl Explorer<'_, '_> {
         if !is_complete {
             let schema = json!({ "type": "array" });
             return Inferred::new(
-                with_gap(schema, "a tuple element rejects all sample values"),
+                mark_incomplete(schema, "a tuple element rejects all sample values"),
                 None,
             );
         }
         let bounds = [("minItems", count.clone()), ("maxItems", count)];
         let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
-        let minimal = self.first_accepted(position, &mut [Sample::list(preceding)].into_iter());
+        let minimal_sample = self.first_accepted(position, &mut [Sample::list(preceding)].into_iter());
         let parts: Vec<_> = parts.iter().collect();
         let samples = combinations(&parts).map(|row| Sample::list(row.flatten())).collect();
-        Inferred { schema, minimal, samples }
+        Inferred { schema, minimal_sample, samples }
     }
 
-    pub(super) fn map(&mut self, position: &Position) -> Inferred {
-        let (keys, probed) = self.probe(position.child(Step::Key, "key"));
-        if matches!(probed.notes.first(), Some(Note::Requested(it)) if it.kind == Kind::Identifier)
+    pub(super) fn infer_map(&mut self, position: &Position) -> Inferred {
+        let (keys, probed) = self.probe(position.child(PathSegment::Key, "key"));
+        if matches!(probed.events.first(), Some(TraceEvent::Requested(it)) if it.kind == Kind::Identifier)
         {
-            return self.object(position, None, 1);
+            return self.infer_object(position, None, 1);
         }
         let key = self.explore(keys, &probed);
-        let value = match key.minimal.clone() {
-            Some(key) => self.explore_child(position, Step::Value(Vec::new(), key), ""),
-            None => Inferred::gap("the map's key type rejects all sample values"),
+        let value = match key.minimal_sample.clone() {
+            Some(key) => self.explore_child(position, PathSegment::Value(Vec::new(), key), ""),
+            None => Inferred::unknown_schema("the map's key type rejects all sample values"),
         };
-        let entry = |value: &Sample| Some(Sample::map([(key.minimal.clone()?, value.clone())]));
-        let maps = [Some(Sample::map([])), value.minimal.as_ref().and_then(entry)];
-        let minimal = self.first_accepted(position, &mut maps.into_iter().flatten());
-        let samples = value.samples.iter().filter_map(entry).chain(minimal.clone()).collect();
+        let entry = |value: &Sample| Some(Sample::map([(key.minimal_sample.clone()?, value.clone())]));
+        let maps = [Some(Sample::map([])), value.minimal_sample.as_ref().and_then(entry)];
+        let minimal_sample = self.first_accepted(position, &mut maps.into_iter().flatten());
+        let samples = value.samples.iter().filter_map(entry).chain(minimal_sample.clone()).collect();
         let keywords = [("type", "object".into()), ("additionalProperties", value.schema)];
         let key_type = key.schema.get("type").and_then(Value::as_str);
         let has_parsed_keys = matches!(key_type, Some("integer" | "boolean"));
-        let names = match (key_type, &key.minimal) {
+        let names = match (key_type, &key.minimal_sample) {
             (Some("integer"), _) if key.schema.get("minimum") == Some(&json!(0)) => {
                 Some(json!({ "pattern": "^(0|[1-9][0-9]*)$" }))
             }
             (Some("integer"), _) => Some(json!({ "pattern": "^(0|-?[1-9][0-9]*)$" })),
             (Some("boolean"), _) => Some(json!({ "enum": ["true", "false"] })),
             (_, Some(Sample::List(_) | Sample::Map(_))) => {
-                return Inferred::new(gap("JSON cannot represent the keys of this map"), minimal);
+                return Inferred::new(unknown_schema("JSON cannot represent the keys of this map"), minimal_sample);
             }
             (_, Some(Sample::Text(_))) if key.schema != json!({ "type": "string" }) => {
                 Some(key.schema)
@@ -122,22 +122,22 @@ impl Explorer<'_, '_> {
         };
         let names = names.map(|names| ("propertyNames", names));
         let mut schema = object(keywords.into_iter().chain(names));
-        if has_parsed_keys && !matches!(probed.notes.first(), Some(Note::Requested(_))) {
+        if has_parsed_keys && !matches!(probed.events.first(), Some(TraceEvent::Requested(_))) {
             let reason = "serde cannot deserialize numeric or boolean keys inside `flatten`, `tag` or \
                        `untagged`, so an argument's map must be empty";
-            schema = with_gap(schema, reason);
-        } else if minimal.is_none() && key.minimal.is_some() {
-            schema = with_gap(schema, "which objects the type accepts");
+            schema = mark_incomplete(schema, reason);
+        } else if minimal_sample.is_none() && key.minimal_sample.is_some() {
+            schema = mark_incomplete(schema, "which objects the type accepts");
         }
-        Inferred { schema, minimal, samples }
+        Inferred { schema, minimal_sample, samples }
     }
 
     /// Discovers the variant names at `position` by offering an unknown variant and reading the
     /// errors.
-    pub(super) fn variants(&mut self, position: &Position) -> Vec<&'static str> {
+    pub(super) fn discover_variants(&mut self, position: &Position) -> Vec<&'static str> {
         let mut collected = Vec::new();
-        for note in self.offer(position, Sample::text(UNKNOWN)).notes {
-            if let Note::Variants(variants) = note {
+        for event in self.try_sample(position, Sample::text(UNKNOWN_NAME)).events {
+            if let TraceEvent::Variants(variants) = event {
                 let new: Vec<_> =
                     variants.iter().filter(|name| !collected.contains(*name)).collect();
                 collected.extend(new);
@@ -146,22 +146,22 @@ impl Explorer<'_, '_> {
         collected
     }
 
-    pub(super) fn enumeration(
+    pub(super) fn infer_enum(
         &mut self,
         position: &Position,
         declared_variants: Option<&[&'static str]>,
     ) -> Inferred {
         if let Some(variants) = declared_variants {
-            let accepts_unknown = self.accepts(position, &Sample::text(UNKNOWN));
+            let accepts_unknown = self.accepts(position, &Sample::text(UNKNOWN_NAME));
             return self.enum_from_variants(position, variants, accepts_unknown);
         }
-        let variants = self.variants(position);
+        let variants = self.discover_variants(position);
         if variants.is_empty() {
-            let minimal = self.first_accepted(position, &mut [Sample::text(UNKNOWN)].into_iter());
+            let minimal_sample = self.first_accepted(position, &mut [Sample::text(UNKNOWN_NAME)].into_iter());
             let schema = json!({ "anyOf": [{ "type": "string" }, { "type": "object" }] });
             return Inferred::new(
-                with_gap(schema, "the variants of an enum with `other`"),
-                minimal,
+                mark_incomplete(schema, "the variants of an enum with `other`"),
+                minimal_sample,
             );
         }
         // serde's buffer does not forward the name of an enum.
@@ -180,13 +180,13 @@ impl Explorer<'_, '_> {
     /// Whether a variant is a unit variant.
     fn is_unit(&mut self, position: &Position, name: &str) -> bool {
         let is_accepted = self.accepts(position, &Sample::text(name));
-        if !is_accepted || !self.accepts(position, &Sample::text(UNKNOWN)) {
+        if !is_accepted || !self.accepts(position, &Sample::text(UNKNOWN_NAME)) {
             return is_accepted;
         }
         // The name may have matched a catch-all `untagged` string variant instead.
         let (_, content) =
-            self.probe(position.child(Step::Value(Vec::new(), Sample::text(name)), ""));
-        kinds(&content).contains(&Kind::Null)
+            self.probe(position.child(PathSegment::Value(Vec::new(), Sample::text(name)), ""));
+        expected_kinds(&content).contains(&Kind::Null)
     }
 
     fn enum_from_variants(
@@ -202,15 +202,15 @@ impl Explorer<'_, '_> {
             let keyword = if accepts_unknown { "examples" } else { "enum" };
             let samples: Vec<_> = units.iter().map(|name| Sample::text(name)).collect();
             let schema = json!({ "type": "string", keyword: units });
-            collected.push(Inferred { schema, minimal: samples.first().cloned(), samples });
+            collected.push(Inferred { schema, minimal_sample: samples.first().cloned(), samples });
         }
         for name in others {
             let content =
-                self.explore_child(position, Step::Value(Vec::new(), Sample::text(name)), name);
+                self.explore_child(position, PathSegment::Value(Vec::new(), Sample::text(name)), name);
             let wrap_in_variant =
                 |content: &Sample| Sample::map([(Sample::text(name), content.clone())]);
-            let minimal =
-                self.first_accepted(position, &mut content.minimal.iter().map(wrap_in_variant));
+            let minimal_sample =
+                self.first_accepted(position, &mut content.minimal_sample.iter().map(wrap_in_variant));
             let samples = content.samples.iter().map(wrap_in_variant).collect();
             let schema = object([
                 ("type", "object".into()),
@@ -220,7 +220,7 @@ impl Explorer<'_, '_> {
             ]);
             let schema =
                 self.define(&pascal_case(&format!("{} {name} Variant", position.name)), schema);
-            collected.push(Inferred { schema, minimal, samples });
+            collected.push(Inferred { schema, minimal_sample, samples });
         }
         Inferred::union("oneOf", collected)
     }

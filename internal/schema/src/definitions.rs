@@ -9,14 +9,14 @@ use serde_json::{Map, Value};
 
 const DEFINITIONS: &str = "$defs";
 const REFERENCE: &str = "$ref";
-const PREFIX: &str = "#/$defs/";
+const REFERENCE_PREFIX: &str = "#/$defs/";
 /// The `description` prefix of a gap: a subschema that could not be inferred.
-const GAP: &str = "Not described: ";
+const INCOMPLETE_PREFIX: &str = "Not described: ";
 /// The keyword that lists the other names under which a struct accepts its fields.
-pub(super) const ALIASES: &str = "x-aliases";
+pub(super) const ALIASES_KEYWORD: &str = "x-aliases";
 /// The keyword that lists the optional fields that a struct always serializes. A struct that is
 /// part of an argument does not have it.
-pub(super) const SERIALIZED: &str = "x-serialized";
+pub(super) const ALWAYS_SERIALIZED_KEYWORD: &str = "x-serialized";
 
 /// The JSON schemas of structs and enums, by name. Other schemas refer to a definition as
 /// `{"$ref": "#/$defs/Order"}`. Requires the `json` feature.
@@ -110,10 +110,10 @@ impl SchemaDefinitions {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
                 let is_usable = match added.get(&name) {
                     Some(earlier) => {
-                        is_same((&others, key), (&others, earlier), &mut equal_to_added)
+                        is_structurally_equal((&others, key), (&others, earlier), &mut equal_to_added)
                     }
                     None if self.0.contains_key(&name) => {
-                        is_same((&others, key), (self, &name), &mut equal_to_existing)
+                        is_structurally_equal((&others, key), (self, &name), &mut equal_to_existing)
                     }
                     None => added.insert(name.clone(), key.to_owned()).is_none(),
                 };
@@ -126,7 +126,7 @@ impl SchemaDefinitions {
         }
         for (name, key) in added {
             let mut definition = others.0.remove(&key).unwrap_or_default();
-            rename(&mut definition, &names);
+            rename_references(&mut definition, &names);
             self.0.insert(name, definition);
         }
         for (key, name) in &names {
@@ -136,7 +136,7 @@ impl SchemaDefinitions {
                 merge_annotations(existing, same);
             }
         }
-        rename(&mut schema, &names);
+        rename_references(&mut schema, &names);
         schema
     }
 
@@ -167,7 +167,7 @@ impl SchemaDefinitions {
             for_each_object(schema, &mut |keywords| {
                 let text = keywords.get("description").and_then(Value::as_str);
                 gaps.extend(
-                    text.and_then(|it| it.strip_prefix(GAP)).map(|it| format!("{name}: {it}")),
+                    text.and_then(|it| it.strip_prefix(INCOMPLETE_PREFIX)).map(|it| format!("{name}: {it}")),
                 );
             });
         }
@@ -177,18 +177,18 @@ impl SchemaDefinitions {
 
 /// Keeps what is true of both of two definitions that are merged.
 fn merge_annotations(existing: &mut Map<String, Value>, same: &Value) {
-    if existing.get(SERIALIZED) != same.get(SERIALIZED) {
-        existing.remove(SERIALIZED);
+    if existing.get(ALWAYS_SERIALIZED_KEYWORD) != same.get(ALWAYS_SERIALIZED_KEYWORD) {
+        existing.remove(ALWAYS_SERIALIZED_KEYWORD);
     }
-    if let Some(aliases) = same.get(ALIASES) {
-        existing.entry(ALIASES).or_insert_with(|| aliases.clone());
+    if let Some(aliases) = same.get(ALIASES_KEYWORD) {
+        existing.entry(ALIASES_KEYWORD).or_insert_with(|| aliases.clone());
     }
 }
 
 /// The keywords that tell two types apart.
 fn significant_keywords(keywords: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     let is_annotation =
-        |key: &str, value: &Value| [ALIASES, SERIALIZED].contains(&key) && value.is_array();
+        |key: &str, value: &Value| [ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD].contains(&key) && value.is_array();
     keywords.iter().filter(move |(key, value)| !is_annotation(key, value))
 }
 
@@ -213,17 +213,17 @@ fn for_each_object<'v>(value: &'v Value, visit: &mut dyn FnMut(&'v Map<String, V
     }
 }
 
-fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
+fn rename_references(value: &mut Value, names: &BTreeMap<String, String>) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| rename(item, names)),
+        Value::Array(items) => items.iter_mut().for_each(|item| rename_references(item, names)),
         Value::Object(entries) => {
             for (key, value) in entries {
                 match reference_target(value)
                     .filter(|_| key == REFERENCE)
                     .and_then(|it| names.get(it))
                 {
-                    Some(name) => *value = format!("{PREFIX}{name}").into(),
-                    None => rename(value, names),
+                    Some(name) => *value = format!("{REFERENCE_PREFIX}{name}").into(),
+                    None => rename_references(value, names),
                 }
             }
         }
@@ -233,7 +233,7 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
 
 /// Whether two definitions are structurally equal, following references. `same` caches the pairs
 /// known to be equal.
-fn is_same(
+fn is_structurally_equal(
     (left, left_name): (&SchemaDefinitions, &str),
     (right, right_name): (&SchemaDefinitions, &str),
     same: &mut BTreeSet<(String, String)>,
@@ -272,7 +272,7 @@ fn is_same(
 }
 
 fn reference_target(reference: &Value) -> Option<&str> {
-    reference.as_str()?.strip_prefix(PREFIX)
+    reference.as_str()?.strip_prefix(REFERENCE_PREFIX)
 }
 
 /// The name of the definition to which a schema refers.
@@ -281,7 +281,7 @@ pub(super) fn referenced_name(schema: &Value) -> Option<&str> {
 }
 
 pub(super) fn reference(name: &str) -> Value {
-    with_keyword(REFERENCE, format!("{PREFIX}{name}").into())
+    with_keyword(REFERENCE, format!("{REFERENCE_PREFIX}{name}").into())
 }
 
 /// Whether a value is a schema without references.
@@ -292,17 +292,17 @@ pub(super) fn is_self_contained(schema: &Value) -> bool {
 }
 
 /// A schema that accepts every value, annotated with the reason.
-pub(super) fn gap(reason: &str) -> Value {
-    with_gap(Map::new().into(), reason)
+pub(super) fn unknown_schema(reason: &str) -> Value {
+    mark_incomplete(Map::new().into(), reason)
 }
 
-pub(super) fn is_gap(schema: &Value) -> bool {
-    schema.get("description").and_then(Value::as_str).is_some_and(|text| text.starts_with(GAP))
+pub(super) fn is_incomplete(schema: &Value) -> bool {
+    schema.get("description").and_then(Value::as_str).is_some_and(|text| text.starts_with(INCOMPLETE_PREFIX))
 }
 
-pub(super) fn with_gap(mut schema: Value, reason: &str) -> Value {
+pub(super) fn mark_incomplete(mut schema: Value, reason: &str) -> Value {
     if let Some(keywords) = schema.as_object_mut() {
-        keywords.insert("description".to_owned(), format!("{GAP}{reason}").into());
+        keywords.insert("description".to_owned(), format!("{INCOMPLETE_PREFIX}{reason}").into());
     }
     schema
 }

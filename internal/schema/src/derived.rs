@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::definitions::SchemaDefinitions;
-use crate::serialized::list_serialized;
+use crate::serialized::annotate_always_serialized;
 
 /// The keywords that describe a value without constraining it.
 const ANNOTATIONS: [&str; 7] =
@@ -30,7 +30,7 @@ pub(super) fn derive(derive: DeriveFn, is_serializing: bool) -> Option<(Value, S
             let Some(input_schema) = inputs.get(name) else { continue };
             let output_required = output_schema.get("required").and_then(Value::as_array).cloned();
             intersect_required(output_schema, input_schema);
-            list_serialized(output_schema, &|field| {
+            annotate_always_serialized(output_schema, &|field| {
                 output_required.iter().flatten().any(|it| it == field)
             });
         }

@@ -89,14 +89,14 @@ impl ExpectedType {
                 let identity = text.to_owned();
                 return Self { kind: Kind::Object(None), name, identity, is_unique: false };
             }
-            _ => number(text.strip_prefix("a nonzero ").unwrap_or(text)).unwrap_or(Kind::Unknown),
+            _ => numeric_kind(text.strip_prefix("a nonzero ").unwrap_or(text)).unwrap_or(Kind::Unknown),
         };
         Self::plain(kind)
     }
 }
 
 /// The kind of a type such as `u32`.
-fn number(name: &str) -> Option<Kind> {
+fn numeric_kind(name: &str) -> Option<Kind> {
     let (letter, bits) = name.split_at_checked(1)?;
     let bits = if bits == "size" { 64 } else { bits.parse().ok()? };
     match (letter, bits) {
@@ -128,18 +128,18 @@ pub(super) fn scalar_schema(kind: Kind) -> Option<Value> {
     Some(match kind {
         Kind::Null => json!({ "type": "null" }),
         Kind::Bool => json!({ "type": "boolean" }),
-        Kind::Integer { bits, is_signed } => integer(bits, is_signed),
+        Kind::Integer { bits, is_signed } => integer_schema(bits, is_signed),
         Kind::Float { bits: 32 } => json!({ "type": "number", "format": "float" }),
         Kind::Float { .. } => json!({ "type": "number", "format": "double" }),
         Kind::Char => json!({ "type": "string", "minLength": 1, "maxLength": 1 }),
         Kind::Text | Kind::Identifier => json!({ "type": "string" }),
-        Kind::Bytes => json!({ "type": "array", "items": integer(8, false) }),
+        Kind::Bytes => json!({ "type": "array", "items": integer_schema(8, false) }),
         Kind::Raw => json!({}),
         _ => return None,
     })
 }
 
-fn integer(bits: u32, is_signed: bool) -> Value {
+fn integer_schema(bits: u32, is_signed: bool) -> Value {
     let (min, max): (Option<Value>, Option<Value>) = match (64_u32.checked_sub(bits), is_signed) {
         (Some(shift), true) => (Some((i64::MIN >> shift).into()), Some((i64::MAX >> shift).into())),
         (Some(shift), false) => (Some(0.into()), Some((u64::MAX >> shift).into())),

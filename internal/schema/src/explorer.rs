@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::definitions::{any_of, gap, reference, with_gap};
+use crate::definitions::{any_of, unknown_schema, reference, mark_incomplete};
 use crate::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind, pascal_case, scalar_schema};
-use crate::notes::{Note, Observations};
-use crate::position::{Position, ReadValue, Step};
+use crate::notes::{TraceEvent, Observations};
+use crate::position::{Position, ReadValue, PathSegment};
 use crate::sample::Sample;
 
 /// The maximum number of values read in one traversal of a type.
 const MAX_STEPS: usize = 1_000_000;
 /// The maximum nesting depth that is described.
-const MAX_LEVELS: usize = 48;
+const MAX_TYPE_DEPTH: usize = 48;
 /// The number of fields whose types are compared to distinguish two structs with the same name.
 const MAX_COMPARED_FIELDS: i64 = 64;
 /// The maximum number of samples kept per type.
@@ -24,28 +24,28 @@ pub(super) const MAX_SAMPLES: usize = 256;
 pub(super) struct Inferred {
     pub(super) schema: Value,
     /// A minimal value that the type accepted.
-    pub(super) minimal: Option<Sample>,
+    pub(super) minimal_sample: Option<Sample>,
     /// Values that the type may accept, which together cover all its fields and variants.
     pub(super) samples: Vec<Sample>,
 }
 
 impl Inferred {
-    pub(super) fn new(schema: Value, minimal: Option<Sample>) -> Self {
-        Self { schema, samples: minimal.iter().cloned().collect(), minimal }
+    pub(super) fn new(schema: Value, minimal_sample: Option<Sample>) -> Self {
+        Self { schema, samples: minimal_sample.iter().cloned().collect(), minimal_sample }
     }
 
     /// A type that has accepted these samples, of which the first is minimal.
     pub(super) fn accepting(schema: Value, samples: Vec<Sample>) -> Self {
-        Self { schema, minimal: samples.first().cloned(), samples }
+        Self { schema, minimal_sample: samples.first().cloned(), samples }
     }
 
-    pub(super) fn gap(reason: &str) -> Self {
-        Self::new(gap(reason), None)
+    pub(super) fn unknown_schema(reason: &str) -> Self {
+        Self::new(unknown_schema(reason), None)
     }
 
     /// The union of these types. `keyword` is `anyOf`, or `oneOf` if the types are disjoint.
     pub(super) fn union(keyword: &str, types: Vec<Self>) -> Self {
-        let minimal = types.iter().find_map(|member| member.minimal.clone());
+        let minimal_sample = types.iter().find_map(|member| member.minimal_sample.clone());
         // Round-robin, so that each type is represented before the limit is reached.
         let samples_at =
             |index| types.iter().filter_map(move |member| member.samples.get(index).cloned());
@@ -53,14 +53,14 @@ impl Inferred {
         let samples = (0..rounds).flat_map(samples_at).take(MAX_SAMPLES).collect();
         Self {
             schema: any_of(keyword, types.into_iter().map(|member| member.schema)),
-            minimal,
+            minimal_sample,
             samples,
         }
     }
 
     pub(super) fn or_null(self) -> Self {
         let null = Self::new(json!({ "type": "null" }), Some(Sample::Null));
-        Self { minimal: Some(Sample::Null), ..Self::union("anyOf", vec![self, null]) }
+        Self { minimal_sample: Some(Sample::Null), ..Self::union("anyOf", vec![self, null]) }
     }
 }
 
@@ -68,7 +68,7 @@ impl Inferred {
 #[derive(Default)]
 pub(super) struct TraversalMemo {
     /// A minimal value for each type identity, used as the base case where a type recurses.
-    pub(super) minimal: BTreeMap<String, Sample>,
+    pub(super) minimal_samples: BTreeMap<String, Sample>,
     /// The keys of each object that the type has serialized.
     pub(super) serialized_keys: BTreeSet<BTreeSet<String>>,
     /// Fields that the type reported as missing from samples that were assumed complete.
@@ -76,12 +76,12 @@ pub(super) struct TraversalMemo {
 }
 
 /// A type whose parts are being explored.
-struct OpenType {
+struct TypeFrame {
     identity: String,
     /// The key of its definition.
     key: String,
     has_name: bool,
-    contains_itself: bool,
+    is_recursive: bool,
 }
 
 pub(super) struct Explorer<'e, 'r> {
@@ -93,7 +93,7 @@ pub(super) struct Explorer<'e, 'r> {
     pub(super) without_base_case: BTreeSet<String>,
     /// Whether any object type did not report its field names to the deserializer.
     pub(super) has_unlisted_fields: bool,
-    stack: Vec<OpenType>,
+    stack: Vec<TypeFrame>,
     visited: BTreeMap<String, Inferred>,
     key_count: usize,
     cycles: usize,
@@ -122,17 +122,17 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     /// Offers a sample to the type at `position`. Once the step budget is exhausted, no sample is
     /// accepted.
-    pub(super) fn offer(&mut self, position: &Position, sample: Sample) -> Observations {
+    pub(super) fn try_sample(&mut self, position: &Position, sample: Sample) -> Observations {
         if self.is_exhausted() {
             return Observations::default();
         }
-        let observations = position.offer(sample, self.read, None);
+        let observations = position.try_sample(sample, self.read, None);
         self.steps += observations.steps + position.depth() + 1;
         observations
     }
 
     pub(super) fn accepts(&mut self, position: &Position, sample: &Sample) -> bool {
-        self.offer(position, sample.clone()).is_accepted
+        self.try_sample(position, sample.clone()).is_accepted
     }
 
     /// Returns the first accepted sample. Stops at a panic, because unwinding is slow.
@@ -141,7 +141,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         position: &Position,
         samples: &mut dyn Iterator<Item = Sample>,
     ) -> Option<Sample> {
-        let outcomes = samples.map(|sample| (self.offer(position, sample.clone()), sample));
+        let outcomes = samples.map(|sample| (self.try_sample(position, sample.clone()), sample));
         let mut outcomes = outcomes.take_while(|(observations, _)| !observations.has_panicked);
         outcomes.find(|(observations, _)| observations.is_accepted).map(|(_, sample)| sample)
     }
@@ -158,15 +158,15 @@ impl<'e, 'r> Explorer<'e, 'r> {
     /// Offers [`Sample::Probe`], to discover what the type expects. Returns `position`, adjusted to
     /// point at the value to observe.
     pub(super) fn probe(&mut self, position: Position) -> (Position, Observations) {
-        if let Some(observed) = position.observed() {
-            let observations = self.offer(&observed, Sample::Probe);
+        if let Some(observed) = position.to_observed() {
+            let observations = self.try_sample(&observed, Sample::Probe);
             let is_buffer =
-                matches!(observations.notes[..], [Note::RequestedAny { is_buffer: true }]);
+                matches!(observations.events[..], [TraceEvent::RequestedAny { is_buffer: true }]);
             if !(is_buffer && observations.is_accepted) {
                 return (observed, observations);
             }
         }
-        let observations = self.offer(&position, Sample::Probe);
+        let observations = self.try_sample(&position, Sample::Probe);
         (position, observations)
     }
 
@@ -174,20 +174,20 @@ impl<'e, 'r> Explorer<'e, 'r> {
     pub(super) fn explore_child(
         &mut self,
         position: &Position,
-        step: Step,
+        segment: PathSegment,
         name: &str,
     ) -> Inferred {
-        let (position, probed) = self.probe(position.child(step, name));
+        let (position, probed) = self.probe(position.child(segment, name));
         self.explore(position, &probed)
     }
 
     pub(super) fn explore(&mut self, mut position: Position, probed: &Observations) -> Inferred {
-        if position.depth() > MAX_LEVELS {
-            return Inferred::gap("the type is nested too deeply");
+        if position.depth() > MAX_TYPE_DEPTH {
+            return Inferred::unknown_schema("the type is nested too deeply");
         }
-        let inferred = match probed.notes.first() {
-            Some(Note::DeclaredSchema(schema)) => self.explore_declared(&position, schema),
-            Some(Note::Requested(expected)) if probed.has_panicked => {
+        let inferred = match probed.events.first() {
+            Some(TraceEvent::DeclaredSchema(schema)) => self.explore_declared(&position, schema),
+            Some(TraceEvent::Requested(expected)) if probed.has_panicked => {
                 // Offer no samples to a scalar type that panicked, because it would panic again.
                 let scalar = scalar_schema(expected.kind);
                 scalar.map_or_else(
@@ -195,28 +195,28 @@ impl<'e, 'r> Explorer<'e, 'r> {
                     |it| Inferred::new(it, None),
                 )
             }
-            Some(Note::Requested(expected)) => self.explore_expected(&position, expected),
+            Some(TraceEvent::Requested(expected)) => self.explore_expected(&position, expected),
             _ => self.explore_unhinted(&mut position, probed),
         };
         // If the budget is exhausted, the result may be partly wrong.
-        if self.is_exhausted() { Inferred::gap("the type is too large") } else { inferred }
+        if self.is_exhausted() { Inferred::unknown_schema("the type is too large") } else { inferred }
     }
 
     fn explore_expected(&mut self, position: &Position, expected: &ExpectedType) -> Inferred {
         let mut expected = expected.clone();
         // Inside an `untagged` enum, the fields of the other variants would also respond to the
         // probe.
-        if expected.identity.starts_with("struct ") && position.untagged.is_empty() {
+        if expected.identity.starts_with("struct ") && position.untagged_enums.is_empty() {
             expected.identity += &self.field_types(position).join(", ");
         }
         self.explore_memoized(position, &expected, &mut |explorer, position| match expected.kind {
-            Kind::Option => explorer.explore_child(position, Step::Some, "").or_null(),
-            Kind::List => explorer.list(position),
-            Kind::Tuple(length) => explorer.tuple(position, length),
-            Kind::Map => explorer.map(position),
-            Kind::Object(fields) => explorer.object(position, fields, 1),
-            Kind::Enum(variants) => explorer.enumeration(position, variants),
-            scalar => explorer.scalar(position, scalar),
+            Kind::Option => explorer.explore_child(position, PathSegment::Some, "").or_null(),
+            Kind::List => explorer.infer_list(position),
+            Kind::Tuple(length) => explorer.infer_tuple(position, length),
+            Kind::Map => explorer.infer_map(position),
+            Kind::Object(fields) => explorer.infer_object(position, fields, 1),
+            Kind::Enum(variants) => explorer.infer_enum(position, variants),
+            scalar => explorer.infer_scalar(position, scalar),
         })
     }
 
@@ -225,11 +225,11 @@ impl<'e, 'r> Explorer<'e, 'r> {
     fn field_types(&mut self, position: &Position) -> Vec<String> {
         let mut types = Vec::new();
         for index in 0..MAX_COMPARED_FIELDS {
-            let field = position.child(Step::Field(Vec::new(), Sample::Integer(index)), "");
+            let field = position.child(PathSegment::Field(Vec::new(), Sample::Integer(index)), "");
             let before = types.len();
             for sample in [Sample::Probe, Sample::list([Sample::Probe])] {
-                for note in self.offer(&field, sample).notes {
-                    if let Note::Expected(text) = note {
+                for event in self.try_sample(&field, sample).events {
+                    if let TraceEvent::Expected(text) = event {
                         types.push(text);
                     }
                 }
@@ -245,17 +245,17 @@ impl<'e, 'r> Explorer<'e, 'r> {
     fn explore_unhinted(&mut self, position: &mut Position, probed: &Observations) -> Inferred {
         let mut types = Vec::new();
         let mut declared = Vec::new();
-        let mut untagged = Vec::new();
-        for note in &probed.notes {
-            match note {
-                Note::Expected(text) => types.push(ExpectedType::from_expecting(text)),
-                Note::DeclaredSchema(schema) => declared.push(*schema),
-                Note::NoVariant(name) => untagged.push(name.clone()),
+        let mut untagged_enums = Vec::new();
+        for event in &probed.events {
+            match event {
+                TraceEvent::Expected(text) => types.push(ExpectedType::from_expecting(text)),
+                TraceEvent::DeclaredSchema(schema) => declared.push(*schema),
+                TraceEvent::NoVariant(name) => untagged_enums.push(name.clone()),
                 _ => {}
             }
         }
-        let mut local_enums = untagged.clone();
-        for outer in std::mem::replace(&mut position.untagged, untagged) {
+        let mut local_enums = untagged_enums.clone();
+        for outer in std::mem::replace(&mut position.untagged_enums, untagged_enums) {
             local_enums
                 .iter()
                 .rposition(|name| *name == outer)
@@ -274,7 +274,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
                 .extend(declared.iter().map(|schema| explorer.explore_declared(position, schema)));
             let is_unknown = types.iter().any(|expected| expected.kind == Kind::Unknown);
             if inferred.is_empty() || is_unknown || !local_enums.is_empty() || probed.is_accepted {
-                explorer.infer_by_trial(position, &types, inferred)
+                explorer.infer_by_probing(position, &types, inferred)
             } else {
                 Inferred::union("anyOf", inferred)
             }
@@ -307,32 +307,32 @@ impl<'e, 'r> Explorer<'e, 'r> {
             let tuples = inferred.iter_mut().zip(&distinct);
             for (tuple, _) in tuples.filter(|(_, it)| matches!(it.kind, Kind::Tuple(_))) {
                 tuple.schema =
-                    with_gap(json!({ "type": "array" }), "a tuple in an `untagged` enum");
+                    mark_incomplete(json!({ "type": "array" }), "a tuple in an `untagged` enum");
             }
         }
         if objects > 1 {
-            inferred.push(self.object(position, None, objects));
+            inferred.push(self.infer_object(position, None, objects));
         }
         // A struct also deserializes from a list. Do not mistake its first field for an item of a
         // sibling list.
-        if position.is_item() && inferred.iter().any(|member| member.minimal.is_some()) {
-            inferred.retain(|member| member.minimal.is_some());
+        if position.is_item() && inferred.iter().any(|member| member.minimal_sample.is_some()) {
+            inferred.retain(|member| member.minimal_sample.is_some());
         }
         inferred
     }
 
-    /// Explores a type with `find`, unless it was already visited. A named or recursive type
+    /// Explores a type with `infer`, unless it was already visited. A named or recursive type
     /// becomes a definition.
     pub(super) fn explore_memoized(
         &mut self,
         position: &Position,
         expected: &ExpectedType,
-        find: &mut dyn FnMut(&mut Self, &Position) -> Inferred,
+        infer: &mut dyn FnMut(&mut Self, &Position) -> Inferred,
     ) -> Inferred {
         let is_variant = expected.name.is_empty() && matches!(expected.kind, Kind::Object(_));
         let has_name = !expected.name.is_empty() || is_variant;
         if expected.identity.is_empty() && !has_name {
-            return find(self, position);
+            return infer(self, position);
         }
         if let Some(visited) = self.lookup_visited(position, expected, has_name) {
             return visited;
@@ -341,17 +341,17 @@ impl<'e, 'r> Explorer<'e, 'r> {
             position.named(if expected.name.is_empty() { &position.name } else { &expected.name });
         let identity = expected.identity.clone();
         let key = self.new_key(&position.name);
-        self.stack.push(OpenType { identity, key, has_name, contains_itself: false });
+        self.stack.push(TypeFrame { identity, key, has_name, is_recursive: false });
         let cycles = self.cycles;
-        let mut inferred = find(self, &position);
-        let Some(OpenType { identity, key, contains_itself, .. }) = self.stack.pop() else {
+        let mut inferred = infer(self, &position);
+        let Some(TypeFrame { identity, key, is_recursive, .. }) = self.stack.pop() else {
             return inferred;
         };
-        if has_name || contains_itself {
+        if has_name || is_recursive {
             let schema = std::mem::replace(&mut inferred.schema, reference(&key));
             self.definitions.insert(key, schema);
-            if let Some(minimal) = &inferred.minimal {
-                self.memo.minimal.insert(identity.clone(), minimal.clone());
+            if let Some(minimal_sample) = &inferred.minimal_sample {
+                self.memo.minimal_samples.insert(identity.clone(), minimal_sample.clone());
             }
             // Mutually recursive types are too expensive to explore again at each position.
             if expected.is_unique || self.cycles > cycles {
@@ -370,36 +370,36 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let identity = Some(&expected.identity).filter(|identity| !identity.is_empty())?;
         // If a cycle contains a named type, break the cycle at that type.
         let inner = self.stack.iter().enumerate().rev();
-        let mut inner = inner.take_while(|(_, open)| has_name || !open.has_name);
-        let open = inner.find(|(_, open)| open.identity == *identity).map(|(index, _)| index);
-        let mut inferred = match open.and_then(|index| self.stack.get(index)) {
-            Some(open) => {
-                Inferred::new(reference(&open.key), self.memo.minimal.get(identity).cloned())
+        let mut inner = inner.take_while(|(_, frame)| has_name || !frame.has_name);
+        let frame = inner.find(|(_, frame)| frame.identity == *identity).map(|(index, _)| index);
+        let mut inferred = match frame.and_then(|index| self.stack.get(index)) {
+            Some(frame) => {
+                Inferred::new(reference(&frame.key), self.memo.minimal_samples.get(identity).cloned())
             }
             None => self.visited.get(identity)?.clone(),
         };
         // Recheck the cached sample: the enclosing type may validate it, or this may be a different
         // type with the same name.
-        if let Some(minimal) = inferred.minimal.take() {
-            let others = inferred.samples.iter().cloned().chain(minimal.variations());
-            inferred.minimal =
-                self.first_accepted(position, &mut [minimal].into_iter().chain(others));
-            if inferred.minimal.is_none() && !expected.is_unique {
+        if let Some(minimal_sample) = inferred.minimal_sample.take() {
+            let others = inferred.samples.iter().cloned().chain(minimal_sample.variations());
+            inferred.minimal_sample =
+                self.first_accepted(position, &mut [minimal_sample].into_iter().chain(others));
+            if inferred.minimal_sample.is_none() && !expected.is_unique {
                 return None;
             }
-        } else if open.is_some() {
+        } else if frame.is_some() {
             self.without_base_case.insert(identity.clone());
         }
-        if let Some(open) = open.and_then(|index| self.stack.get_mut(index)) {
-            open.contains_itself = true;
+        if let Some(frame) = frame.and_then(|index| self.stack.get_mut(index)) {
+            frame.is_recursive = true;
         }
-        self.cycles += usize::from(open.is_some() || !expected.is_unique);
+        self.cycles += usize::from(frame.is_some() || !expected.is_unique);
         Some(inferred)
     }
 
     /// Whether the innermost type is an enum with `tag` and `content`.
     pub(super) fn is_in_adjacent_enum(&self) -> bool {
-        self.stack.last().is_some_and(|open| open.identity.starts_with(ADJACENTLY_TAGGED))
+        self.stack.last().is_some_and(|frame| frame.identity.starts_with(ADJACENTLY_TAGGED))
     }
 
     fn new_key(&mut self, name: &str) -> String {
@@ -421,13 +421,13 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let schema =
             serde_json::from_str(schema).ok().filter(crate::definitions::is_self_contained);
         let Some(mut schema) = schema else {
-            return Inferred::gap("the declared schema is not a JSON object, or contains a `$ref`");
+            return Inferred::unknown_schema("the declared schema is not a JSON object, or contains a `$ref`");
         };
         let examples = schema.get("examples").and_then(Value::as_array).into_iter().flatten();
-        let minimal = self.first_accepted(position, &mut examples.map(Sample::from_json));
+        let minimal_sample = self.first_accepted(position, &mut examples.map(Sample::from_json));
         if let Some(name) = schema.get("title").and_then(Value::as_str).map(pascal_case) {
             schema = self.define(&name, schema);
         }
-        Inferred::new(schema, minimal)
+        Inferred::new(schema, minimal_sample)
     }
 }

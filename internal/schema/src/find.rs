@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::check::widen;
-use crate::definitions::{SchemaDefinitions, gap};
+use crate::definitions::{SchemaDefinitions, unknown_schema};
 use crate::derived::{DeriveFn, derive};
 use crate::explorer::{Explorer, Inferred, TraversalMemo};
 use crate::notes::Refusal;
-use crate::objects::missing;
+use crate::objects::missing_field_names;
 use crate::position::{Position, ReadValue};
 use crate::reader::SampleReader;
 use crate::sample::Sample;
@@ -62,12 +62,12 @@ pub fn standalone_schema<T: DeserializeOwned + Serialize>(derived: Option<Derive
         let schema = find(&mut read, derived, "", Direction::Written, &mut definitions);
         definitions.standalone(&schema)
     });
-    schema.unwrap_or_else(|| gap("the type panics on a sample"))
+    schema.unwrap_or_else(|| unknown_schema("the type panics on a sample"))
 }
 
 /// Whether the type deserializes from `null`.
 pub fn takes_null(read: &mut ReadValue<'_>) -> bool {
-    Position::default().offer(Sample::Null, read, None).is_accepted
+    Position::default().try_sample(Sample::Null, read, None).is_accepted
 }
 
 /// Returns the schema of a type, and adds its definitions. `name` is the fallback for unnamed
@@ -105,7 +105,7 @@ pub fn find(
         let has_new_names = has_unlisted_fields
             && counts_before != (memo.serialized_keys.len(), memo.missing_fields.len());
         let has_new_base_cases =
-            without_base_case.iter().any(|identity| memo.minimal.contains_key(identity));
+            without_base_case.iter().any(|identity| memo.minimal_samples.contains_key(identity));
         if is_exhausted || !(has_new_names || has_new_base_cases) {
             break;
         }
@@ -132,12 +132,12 @@ fn serialize_samples(
     let mut steps = 0;
     for sample in &inferred.samples {
         json.clear();
-        let observations = Position::default().offer(sample.clone(), read, Some(&mut json));
+        let observations = Position::default().try_sample(sample.clone(), read, Some(&mut json));
         steps += observations.steps;
         if observations.has_panicked || steps > MAX_SERIALIZED_VALUES {
             break;
         }
-        missing_fields.extend(missing(&observations));
+        missing_fields.extend(missing_field_names(&observations));
         values.extend(serde_json::from_slice::<Value>(&json));
     }
     values

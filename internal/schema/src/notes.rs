@@ -10,15 +10,15 @@ use nebula_util::probing;
 use serde::de::{self, Expected, Unexpected};
 
 use crate::expected_type::{ExpectedType, Kind};
-use crate::sample::{END, PROBE, UNKNOWN};
+use crate::sample::{SENTINEL, PROBE, UNKNOWN_NAME};
 
 /// The maximum number of values per sample.
 const MAX_VALUES: usize = 10_000;
-/// The maximum number of notes per sample.
-const MAX_NOTES: usize = 4096;
+/// The maximum number of events per sample.
+const MAX_EVENTS: usize = 4096;
 
 #[derive(Clone, Debug)]
-pub(super) enum Note {
+pub(super) enum TraceEvent {
     /// The type called this deserializer method on the probe.
     Requested(ExpectedType),
     /// The type deserialized the probe as any value, possibly into serde's buffer.
@@ -29,14 +29,14 @@ pub(super) enum Note {
     Expected(String),
     /// The type rejected the probe, and declares this schema with `nebula::codec::with_schema`.
     DeclaredSchema(&'static str),
-    /// The type reached [`END`].
-    End,
+    /// The type reached [`SENTINEL`].
+    SentinelReached,
     WrongType,
     /// A list is too short; holds its length.
     TooShort(usize),
     Missing(&'static str),
     Duplicate(&'static str),
-    /// The type rejected the field [`UNKNOWN`].
+    /// The type rejected the field [`UNKNOWN_NAME`].
     UnknownField,
     Variants(&'static [&'static str]),
     /// No variant of the named `untagged` enum matches.
@@ -49,7 +49,7 @@ pub(super) enum Note {
 /// How the type handled the observed part of a sample.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
-    pub(super) notes: Vec<Note>,
+    pub(super) events: Vec<TraceEvent>,
     pub(super) is_accepted: bool,
     pub(super) has_panicked: bool,
     /// The number of values and errors of the whole sample.
@@ -59,13 +59,13 @@ pub(super) struct Observations {
 }
 
 /// The kinds expected by the types that received the probe.
-pub(super) fn kinds(probed: &Observations) -> Vec<Kind> {
-    let kind = |note: &Note| match note {
-        Note::Requested(expected) => Some(expected.kind),
-        Note::Expected(text) => Some(ExpectedType::from_expecting(text).kind),
+pub(super) fn expected_kinds(probed: &Observations) -> Vec<Kind> {
+    let kind = |event: &TraceEvent| match event {
+        TraceEvent::Requested(expected) => Some(expected.kind),
+        TraceEvent::Expected(text) => Some(ExpectedType::from_expecting(text).kind),
         _ => None,
     };
-    probed.notes.iter().filter_map(kind).collect()
+    probed.events.iter().filter_map(kind).collect()
 }
 
 thread_local! {
@@ -79,7 +79,7 @@ fn with_observations<T>(change: impl FnOnce(&mut Observations) -> T) -> Option<T
         .flatten()
 }
 
-/// Records notes while a type deserializes a sample.
+/// Records events while a type deserializes a sample.
 pub(super) fn record(read: &mut dyn FnMut()) -> Observations {
     let outer = OBSERVATIONS.replace(Some(Observations::default()));
     let has_panicked = probing::catch(read).is_none();
@@ -109,11 +109,11 @@ pub(super) fn count_value() -> bool {
     with_observations(count).unwrap_or(false)
 }
 
-pub(super) fn note(note: Note) -> Refusal {
+pub(super) fn record_event(event: TraceEvent) -> Refusal {
     with_observations(|observations| {
         observations.steps += 1;
-        if observations.is_recording && observations.notes.len() < MAX_NOTES {
-            observations.notes.push(note);
+        if observations.is_recording && observations.events.len() < MAX_EVENTS {
+            observations.events.push(event);
         }
     });
     Refusal
@@ -126,24 +126,24 @@ pub fn read_stated<T, E: de::Error>(
     read: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
     let begin = |observations: &mut Observations| {
-        (observations.notes.len(), observations.is_recording && observations.is_probe)
+        (observations.events.len(), observations.is_recording && observations.is_probe)
     };
     let Some((before, is_probe)) = with_observations(begin) else { return read() };
     // Unless serde has buffered the input, reject the probe without running the type's code.
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
     let replace = |observations: &mut Observations| {
         // Serde also calls a field's `Deserialize` impl when the field is missing.
-        let is_missing = matches!(observations.notes.get(before..), Some([Note::Missing(_)]));
+        let is_missing = matches!(observations.events.get(before..), Some([TraceEvent::Missing(_)]));
         if result.is_err() && observations.is_recording && !is_missing {
-            observations.notes.truncate(before);
-            observations.notes.push(Note::DeclaredSchema(schema));
+            observations.events.truncate(before);
+            observations.events.push(TraceEvent::DeclaredSchema(schema));
         }
     };
     with_observations(replace);
     result
 }
 
-/// The error when a type rejects a sample. The reason is recorded in the notes.
+/// The error when a type rejects a sample. The reason is recorded in the events.
 #[derive(Debug)]
 pub struct Refusal;
 
@@ -163,24 +163,24 @@ fn is_char(actual: Unexpected<'_>, expected: char) -> bool {
     }
 }
 
-fn note_from_message(text: &str) -> Note {
+fn event_from_message(text: &str) -> TraceEvent {
     match text.strip_prefix("data did not match any variant of untagged enum ") {
-        Some(name) => Note::NoVariant(name.to_owned()),
-        None if text.ends_with("found in flattened data") => Note::NoFlattenedVariant,
-        None => Note::Other,
+        Some(name) => TraceEvent::NoVariant(name.to_owned()),
+        None if text.ends_with("found in flattened data") => TraceEvent::NoFlattenedVariant,
+        None => TraceEvent::Other,
     }
 }
 
 impl de::Error for Refusal {
     fn custom<T: fmt::Display>(text: T) -> Self {
-        note(note_from_message(&text.to_string()))
+        record_event(event_from_message(&text.to_string()))
     }
 
     fn invalid_type(actual: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        note(match actual {
-            _ if is_char(actual, PROBE) => Note::Expected(expected.to_string()),
-            _ if is_char(actual, END) => Note::End,
-            _ => Note::WrongType,
+        record_event(match actual {
+            _ if is_char(actual, PROBE) => TraceEvent::Expected(expected.to_string()),
+            _ if is_char(actual, SENTINEL) => TraceEvent::SentinelReached,
+            _ => TraceEvent::WrongType,
         })
     }
 
@@ -189,22 +189,22 @@ impl de::Error for Refusal {
     }
 
     fn invalid_length(length: usize, _: &dyn Expected) -> Self {
-        note(Note::TooShort(length))
+        record_event(TraceEvent::TooShort(length))
     }
 
     fn unknown_variant(_: &str, variants: &'static [&'static str]) -> Self {
-        note(Note::Variants(variants))
+        record_event(TraceEvent::Variants(variants))
     }
 
     fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
-        note(if field == UNKNOWN { Note::UnknownField } else { Note::WrongType })
+        record_event(if field == UNKNOWN_NAME { TraceEvent::UnknownField } else { TraceEvent::WrongType })
     }
 
     fn missing_field(field: &'static str) -> Self {
-        note(Note::Missing(field))
+        record_event(TraceEvent::Missing(field))
     }
 
     fn duplicate_field(field: &'static str) -> Self {
-        note(Note::Duplicate(field))
+        record_event(TraceEvent::Duplicate(field))
     }
 }

@@ -4,7 +4,7 @@ use std::slice;
 
 use serde::de::{self, DeserializeSeed, Deserializer as _, Visitor};
 
-use crate::notes::{Note, Refusal, note};
+use crate::notes::{TraceEvent, Refusal, record_event};
 use crate::reader::{ReadResult, SampleReader, leave};
 use crate::sample::Sample;
 
@@ -66,7 +66,7 @@ pub(super) struct Variant<'s> {
 
 impl<'s> Variant<'s> {
     fn content(&self) -> ReadResult<&'s Sample> {
-        self.content.ok_or_else(|| note(Note::WrongType))
+        self.content.ok_or_else(|| record_event(TraceEvent::WrongType))
     }
 }
 

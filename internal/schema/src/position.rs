@@ -9,16 +9,16 @@
 use std::rc::Rc;
 
 use crate::expected_type::pascal_case;
-use crate::notes::{self, Note, Observations, Refusal};
+use crate::notes::{self, TraceEvent, Observations, Refusal};
 use crate::reader::SampleReader;
-use crate::sample::{END, Sample};
+use crate::sample::{SENTINEL, Sample};
 
 /// Deserializes a value of the type. If given a buffer, also serializes the value into it as JSON.
 pub(super) type ReadValue<'r> =
     dyn FnMut(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<(), Refusal> + 'r;
 
 /// One path segment, from a value to one of its parts.
-pub(super) enum Step {
+pub(super) enum PathSegment {
     Some,
     Item,
     /// The tuple element that follows these elements.
@@ -35,25 +35,25 @@ pub(super) enum Step {
 enum AcceptanceProof {
     Duplicate,
     TooShort(usize),
-    End,
+    SentinelReached,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Position {
-    steps: Vec<Rc<Step>>,
+    path: Vec<Rc<PathSegment>>,
     /// The depth of the innermost value whose deserialization is directly observable.
-    observed: usize,
-    /// The `untagged` enums between the value at depth `observed` and this position.
-    pub(super) untagged: Vec<String>,
+    observed_depth: usize,
+    /// The `untagged` enums between the value at depth `observed_depth` and this position.
+    pub(super) untagged_enums: Vec<String>,
     /// A fallback name for an unnamed type, derived from the enclosing names.
     pub(super) name: String,
 }
 
 impl Position {
     /// Returns the position of a nested part. `name` may be empty.
-    pub(super) fn child(&self, step: Step, name: &str) -> Self {
+    pub(super) fn child(&self, segment: PathSegment, name: &str) -> Self {
         let mut child = self.clone();
-        child.steps.push(Rc::new(step));
+        child.path.push(Rc::new(segment));
         child.name = pascal_case(&format!("{} {name}", self.name));
         child
     }
@@ -63,19 +63,19 @@ impl Position {
     }
 
     pub(super) fn depth(&self) -> usize {
-        self.steps.len()
+        self.path.len()
     }
 
     pub(super) fn is_item(&self) -> bool {
-        self.steps.last().is_some_and(|step| matches!(**step, Step::Item))
+        self.path.last().is_some_and(|segment| matches!(**segment, PathSegment::Item))
     }
 
     /// The same position, marked as directly observable. `None` if serde is known to buffer it.
-    pub(super) fn observed(&self) -> Option<Self> {
-        let observed = self.steps.len();
-        (self.observed + 1 >= observed).then(|| Self {
-            observed,
-            untagged: Vec::new(),
+    pub(super) fn to_observed(&self) -> Option<Self> {
+        let observed_depth = self.path.len();
+        (self.observed_depth + 1 >= observed_depth).then(|| Self {
+            observed_depth,
+            untagged_enums: Vec::new(),
             ..self.clone()
         })
     }
@@ -84,40 +84,40 @@ impl Position {
     /// acceptance.
     fn embed(&self, mut sample: Sample) -> (Sample, Vec<AcceptanceProof>) {
         let mut proofs = Vec::new();
-        for (depth, step) in self.steps.iter().enumerate().rev() {
-            if depth + 1 == self.observed {
+        for (depth, segment) in self.path.iter().enumerate().rev() {
+            if depth + 1 == self.observed_depth {
                 sample = Sample::Observed(Rc::new(sample));
             }
             // The first duplicate field aborts deserialization.
             let needs_proof =
-                depth >= self.observed && !proofs.contains(&AcceptanceProof::Duplicate);
-            sample = match &**step {
-                Step::Some => Sample::Some(Rc::new(sample)),
-                Step::Item => Sample::list([sample]),
-                Step::Element(preceding) => {
+                depth >= self.observed_depth && !proofs.contains(&AcceptanceProof::Duplicate);
+            sample = match &**segment {
+                PathSegment::Some => Sample::Some(Rc::new(sample)),
+                PathSegment::Item => Sample::list([sample]),
+                PathSegment::Element(preceding) => {
                     proofs.extend(
                         needs_proof.then_some(AcceptanceProof::TooShort(preceding.len() + 1)),
                     );
                     Sample::list(preceding.iter().cloned().chain([sample]))
                 }
-                Step::Key => {
-                    proofs.extend(needs_proof.then_some(AcceptanceProof::End));
-                    Sample::map([(sample, Sample::Char(END))])
+                PathSegment::Key => {
+                    proofs.extend(needs_proof.then_some(AcceptanceProof::SentinelReached));
+                    Sample::map([(sample, Sample::Char(SENTINEL))])
                 }
-                Step::Field(preceding, key) if needs_proof => {
+                PathSegment::Field(preceding, key) if needs_proof => {
                     proofs.push(AcceptanceProof::Duplicate);
                     let duplicated = [(key.clone(), sample), (key.clone(), Sample::Null)];
                     Sample::map(preceding.iter().cloned().chain(duplicated))
                 }
-                Step::Field(preceding, key) | Step::Value(preceding, key) => {
+                PathSegment::Field(preceding, key) | PathSegment::Value(preceding, key) => {
                     Sample::map(preceding.iter().cloned().chain([(key.clone(), sample)]))
                 }
             };
         }
-        (if self.observed == 0 { Sample::Observed(Rc::new(sample)) } else { sample }, proofs)
+        (if self.observed_depth == 0 { Sample::Observed(Rc::new(sample)) } else { sample }, proofs)
     }
 
-    pub(super) fn offer(
+    pub(super) fn try_sample(
         &self,
         sample: Sample,
         read: &mut ReadValue<'_>,
@@ -127,14 +127,14 @@ impl Position {
         let mut observations = notes::record(&mut || {
             let _ = SampleReader::new(&root).read(&root, |reader| read(reader, serialized.take()));
         });
-        let is_proof = |note: &Note| match note {
-            Note::Duplicate(_) => proofs.contains(&AcceptanceProof::Duplicate),
-            Note::TooShort(length) => proofs.contains(&AcceptanceProof::TooShort(*length)),
-            Note::End => proofs.contains(&AcceptanceProof::End),
+        let is_proof = |event: &TraceEvent| match event {
+            TraceEvent::Duplicate(_) => proofs.contains(&AcceptanceProof::Duplicate),
+            TraceEvent::TooShort(length) => proofs.contains(&AcceptanceProof::TooShort(*length)),
+            TraceEvent::SentinelReached => proofs.contains(&AcceptanceProof::SentinelReached),
             _ => false,
         };
         observations.is_accepted &= !proofs.contains(&AcceptanceProof::Duplicate);
-        observations.is_accepted |= observations.notes.iter().any(is_proof);
+        observations.is_accepted |= observations.events.iter().any(is_proof);
         observations
     }
 }

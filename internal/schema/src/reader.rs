@@ -8,7 +8,7 @@ use std::any::type_name;
 use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 
 use crate::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind};
-use crate::notes::{self, Note, Refusal, note};
+use crate::notes::{self, TraceEvent, Refusal, record_event};
 use crate::parts::{Entries, Items, Variant};
 use crate::sample::{PROBE, Sample, TEXT};
 
@@ -44,7 +44,7 @@ impl<'s> SampleReader<'s> {
 
     pub(super) fn enter(self, mut sample: &'s Sample) -> ReadResult<Self> {
         if self.depth >= MAX_DEPTH || !notes::count_value() {
-            return Err(note(Note::Other));
+            return Err(record_event(TraceEvent::Other));
         }
         if let Sample::Observed(observed) = sample {
             notes::begin_observing(matches!(**observed, Sample::Probe));
@@ -57,7 +57,7 @@ impl<'s> SampleReader<'s> {
     fn record_if_probe(self, expected_type: &dyn Fn() -> ExpectedType) -> bool {
         let is_probe = matches!(self.sample, Sample::Probe);
         if is_probe {
-            note(Note::Requested(expected_type()));
+            record_event(TraceEvent::Requested(expected_type()));
         }
         is_probe
     }
@@ -67,7 +67,7 @@ impl<'s> SampleReader<'s> {
             Sample::Char(character) => {
                 Refusal::invalid_type(Unexpected::Char(*character), expected)
             }
-            _ => note(Note::WrongType),
+            _ => record_event(TraceEvent::WrongType),
         }
     }
 
@@ -99,12 +99,12 @@ impl<'s> SampleReader<'s> {
     fn items(
         self,
         kind: Kind,
-        names: (&str, &str),
+        type_names: (&str, &str),
         expected: &dyn Expected,
     ) -> ReadResult<Items<'s>> {
         match self.sample {
             Sample::List(items) => Ok(Items(self, items.iter())),
-            _ if self.record_if_probe(&|| ExpectedType::from_request(kind, names, "")) => {
+            _ if self.record_if_probe(&|| ExpectedType::from_request(kind, type_names, "")) => {
                 Ok(Items(self, [].iter()))
             }
             _ => Err(self.reject(expected)),
@@ -114,7 +114,7 @@ impl<'s> SampleReader<'s> {
     fn entries(
         self,
         kind: Kind,
-        names: (&str, &str),
+        type_names: (&str, &str),
         name: &str,
         expected: &dyn Expected,
     ) -> ReadResult<Entries<'s>> {
@@ -128,7 +128,7 @@ impl<'s> SampleReader<'s> {
                 (Kind::Map, Kind::Object(_)) => (Kind::Object(None), &*described.name),
                 _ => (kind, name),
             };
-            let mut expected_type = ExpectedType::from_request(kind, names, name);
+            let mut expected_type = ExpectedType::from_request(kind, type_names, name);
             if is_adjacent {
                 expected_type.identity.insert_str(0, ADJACENTLY_TAGGED);
             } else if kind != Kind::Map && name.is_empty() {
@@ -153,7 +153,7 @@ impl<'s> SampleReader<'s> {
             Sample::Text(_) => Ok(Variant { reader: self, name: self.sample, content: None }),
             Sample::Map(entries) => match &**entries {
                 [(name, content)] => Ok(Variant { reader: self, name, content: Some(content) }),
-                _ => Err(note(Note::Other)),
+                _ => Err(record_event(TraceEvent::Other)),
             },
             _ if self.record_if_probe(expected_type) => Err(Refusal),
             _ => Err(self.reject(expected)),
@@ -167,7 +167,7 @@ pub(super) fn leave(sample: &Sample, is_accepted: bool) {
     }
 }
 
-fn names<'s, V: Visitor<'s>>() -> (&'static str, &'static str) {
+fn type_names<'s, V: Visitor<'s>>() -> (&'static str, &'static str) {
     (type_name::<V>(), type_name::<V::Value>())
 }
 
@@ -263,7 +263,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         let content = match self.sample {
             Sample::Null => return visitor.visit_none(),
             _ if self.record_if_probe(&|| {
-                ExpectedType::from_request(Kind::Option, names::<V>(), "")
+                ExpectedType::from_request(Kind::Option, type_names::<V>(), "")
             }) =>
             {
                 return visitor.visit_none();
@@ -288,12 +288,12 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     }
 
     fn deserialize_seq<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
-        let items = self.items(Kind::List, names::<V>(), &visitor)?;
+        let items = self.items(Kind::List, type_names::<V>(), &visitor)?;
         visitor.visit_seq(items)
     }
 
     fn deserialize_tuple<V: Visitor<'s>>(self, length: usize, visitor: V) -> ReadResult<V::Value> {
-        let items = self.items(Kind::Tuple(Some(length)), names::<V>(), &visitor)?;
+        let items = self.items(Kind::Tuple(Some(length)), type_names::<V>(), &visitor)?;
         visitor.visit_seq(items)
     }
 
@@ -307,7 +307,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     }
 
     fn deserialize_map<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
-        let entries = self.entries(Kind::Map, names::<V>(), "", &visitor)?;
+        let entries = self.entries(Kind::Map, type_names::<V>(), "", &visitor)?;
         visitor.visit_map(entries)
     }
 
@@ -317,7 +317,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> ReadResult<V::Value> {
-        let entries = self.entries(Kind::Object(Some(fields)), names::<V>(), name, &visitor)?;
+        let entries = self.entries(Kind::Object(Some(fields)), type_names::<V>(), name, &visitor)?;
         visitor.visit_map(entries)
     }
 
@@ -328,7 +328,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         visitor: V,
     ) -> ReadResult<V::Value> {
         let expected_type =
-            || ExpectedType::from_request(Kind::Enum(Some(variants)), names::<V>(), name);
+            || ExpectedType::from_request(Kind::Enum(Some(variants)), type_names::<V>(), name);
         let variant = self.variant(&expected_type, &visitor)?;
         visitor.visit_enum(variant)
     }
@@ -351,7 +351,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
                 self.read(content, |content| content.deserialize_any(visitor))
             }
             Sample::Probe => {
-                note(Note::RequestedAny { is_buffer: type_name::<V>().contains("ContentVisitor") });
+                record_event(TraceEvent::RequestedAny { is_buffer: type_name::<V>().contains("ContentVisitor") });
                 visitor.visit_char(PROBE)
             }
         }

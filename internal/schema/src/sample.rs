@@ -8,9 +8,9 @@ use serde_json::Value;
 /// character, and serde's error then states what the type expected.
 pub(super) const PROBE: char = '§';
 /// A sentinel character whose rejection shows that everything before it was accepted.
-pub(super) const END: char = '¤';
+pub(super) const SENTINEL: char = '¤';
 /// A name that no field and no variant has.
-pub(super) const UNKNOWN: &str = "¿";
+pub(super) const UNKNOWN_NAME: &str = "¿";
 /// The first string to try. Types that parse a number accept it too.
 pub const TEXT: &str = "1";
 
@@ -29,7 +29,7 @@ pub(super) enum Sample {
     Some(Rc<Sample>),
     /// Discovers what the type expects at this position.
     Probe,
-    /// The value for which [notes](crate::notes) are recorded.
+    /// The value for which [events](crate::notes) are recorded.
     Observed(Rc<Sample>),
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use crate::check::{MAX_DEPTH, Validator, matches_kind};
-use crate::definitions::{SERIALIZED, SchemaDefinitions, gap, is_gap, referenced_name};
+use crate::definitions::{ALWAYS_SERIALIZED_KEYWORD, SchemaDefinitions, unknown_schema, is_incomplete, referenced_name};
 use crate::expected_type::pascal_case;
 
 /// What the samples show of one struct.
@@ -17,20 +17,20 @@ struct ObservedFields {
     serialize_only: Map<String, Value>,
 }
 
-/// Adds the fields that are only serialized, as `readOnly`. With `lists_serialized`, also sets
-/// [`SERIALIZED`].
+/// Adds the fields that are only serialized, as `readOnly`. With `annotates_always_serialized`, also sets
+/// [`ALWAYS_SERIALIZED_KEYWORD`].
 pub(super) fn add_serialized_fields(
     schema: &Value,
     definitions: &mut SchemaDefinitions,
     values: &[Value],
-    lists_serialized: bool,
+    annotates_always_serialized: bool,
 ) {
     let mut collector = FieldCollector { definitions, seen: BTreeMap::new() };
     values.iter().for_each(|value| collector.visit(schema, value, 0));
     for (name, ObservedFields { always_present, serialize_only }) in collector.seen {
         let Some(definition) = definitions.0.get_mut(&name) else { continue };
-        if lists_serialized {
-            list_serialized(definition, &|field| always_present.contains(field));
+        if annotates_always_serialized {
+            annotate_always_serialized(definition, &|field| always_present.contains(field));
         }
         if let Some(Value::Object(properties)) = definition.get_mut("properties") {
             properties.extend(serialize_only);
@@ -38,8 +38,8 @@ pub(super) fn add_serialized_fields(
     }
 }
 
-/// Sets [`SERIALIZED`] to the optional fields that are always written and cannot be `null`.
-pub(super) fn list_serialized(definition: &mut Value, is_always_serialized: &dyn Fn(&str) -> bool) {
+/// Sets [`ALWAYS_SERIALIZED_KEYWORD`] to the optional fields that are always written and cannot be `null`.
+pub(super) fn annotate_always_serialized(definition: &mut Value, is_always_serialized: &dyn Fn(&str) -> bool) {
     let has = |list: Option<&Value>, item: Value| {
         list.and_then(Value::as_array).is_some_and(|items| items.contains(&item))
     };
@@ -51,7 +51,7 @@ pub(super) fn list_serialized(definition: &mut Value, is_always_serialized: &dyn
     });
     let names: Vec<_> = fields.map(|(name, _)| json!(name)).collect();
     if let Some(keywords) = definition.as_object_mut().filter(|_| !names.is_empty()) {
-        keywords.insert(SERIALIZED.to_owned(), names.into());
+        keywords.insert(ALWAYS_SERIALIZED_KEYWORD.to_owned(), names.into());
     }
 }
 
@@ -115,7 +115,7 @@ impl FieldCollector<'_> {
         };
         let seen = self.entry(name, fields);
         seen.always_present.retain(|field| fields.contains_key(field));
-        let is_open = definition.get("additionalProperties").is_none() && !is_gap(definition);
+        let is_open = definition.get("additionalProperties").is_none() && !is_incomplete(definition);
         if !is_open || !matches_kind(definition, value) {
             return;
         }
@@ -124,7 +124,7 @@ impl FieldCollector<'_> {
             let mut schema = if is_tag {
                 json!({ "type": "string", "const": value })
             } else {
-                gap(&format!("the type of `{field}`, which is not deserialized"))
+                unknown_schema(&format!("the type of `{field}`, which is not deserialized"))
             };
             schema.as_object_mut().map(|it| it.insert("readOnly".to_owned(), true.into()));
             seen.serialize_only.insert(field.clone(), schema);

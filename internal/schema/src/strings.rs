@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use crate::definitions::{any_of, with_gap};
+use crate::definitions::{any_of, mark_incomplete};
 use crate::explorer::{Explorer, Inferred};
 use crate::position::Position;
 use crate::sample::{Sample, TEXT};
@@ -141,18 +141,18 @@ const OTHER_STRINGS: [&str; 27] = [
 ];
 
 /// Offers strings to a type, up to its first panic, because every panic is printed.
-struct Trial<'t, 'e, 'r> {
+struct StringProber<'t, 'e, 'r> {
     explorer: &'t mut Explorer<'e, 'r>,
     position: &'t Position,
     has_panicked: bool,
 }
 
-impl Trial<'_, '_, '_> {
+impl StringProber<'_, '_, '_> {
     fn accepts(&mut self, text: &str) -> bool {
         if self.has_panicked {
             return false;
         }
-        let observations = self.explorer.offer(self.position, Sample::text(text));
+        let observations = self.explorer.try_sample(self.position, Sample::text(text));
         self.has_panicked = observations.has_panicked;
         observations.is_accepted
     }
@@ -163,26 +163,26 @@ impl Trial<'_, '_, '_> {
 }
 
 impl Explorer<'_, '_> {
-    pub(super) fn text(&mut self, position: &Position) -> Inferred {
-        let mut trial = Trial { explorer: self, position, has_panicked: false };
+    pub(super) fn infer_string(&mut self, position: &Position) -> Inferred {
+        let mut prober = StringProber { explorer: self, position, has_panicked: false };
         // A type that panics at the second sample is not offered more, so it stays unconstrained.
-        if trial.accepts(TEXT) && (trial.accepts("a b") || trial.has_panicked) {
+        if prober.accepts(TEXT) && (prober.accepts("a b") || prober.has_panicked) {
             // `skip_serializing_if` often omits the empty string.
-            let samples = [TEXT].into_iter().chain(trial.accepted(&[""]));
+            let samples = [TEXT].into_iter().chain(prober.accepted(&[""]));
             return inferred(json!({ "type": "string" }), samples);
         }
-        let mut others = trial.accepted(&OTHER_STRINGS);
+        let mut others = prober.accepted(&OTHER_STRINGS);
         let mut parsed = Vec::new();
         let mut alternate_forms = Vec::new();
         for syntax in &SYNTAXES {
-            if !trial.accepts(syntax.sample) {
+            if !prober.accepts(syntax.sample) {
                 continue;
             }
-            if syntax.near_misses.iter().any(|text| trial.accepts(text)) || trial.has_panicked {
+            if syntax.near_misses.iter().any(|text| prober.accepts(text)) || prober.has_panicked {
                 others.push(syntax.sample);
             } else {
                 parsed.push(syntax);
-                alternate_forms.extend(trial.accepted(syntax.alternate_forms));
+                alternate_forms.extend(prober.accepted(syntax.alternate_forms));
             }
         }
         let formats = parsed.iter().filter(|syntax| syntax.format.is_some());
@@ -192,11 +192,11 @@ impl Explorer<'_, '_> {
                 || formats.clone().any(|it| it.sample == text || is_url(it))
         };
         let samples = parsed.iter().map(|syntax| syntax.sample);
-        let schema = if parsed.is_empty() && others.is_empty() && !position.untagged.is_empty() {
+        let schema = if parsed.is_empty() && others.is_empty() && !position.untagged_enums.is_empty() {
             // Inside an `untagged` enum, acceptance cannot always be observed.
             with_examples(&[])
         } else if parsed.is_empty() {
-            with_gap(with_examples(&others), "which strings the type accepts")
+            mark_incomplete(with_examples(&others), "which strings the type accepts")
         } else if samples.clone().chain(others.iter().copied()).all(is_formatted) {
             let schemas = formats.map(|it| json!({ "type": "string", "format": it.format }));
             any_of("anyOf", schemas)
@@ -226,14 +226,14 @@ fn inferred<'s>(schema: Value, accepted: impl Iterator<Item = &'s str>) -> Infer
 /// formats match every string.
 pub(super) fn has_format(format: &str, text: &str) -> bool {
     match format {
-        "date" => has_shape(text, "9999-99-99"),
+        "date" => matches_template(text, "9999-99-99"),
         "date-time" => text.split_at_checked(19).is_some_and(|(start, rest)| {
             let fraction = rest.strip_prefix('.').filter(|it| it.starts_with(char::is_numeric));
             let offset = fraction.map_or(rest, |it| it.trim_start_matches(char::is_numeric));
-            has_shape(start, "9999-99-99T99:99:99")
-                && ["Z", "+99:99", "-99:99"].iter().any(|shape| has_shape(offset, shape))
+            matches_template(start, "9999-99-99T99:99:99")
+                && ["Z", "+99:99", "-99:99"].iter().any(|template| matches_template(offset, template))
         }),
-        "uuid" => has_shape(text, "ffffffff-ffff-ffff-ffff-ffffffffffff"),
+        "uuid" => matches_template(text, "ffffffff-ffff-ffff-ffff-ffffffffffff"),
         "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),
         "ipv6" => text.parse::<std::net::Ipv6Addr>().is_ok(),
         "email" => text.split_once('@').is_some_and(|(user, host)| {
@@ -245,12 +245,12 @@ pub(super) fn has_format(format: &str, text: &str) -> bool {
     }
 }
 
-/// In `shape`, `9` stands for a decimal digit and `f` for a hexadecimal one.
-fn has_shape(text: &str, shape: &str) -> bool {
+/// In `template`, `9` stands for a decimal digit and `f` for a hexadecimal one.
+fn matches_template(text: &str, template: &str) -> bool {
     let byte_matches = |(actual, expected): (u8, u8)| match expected {
         b'9' => actual.is_ascii_digit(),
         b'f' => actual.is_ascii_hexdigit(),
         _ => actual == expected,
     };
-    text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(byte_matches)
+    text.len() == template.len() && text.bytes().zip(template.bytes()).all(byte_matches)
 }

@@ -15,18 +15,18 @@ use tokio::runtime::Handle;
 pub struct SpawnOnDrop<T: 'static> {
     runtime: Handle,
     future: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
-    report: fn(T),
+    on_detached_output: fn(T),
 }
 
 impl<T> SpawnOnDrop<T> {
     /// Wraps a future, which is spawned on `runtime` if it is dropped.
     pub fn new(runtime: &Handle, future: impl Future<Output = T> + Send + 'static) -> Self {
-        Self { runtime: runtime.clone(), future: Some(Box::pin(future)), report: drop }
+        Self { runtime: runtime.clone(), future: Some(Box::pin(future)), on_detached_output: drop }
     }
 
     /// Sets the function that gets the output if the future was spawned, so that it can log errors.
-    pub fn or_report(mut self, report: fn(T)) -> Self {
-        self.report = report;
+    pub fn or_report(mut self, on_detached_output: fn(T)) -> Self {
+        self.on_detached_output = on_detached_output;
         self
     }
 
@@ -53,9 +53,9 @@ impl<T> Future for SpawnOnDrop<T> {
 impl<T> Drop for SpawnOnDrop<T> {
     fn drop(&mut self) {
         if let Some(future) = self.future.take() {
-            let report = self.report;
+            let on_detached_output = self.on_detached_output;
             let task: Pin<Box<dyn Future<Output = ()> + Send>> =
-                Box::pin(async move { report(future.await) });
+                Box::pin(async move { on_detached_output(future.await) });
             drop(self.runtime.spawn(task));
         }
     }

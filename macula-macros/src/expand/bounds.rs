@@ -15,7 +15,7 @@ use crate::model::ApiMethod;
 use crate::recover::generated_span;
 use crate::signature::streams;
 use crate::signature::walk::{only_argument, result_arguments};
-use crate::syntax::{is_primitive, readable};
+use crate::syntax::{is_primitive, type_to_string};
 
 /// The key of all `Request<T>` and `Response<T>`, which are probably tonic's.
 pub(super) const TONIC_WRAPPER: &str = "Request<_>";
@@ -34,7 +34,7 @@ impl BoundChecks {
         let index = self.aliases.len();
         let previous_count = self.indices.len();
         for key in keys {
-            self.indices.entry(scoped(method, key)).or_insert(index);
+            self.indices.entry(cfg_scoped_key(method, key)).or_insert(index);
         }
         if self.indices.len() > previous_count {
             let alias = format_ident!("__Ok{index}");
@@ -45,7 +45,7 @@ impl BoundChecks {
     }
 
     /// Wraps `ty` in the aliases that `keys` have so far. Remaining errors appear at `span`.
-    pub(super) fn guard(
+    pub(super) fn wrap_in_checks(
         &self,
         method: &ApiMethod,
         keys: &[String],
@@ -53,7 +53,7 @@ impl BoundChecks {
         span: Span,
     ) -> TokenStream {
         let mut indices =
-            Vec::from_iter(keys.iter().filter_map(|key| self.indices.get(&scoped(method, key))));
+            Vec::from_iter(keys.iter().filter_map(|key| self.indices.get(&cfg_scoped_key(method, key))));
         indices.dedup();
         indices.into_iter().fold(ty.into_token_stream(), |ty, index| {
             let alias = format_ident!("__Ok{index}", span = generated_span(span));
@@ -67,32 +67,32 @@ impl BoundChecks {
     }
 }
 
-fn scoped(method: &ApiMethod, key: &str) -> (String, String) {
+fn cfg_scoped_key(method: &ApiMethod, key: &str) -> (String, String) {
     let cfgs = &method.cfgs;
     (quote!(#(#cfgs)*).to_string(), key.to_owned())
 }
 
 /// The spellings of the types that could make `ty` unsendable: `User` and `DbError` for
 /// `Result<Vec<User>, DbError>`.
-pub(super) fn keys(ty: &Type) -> Vec<String> {
+pub(super) fn type_keys(ty: &Type) -> Vec<String> {
     let wrapped_in = |names: &[&str]| names.iter().find_map(|name| only_argument(ty, name));
     if is_primitive(ty) {
         Vec::new()
     } else if wrapped_in(&["Request", "Response"]).is_some() {
         vec![TONIC_WRAPPER.to_owned()]
     } else if let Some(inner) = streams::item(ty).or(wrapped_in(&["Option", "Vec", "Box"])) {
-        keys(inner)
+        type_keys(inner)
     } else if let Some((value, _)) = result_arguments(ty) {
-        keys(value).into_iter().chain(error_key(ty)).collect()
+        type_keys(value).into_iter().chain(error_key(ty)).collect()
     } else {
-        vec![readable(ty)]
+        vec![type_to_string(ty)]
     }
 }
 
 /// The spelling of a `Result`'s error type, or else of the alias that fixes it.
 pub(super) fn error_key(ty: &Type) -> Option<String> {
     match result_arguments(ty)? {
-        (_, Some(error)) => (!is_primitive(error)).then(|| readable(error)),
-        (_, None) => readable(ty).split('<').next().map(str::to_owned),
+        (_, Some(error)) => (!is_primitive(error)).then(|| type_to_string(error)),
+        (_, None) => type_to_string(ty).split('<').next().map(str::to_owned),
     }
 }

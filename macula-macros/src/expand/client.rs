@@ -7,7 +7,7 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 
 use crate::attributes::{self, is_doc_hidden};
-use crate::check::RESERVED;
+use crate::check::RESERVED_METHOD_NAMES;
 use crate::keyed;
 use crate::model::{ApiMethod, RejectedMethod, ServiceTrait};
 use crate::recover::{error_body, generated_span, respan};
@@ -165,9 +165,9 @@ fn marker_visibility(vis: &Visibility) -> TokenStream {
 }
 
 /// The expressions for the sent arguments of a call: the tuple of its values, and then its stream.
-pub(super) fn sent_arguments(service: &ServiceTrait, method: &ApiMethod) -> Vec<TokenStream> {
+pub(super) fn wire_arguments(service: &ServiceTrait, method: &ApiMethod) -> Vec<TokenStream> {
     let krate = &service.krate;
-    let values = method.values().map(|argument| &argument.send);
+    let values = method.values().map(|argument| &argument.to_wire);
     let input = method.input().map(|input| &input.name);
     let input = input.map(|input| quote!(#krate::Incoming::new(#input)));
     [quote!((#(#values,)*))].into_iter().chain(input).collect()
@@ -189,7 +189,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let params = method.args.iter().map(|argument| {
         let name = &argument.name;
         let declared = &argument.declared;
-        let item = &argument.sent;
+        let item = &argument.wire_type;
         if !argument.is_stream {
             return quote!(#name: #declared);
         }
@@ -199,7 +199,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         }
     });
     let function = call_function(method);
-    let args = sent_arguments(service, method);
+    let args = wire_arguments(service, method);
     let call = quote!(#function(&self.0, #(#args),*));
     let blank_line = method.documented.then(|| quote!(#[doc = ""]));
     let returns = format!(" Returns `{}`.", streams::client_return_type(&method.reply.canonical));
@@ -230,7 +230,7 @@ fn stub(service: &ServiceTrait, method: &RejectedMethod) -> Option<TokenStream> 
     let name = &sig.ident;
     let body = error_body();
     let is_taken = |other: &&str| name.unraw() == other;
-    if RESERVED.iter().chain(&["key", "named", "version"]).any(is_taken) {
+    if RESERVED_METHOD_NAMES.iter().chain(&["key", "named", "version"]).any(is_taken) {
         return None;
     }
     let generics = sig.generics.type_params().map(|param| &param.ident);

@@ -46,14 +46,14 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
 }
 
 /// The hygienic identifier `turn`, which the user's arguments cannot shadow.
-fn turn() -> Ident {
+fn actor_guard_ident() -> Ident {
     Ident::new("turn", Span::mixed_site())
 }
 
 fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
     let krate = &service.krate;
     let client = &service.client;
-    let turn = turn();
+    let actor_guard = actor_guard_ident();
     let path = service.path();
     let bound = service.bound();
     let leave = if keyed::declares_on_leave(&service.item) {
@@ -66,7 +66,7 @@ fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
         #[automatically_derived]
         impl<__T: #bound> __nebula::ProvidesKeyed<#client, __T> for __nebula::Provider<__T> {
             fn dispatch(
-                mut #turn: __nebula::Turn<__T>,
+                mut #actor_guard: __nebula::Turn<__T>,
                 method: u16,
                 input: &mut __nebula::Input<'_>,
             ) -> __nebula::Started {
@@ -98,37 +98,37 @@ fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let input = method.input().map(|input| &input.name);
     // A returned stream may borrow the arguments or the service, so it must be sent while they are
     // in scope.
-    let (inner_form, outer_form) = if method.reply.may_borrow() || input.is_some() {
-        (method.form(), None)
+    let (inner_kind, outer_kind) = if method.reply.may_borrow() || input.is_some() {
+        (method.reply_kind(), None)
     } else {
-        (None, method.form())
+        (None, method.reply_kind())
     };
-    let handler = handler(service, method, &cx, inner_form);
-    let start = match (input, outer_form) {
+    let handler = handler(service, method, &cx, inner_kind);
+    let start = match (input, outer_kind) {
         (Some(input), _) => {
             quote!(run_with_input::<#marker, _, _>(move |#params, #input| #handler))
         }
-        (None, Some(form)) => quote!(run_as::<#marker, #form, _, _>(move |#params| #handler)),
+        (None, Some(reply_kind)) => quote!(run_as::<#marker, #reply_kind, _, _>(move |#params| #handler)),
         (None, None) => quote!(run::<#marker, _, _>(move |#params| #handler)),
     };
     quote!(#(#cfgs)* #index => input.#start,)
 }
 
-/// Generates the future that calls the method. If `form` is given, the future uses it to convert
+/// Generates the future that calls the method. If `reply_kind` is given, the future uses it to convert
 /// the method's return value into the reply.
 fn handler(
     service: &ServiceTrait,
     method: &ApiMethod,
     cx: &Ident,
-    form: Option<TokenStream>,
+    reply_kind: Option<TokenStream>,
 ) -> TokenStream {
     let path = service.path();
     let ident = &method.ident;
     let reply = Reply::variable();
-    let turn = service.args.keyed.as_ref().map(|_| turn());
-    let receiver = match &turn {
-        Some(turn) if check::takes_shared_ref(&method.sig) => quote!(#turn.begin_shared()),
-        Some(turn) => quote!(#turn.begin()),
+    let actor_guard = service.args.keyed.as_ref().map(|_| actor_guard_ident());
+    let receiver = match &actor_guard {
+        Some(actor_guard) if check::takes_shared_ref(&method.sig) => quote!(#actor_guard.begin_shared()),
+        Some(actor_guard) => quote!(#actor_guard.begin()),
         None if check::takes_arc(&method.sig) => quote!(::std::sync::Arc::clone(&self.0)),
         None => quote!(&*self.0),
     };
@@ -141,17 +141,17 @@ fn handler(
     // Use a qualified path, because a same-named method of another trait in scope would win method
     // resolution if it takes `self` by value.
     let mut body = quote!(#path::#ident(#receiver, #context #(#args),*) #await_suffix);
-    if let Some(copy) = &method.reply.copy {
-        body = quote!(let #reply = #body; #copy);
+    if let Some(to_owned) = &method.reply.to_owned {
+        body = quote!(let #reply = #body; #to_owned);
     }
-    if let Some(form) = form {
+    if let Some(reply_kind) = reply_kind {
         let span = generated_span(method.reply.declared.span());
-        body = quote_spanned!(span=> <#form as __nebula::Returns<_>>::reply(&#cx, async { #body }).await);
+        body = quote_spanned!(span=> <#reply_kind as __nebula::Returns<_>>::reply(&#cx, async { #body }).await);
     }
-    if let Some(turn) = turn {
-        body = quote!(let #reply = { #body }; #turn.end(); #reply);
+    if let Some(actor_guard) = actor_guard {
+        body = quote!(let #reply = { #body }; #actor_guard.end(); #reply);
     }
-    let receive = method.args.iter().map(|argument| &argument.receive);
+    let from_wire = method.args.iter().map(|argument| &argument.from_wire);
     // Dropping the context cancels its calls, so it must live as long as the body.
-    quote!(async move { let _ = &#cx; #(#receive)* #body })
+    quote!(async move { let _ = &#cx; #(#from_wire)* #body })
 }

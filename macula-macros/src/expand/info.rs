@@ -18,44 +18,44 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     let signature =
         syntax::signature(method.args.iter().map(|it| &it.canonical), &method.reply.canonical);
     let options = &method.options;
-    let calls = &method.options.calls;
+    let call_settings = &method.options.call_settings;
     let mut builder = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
     };
     let arguments: Vec<_> = method.values().map(|it| it.name.unraw().to_string()).collect();
     builder.extend((!arguments.is_empty()).then(|| quote!(.called_with(&[#(#arguments),*]))));
-    builder.extend(source(method));
+    builder.extend(source_description(method));
     builder.extend(method.input().is_some().then(|| quote!(.takes_stream())));
-    let form = method.form().filter(|_| method.reply.is_stream() != Some(false));
-    builder.extend(form.map(|form| quote!(.returns_stream(#form::IS_STREAM))));
-    let shorter = shorter_signatures(method);
+    let reply_kind = method.reply_kind().filter(|_| method.reply.is_stream() != Some(false));
+    builder.extend(reply_kind.map(|reply_kind| quote!(.returns_stream(#reply_kind::IS_STREAM))));
+    let shorter = signatures_without_trailing_options(method);
     builder.extend((!shorter.is_empty()).then(|| quote!(.shorter(&[#(#shorter),*]))));
     builder.extend(options.idempotent.then(|| quote!(.idempotent())));
-    builder.extend(number("timeout_ms", calls.timeout_ms));
-    builder.extend(number("idle_ms", options.idle_ms));
-    builder.extend(number("max_concurrent", calls.max_concurrent));
-    builder.extend(number("queue", calls.queue));
-    builder.extend(setter("on", calls.on.as_ref()));
-    builder.extend(policy(calls.policy.as_ref()));
-    builder.extend(calls.stragglers.iter().chain(&calls.wait).map(|choice| quote!(.#choice())));
-    builder.extend(number("max_extensions", calls.max_extensions));
+    builder.extend(integer_setter("timeout_ms", call_settings.timeout_ms));
+    builder.extend(integer_setter("idle_ms", options.idle_timeout_ms));
+    builder.extend(integer_setter("max_concurrent", call_settings.max_concurrent));
+    builder.extend(integer_setter("queue", call_settings.queue));
+    builder.extend(setter("on", call_settings.on.as_ref()));
+    builder.extend(policy(call_settings.policy.as_ref()));
+    builder.extend(call_settings.stragglers.iter().chain(&call_settings.wait).map(|choice| quote!(.#choice())));
+    builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
     builder.extend(options.spawn.then(|| quote!(.spawn())));
     builder.extend(service.args.deny_dropped_fields.then(|| quote!(.deny_dropped_fields())));
-    builder.extend(number("version", options.version));
+    builder.extend(integer_setter("version", options.version));
     builder
 }
 
 /// The method's source-level description, for people and tools that do not have its code.
-fn source(method: &ApiMethod) -> TokenStream {
+fn source_description(method: &ApiMethod) -> TokenStream {
     let arguments = method.args.iter().map(|argument| {
         let name = argument.name.unraw().to_string();
-        let ty = syntax::readable(&argument.canonical);
+        let ty = syntax::type_to_string(&argument.canonical);
         quote!((#name, #ty))
     });
-    let returns = syntax::readable(&method.reply.canonical);
-    let error = method.reply.error().map(syntax::readable);
+    let returns = syntax::type_to_string(&method.reply.canonical);
+    let error = method.reply.error().map(syntax::type_to_string);
     let error = setter("fails_with", error);
-    let docs = documented(&method.client_attrs);
+    let docs = docs_setter(&method.client_attrs);
     let argument_docs = method.args.iter().filter_map(|argument| {
         let name = argument.name.unraw().to_string();
         let docs = doc_text(&argument.docs)?;
@@ -68,7 +68,7 @@ fn source(method: &ApiMethod) -> TokenStream {
 }
 
 /// Sets the text of the doc comments, if there are any.
-fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
+fn docs_setter(attributes: &[Attribute]) -> Option<TokenStream> {
     setter("documented", doc_text(attributes))
 }
 
@@ -86,7 +86,7 @@ fn doc_text(attributes: &[Attribute]) -> Option<String> {
 }
 
 /// The signatures obtained by omitting trailing `Option` arguments.
-fn shorter_signatures(method: &ApiMethod) -> Vec<String> {
+fn signatures_without_trailing_options(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
     let options = method.args.iter().rev().take_while(|it| is_option(&it.canonical)).count();
     let signature = |omitted| {
@@ -103,23 +103,23 @@ pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
         quote!(#(#cfgs)* <#module::#marker as __nebula::Method>::INFO)
     });
     let args = &service.args;
-    let calls = &service.args.calls;
+    let call_settings = &service.args.call_settings;
     let mut builder = quote!(__nebula::ServiceInfo::new(#name, &[#(#methods),*]));
-    builder.extend(documented(&service.item.attrs));
+    builder.extend(docs_setter(&service.item.attrs));
     builder.extend(args.global.then(|| quote!(.global_in(::core::module_path!()))));
     builder.extend(args.singleton.then(|| quote!(.singleton())));
     builder.extend(args.keyed.is_some().then(|| quote!(.keyed())));
     builder.extend(setter("version", args.version.as_ref()));
-    builder.extend(setter("on", calls.on.as_ref()));
-    builder.extend(policy(calls.policy.as_ref()));
+    builder.extend(setter("on", call_settings.on.as_ref()));
+    builder.extend(policy(call_settings.policy.as_ref()));
     // Singleton failover may take 8 s after a crash.
-    builder.extend(number("timeout_ms", calls.timeout_ms.or(args.singleton.then_some(15_000))));
-    builder.extend(number("max_concurrent", calls.max_concurrent));
-    builder.extend(number("queue", calls.queue));
+    builder.extend(integer_setter("timeout_ms", call_settings.timeout_ms.or(args.singleton.then_some(15_000))));
+    builder.extend(integer_setter("max_concurrent", call_settings.max_concurrent));
+    builder.extend(integer_setter("queue", call_settings.queue));
     // A singleton has no provider while it moves to another node.
-    let wait = calls.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
-    builder.extend(calls.stragglers.iter().chain(&wait).map(|choice| quote!(.#choice())));
-    builder.extend(number("max_extensions", calls.max_extensions));
+    let wait = call_settings.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
+    builder.extend(call_settings.stragglers.iter().chain(&wait).map(|choice| quote!(.#choice())));
+    builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
     builder.extend(args.transparent.then(|| quote!(.transparent())));
     builder
 }
@@ -130,7 +130,7 @@ fn setter(name: &str, value: Option<impl ToTokens>) -> Option<TokenStream> {
     value.map(|value| quote!(.#name(#value)))
 }
 
-fn number(name: &str, value: Option<impl Into<u64>>) -> Option<TokenStream> {
+fn integer_setter(name: &str, value: Option<impl Into<u64>>) -> Option<TokenStream> {
     setter(name, value.map(|value| Literal::u64_unsuffixed(value.into())))
 }
 

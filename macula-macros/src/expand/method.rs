@@ -37,7 +37,7 @@ fn method_impl(
     let args = arguments(method, checks);
     let info = method_info(service, method);
     let reply = reply(method, checks);
-    let form = form(method, checks);
+    let reply_kind = reply_kind_alias(method, checks);
     let name = marker.span();
     let idempotent = method.options.idempotent.then(|| {
         let idempotent = quote_spanned!(name=> impl #krate::Idempotent for #module::#marker {});
@@ -58,7 +58,7 @@ fn method_impl(
         }
     };
     quote! {
-        #form
+        #reply_kind
         #(#cfgs)*
         #trait_impl
         #idempotent
@@ -68,49 +68,49 @@ fn method_impl(
 /// The types `Reply` and `Shape`. Their tokens carry the span of the return type, so that an
 /// unsendable type is reported at its declaration.
 fn reply(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
-    let sent = &method.reply.sent;
+    let wire_type = &method.reply.wire_type;
     let (first, last) = span_range(&method.reply.declared);
     let first = generated_span(first);
     let last = generated_span(last);
-    let Some(form) = method.form() else {
-        let sent = checked_value(method, &method.reply.canonical, sent, checks);
+    let Some(reply_kind) = method.reply_kind() else {
+        let wire_type = checked_value(method, &method.reply.canonical, wire_type, checks);
         let close = quote_spanned!(last=> >);
-        return quote_spanned!(first=> type Reply = #sent; type Shape = __nebula::Shape<false #close;);
+        return quote_spanned!(first=> type Reply = #wire_type; type Shape = __nebula::Shape<false #close;);
     };
     let [reply, shape] = [quote_spanned!(last=> Reply), quote_spanned!(last=> Shape)];
     quote_spanned! {first=>
-        type Reply = <#form as __nebula::Returns<#sent>>::#reply;
-        type Shape = <#form as __nebula::Returns<#sent>>::#shape;
+        type Reply = <#reply_kind as __nebula::Returns<#wire_type>>::#reply;
+        type Shape = <#reply_kind as __nebula::Returns<#wire_type>>::#shape;
     }
 }
 
 /// Lets the compiler infer whether the reply is a `Result` or a stream, and how its errors are
 /// sent.
-fn form(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
-    let form = method.form()?;
+fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
+    let reply_kind = method.reply_kind()?;
     let ApiMethod { cfgs, reply, .. } = method;
-    let sent = &reply.sent;
+    let wire_type = &reply.wire_type;
     let is_result = reply.is_result();
-    let code = quote!({ __nebula::code(|| <__nebula::Probe<#sent>>::NEW.nebula_code()) });
+    let code = quote!({ __nebula::code(|| <__nebula::Probe<#wire_type>>::NEW.nebula_code()) });
     let items = (reply.is_stream() != Some(false)).then(|| {
-        quote!({ __nebula::code(|| <__nebula::ItemProbe<#sent>>::NEW.nebula_items().nebula_code()) })
+        quote!({ __nebula::code(|| <__nebula::ItemProbe<#wire_type>>::NEW.nebula_items().nebula_code()) })
     });
-    let needs_stream = method.options.idle_ms.is_some() && method.input().is_none();
+    let needs_stream = method.options.idle_timeout_ms.is_some() && method.input().is_none();
     let idle = (needs_stream && reply.is_stream().is_none()).then(|| {
         let assertion = quote_spanned! {method.marker.span()=>
-            const _: () = ::core::assert!(#form::IS_STREAM, #IDLE_NEEDS_STREAM);
+            const _: () = ::core::assert!(#reply_kind::IS_STREAM, #IDLE_NEEDS_STREAM);
         };
         quote!(#(#cfgs)* #assertion)
     });
-    let keys = bounds::keys(&reply.canonical);
+    let keys = bounds::type_keys(&reply.canonical);
     let span = generated_span(reply.declared.span());
     let probed = format_ident!("__Probed{}", method.index, span = span);
-    let unchecked = checks.guard(method, &keys, &probed, span);
-    checks.add(method, &keys, quote_spanned!(span=> __nebula::check_reply::<#unchecked, #sent>()));
-    let checked = checks.guard(method, &keys, &probed, span);
+    let unchecked = checks.wrap_in_checks(method, &keys, &probed, span);
+    checks.add(method, &keys, quote_spanned!(span=> __nebula::check_reply::<#unchecked, #wire_type>()));
+    let checked = checks.wrap_in_checks(method, &keys, &probed, span);
     Some(quote! {
         #(#cfgs)* type #probed = __nebula::ReplyForm<#is_result, #code, #items>;
-        #(#cfgs)* type #form = #checked;
+        #(#cfgs)* type #reply_kind = #checked;
         #idle
     })
 }
@@ -118,26 +118,26 @@ fn form(method: &ApiMethod, checks: &mut BoundChecks) -> Option<TokenStream> {
 /// The types `Args` and `Input`.
 fn arguments(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let types = Vec::from_iter(
-        method.values().map(|it| checked_value(method, &it.canonical, &it.sent, checks)),
+        method.values().map(|it| checked_value(method, &it.canonical, &it.wire_type, checks)),
     );
-    let input = method.input().map(|it| checked_value(method, &it.sent, &it.sent, checks));
+    let input = method.input().map(|it| checked_value(method, &it.wire_type, &it.wire_type, checks));
     let span = generated_span(method.ident.span());
     let input =
         input.map_or_else(|| quote!(()), |item| quote_spanned!(span=> __nebula::Incoming<#item>));
     quote_spanned!(span=> type Args = (#(#types,)*); type Input = #input;)
 }
 
-/// The type `sent` of a plain value, with the check that it is serializable.
+/// The type `wire_type` of a plain value, with the check that it is serializable.
 fn checked_value(
     method: &ApiMethod,
     canonical: &Type,
-    sent: &Type,
+    wire_type: &Type,
     checks: &mut BoundChecks,
 ) -> TokenStream {
-    let keys = bounds::keys(canonical);
-    let span = sent.span();
+    let keys = bounds::type_keys(canonical);
+    let span = wire_type.span();
     let check = if keys == [TONIC_WRAPPER] { quote!(check_request) } else { quote!(check_value) };
-    let ty = checks.guard(method, &keys, sent, span);
+    let ty = checks.wrap_in_checks(method, &keys, wire_type, span);
     checks.add(method, &keys, quote_spanned!(generated_span(span)=> __nebula::#check::<#ty>()));
-    checks.guard(method, &keys, sent, span)
+    checks.wrap_in_checks(method, &keys, wire_type, span)
 }

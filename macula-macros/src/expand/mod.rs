@@ -59,7 +59,7 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
         }
     });
     let warning = check::warn_if_too_many_methods(&service.methods).filter(|_| service.args.global);
-    let imports = use_imports(&service.api_paths);
+    let imports = mark_imports_used(&service.api_paths);
     let errors = errors.into_tokens();
     quote!(#contract #generated #imports #warning #errors)
 }
@@ -75,7 +75,7 @@ fn allowed_lints(service: &ServiceTrait) -> TokenStream {
 /// Marks the user's import of `api` as used. It would otherwise be reported as unused, since the
 /// compiler never sees the attribute. If the user has not imported `api`, a fallback `mod api`
 /// keeps the generated `use` compiling, because `use` imports from every namespace.
-fn use_imports(paths: &[Path]) -> TokenStream {
+fn mark_imports_used(paths: &[Path]) -> TokenStream {
     // `$crate` resolves by its span, which is replaced below.
     let paths = paths.iter().filter(|path| path.segments.iter().all(|part| part.ident != "$crate"));
     let uses = paths.map(|path| {

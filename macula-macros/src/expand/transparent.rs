@@ -7,14 +7,14 @@ use syn::spanned::Spanned as _;
 use syn::{Error, FnArg, Pat, ReturnType, Signature, TraitItem, TraitItemFn};
 
 use super::bounds::{BoundChecks, error_key};
-use super::client::{call_function, sent_arguments};
+use super::client::{call_function, wire_arguments};
 use crate::attributes;
 use crate::model::{ApiMethod, RejectedMethod, ServiceTrait};
 use crate::recover::{also_applies_note, error_body, generated_span, respan};
 use crate::signature::concrete::Binding;
 use crate::signature::reply::AsyncStyle;
 use crate::signature::streams::{reply_item, with_send};
-use crate::syntax::readable;
+use crate::syntax::type_to_string;
 
 pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenStream {
     let path = service.path();
@@ -23,7 +23,7 @@ pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenS
     let types = service.concrete.associated.iter().filter(|it| it.is_declared_in(&service.item));
     let types = types.map(|Binding { name, ty, .. }| quote!(type #name = #ty;));
     let methods = service.methods.iter().map(|method| forward(service, method, checks));
-    let missing = service.item.items.iter().filter_map(|member| missing(service, member));
+    let missing = service.item.items.iter().filter_map(|member| unimplementable_item(service, member));
     let rejected = service.rejected.iter().map(|RejectedMethod { sig, cfgs }| {
         let sig = signature(sig);
         let body = error_body();
@@ -38,7 +38,7 @@ pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenS
 
 /// If the client cannot implement a required trait item, generates a definition of that item that
 /// emits the compile error.
-fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
+fn unimplementable_item(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
     let is_specified = |name: &Ident| service.concrete.associated.iter().any(|it| it.name == *name);
     let error = |name: &Ident, advice: &str, others: &[Ident]| {
         let others = also_applies_note(others);
@@ -101,27 +101,27 @@ fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks)
     let ApiMethod { cfgs, marker, reply, .. } = method;
     let sig = signature(&method.sig);
     let function = call_function(method);
-    let sent = &reply.sent;
+    let wire_type = &reply.wire_type;
     let [handle, values, input] =
         ["handle", "values", "input"].map(|name| Ident::new(name, Span::mixed_site()));
-    let args = sent_arguments(service, method);
+    let args = wire_arguments(service, method);
     let names = &[values, input][..args.len()];
     // If the error type cannot represent a failed call, this span reports that at the return type.
     let span = generated_span(reply.declared.span());
     let error = error_key(&reply.canonical).or_else(|| error_key(reply_item(&reply.canonical)?));
-    let keys = [format!("transparent {}", error.unwrap_or_else(|| readable(&reply.canonical)))];
-    let form = method.form();
+    let keys = [format!("transparent {}", error.unwrap_or_else(|| type_to_string(&reply.canonical)))];
+    let reply_kind = method.reply_kind();
     let spanned_marker = respan(span, quote!(#module::#marker));
     checks.add(
         method,
         &keys,
-        quote_spanned!(span=> __nebula::check_declared::<#spanned_marker, #sent, #form>()),
+        quote_spanned!(span=> __nebula::check_declared::<#spanned_marker, #wire_type, #reply_kind>()),
     );
-    let form = checks.guard(method, &keys, form, span);
+    let reply_kind = checks.wrap_in_checks(method, &keys, reply_kind, span);
     let variable = Ident::new("__result", span);
     let result = quote_spanned! {span=>
         let #variable = #function::<#module::#marker>(&#handle, #(#names),*).await;
-        __nebula::IntoDeclared::<#sent, #form>::into_declared(#variable)
+        __nebula::IntoDeclared::<#wire_type, #reply_kind>::into_declared(#variable)
     };
     // Only an `async fn` is guaranteed to borrow `self` and the arguments until it completes.
     let cloned = quote!(::core::clone::Clone::clone(&self.0));

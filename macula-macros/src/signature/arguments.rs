@@ -20,12 +20,12 @@ pub(crate) struct Argument {
     pub(crate) declared: Type,
     pub(crate) canonical: Type,
     /// For a stream, the type of its items.
-    pub(crate) sent: Type,
+    pub(crate) wire_type: Type,
     pub(crate) is_stream: bool,
-    /// The client-side expression that converts the declared value to the sent type.
-    pub(crate) send: TokenStream,
+    /// The client-side expression that converts the declared value to the wire type.
+    pub(crate) to_wire: TokenStream,
     /// The server-side statements that convert the sent variable to the declared type.
-    pub(crate) receive: TokenStream,
+    pub(crate) from_wire: TokenStream,
 }
 
 impl Argument {
@@ -35,30 +35,30 @@ impl Argument {
             name: name.clone(),
             docs: Vec::new(),
             canonical: declared.clone(),
-            sent: declared.clone(),
+            wire_type: declared.clone(),
             declared: declared.clone(),
             is_stream: false,
-            send: quote!(#name),
-            receive: TokenStream::new(),
+            to_wire: quote!(#name),
+            from_wire: TokenStream::new(),
         };
         let conversion_target =
             |name| impl_bound(&declared, name).and_then(|bound| type_arguments(bound).pop());
         if let Some(item) = streams::incoming_item(&declared) {
             argument.set_stream(item, errors);
             let cast = quote_spanned!(generated_span(ty.span())=> <#declared as __nebula::IsIncoming<_>>::cast);
-            argument.receive = quote!(let #name = #cast(#name););
+            argument.from_wire = quote!(let #name = #cast(#name););
         } else if let Some(item) = streams::item(&declared) {
-            argument.read_foreign_stream(item, errors);
+            argument.read_boxed_or_opaque_stream(item, errors);
         } else if let Some(target) = conversion_target("Into") {
             argument.canonical = target.clone();
-            argument.sent = target.clone();
-            argument.send = quote!(::core::convert::Into::into(#name));
+            argument.wire_type = target.clone();
+            argument.to_wire = quote!(::core::convert::Into::into(#name));
             sendable::check(target, SUBJECT, true, errors);
         } else if let Some(target) = conversion_target("AsRef") {
             argument.canonical = borrowed::owned_canonical(target);
-            argument.sent = borrowed::owned_sent(target);
-            let borrowed = borrowed::as_borrowed(target);
-            argument.send = quote!(#borrowed::copy(::core::convert::AsRef::as_ref(&#name)));
+            argument.wire_type = borrowed::owned_wire_type(target);
+            let borrowed = borrowed::conversion_impl(target);
+            argument.to_wire = quote!(#borrowed::copy(::core::convert::AsRef::as_ref(&#name)));
             sendable::check(target, SUBJECT, false, errors);
         } else if borrowed::borrows(&declared) {
             argument.read_borrowed(errors);
@@ -70,56 +70,56 @@ impl Argument {
 
     fn set_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
         self.is_stream = true;
-        self.sent = item.clone();
+        self.wire_type = item.clone();
         sendable::check(item, "an item", true, errors);
     }
 
     /// A boxed or opaque stream is sent like an `Incoming`. An `Err` item terminates the call.
-    fn read_foreign_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
+    fn read_boxed_or_opaque_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
         let name = self.name.clone();
         let value = result_arguments(item).map(|(value, _)| value);
-        let sent = value.unwrap_or(item);
-        self.set_stream(sent, errors);
-        self.canonical = parse_quote!(Incoming<#sent>);
+        let wire_type = value.unwrap_or(item);
+        self.set_stream(wire_type, errors);
+        self.canonical = parse_quote!(Incoming<#wire_type>);
         let items = value.map_or_else(|| quote!(#name), |_| quote!(__nebula::ok_items(#name)));
         let pin = if syntax::last_segment(&self.declared).is_some_and(|last| last.ident == "Box") {
             quote!(new)
         } else {
             quote!(pin)
         };
-        self.receive = quote!(let #name = ::std::boxed::Box::#pin(#items););
+        self.from_wire = quote!(let #name = ::std::boxed::Box::#pin(#items););
     }
 
     fn read_borrowed(&mut self, errors: &mut CompileErrors) {
         let name = &self.name;
         let declared = &self.declared;
         self.canonical = borrowed::canonical(declared);
-        self.sent = borrowed::sent(declared);
-        if rejects_mutable(declared, errors) {
+        self.wire_type = borrowed::wire_type(declared);
+        if reject_mutable(declared, errors) {
             return;
         }
         let is_static = |ty: &Type| {
             matches!(ty, Type::Reference(reference)
                 if reference.lifetime.as_ref().is_some_and(|lifetime| lifetime.ident == "static"))
         };
-        match (borrowed::copy(declared, name), borrowed::lend(declared, name)) {
-            (Some(send), Some(receive)) if !any(declared, is_static) => {
-                self.send = send;
-                self.receive = receive;
+        match (borrowed::to_owned_expr(declared, name), borrowed::borrow_statements(declared, name)) {
+            (Some(to_wire), Some(from_wire)) if !any(declared, is_static) => {
+                self.to_wire = to_wire;
+                self.from_wire = from_wire;
                 sendable::check(&self.canonical, SUBJECT, true, errors);
             }
-            _ => sendable::must_be_owned(declared, SUBJECT, errors),
+            _ => sendable::report_borrowed(declared, SUBJECT, errors),
         }
     }
 }
 
 /// Reports each `&mut T` in the type. Returns whether there is one.
-fn rejects_mutable(ty: &Type, errors: &mut CompileErrors) -> bool {
+fn reject_mutable(ty: &Type, errors: &mut CompileErrors) -> bool {
     let errors_before = errors.count();
     rewrite(ty, &mut |ty| {
         let Type::Reference(reference) = ungrouped(ty) else { return None };
         reference.mutability?;
-        let owned = syntax::readable(&borrowed::canonical(ty));
+        let owned = syntax::type_to_string(&borrowed::canonical(ty));
         errors.at(
             ty,
             format!(

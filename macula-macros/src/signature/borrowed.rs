@@ -14,7 +14,7 @@ const OWNED_NAMES: [(&str, &str); 4] =
 const COLLECTIONS: [&str; 6] = ["Vec", "VecDeque", "HashSet", "BTreeSet", "HashMap", "BTreeMap"];
 
 /// The `T` of `&T` or `Cow<'_, T>`. A `Cow<'static, T>` is sent as it is.
-fn target(ty: &Type) -> Option<&Type> {
+fn referent(ty: &Type) -> Option<&Type> {
     match ungrouped(ty) {
         Type::Reference(reference) => Some(&reference.elem),
         _ => only_argument(ty, "Cow").filter(|_| has_lifetimes(ty)),
@@ -22,17 +22,17 @@ fn target(ty: &Type) -> Option<&Type> {
 }
 
 pub(super) fn borrows(ty: &Type) -> bool {
-    any(ty, |ty| target(ty).is_some())
+    any(ty, |ty| referent(ty).is_some())
 }
 
 /// The owned type as a user would write it: `String` for `&str`.
 pub(super) fn canonical(ty: &Type) -> Type {
-    rewrite(ty, &mut |ty| target(ty).map(owned_canonical))
+    rewrite(ty, &mut |ty| referent(ty).map(owned_canonical))
 }
 
 /// Like [`canonical`], but takes the referent type: `String` for `str`.
-pub(super) fn owned_canonical(target: &Type) -> Type {
-    match canonical(ungrouped(target)) {
+pub(super) fn owned_canonical(referent_type: &Type) -> Type {
+    match canonical(ungrouped(referent_type)) {
         Type::Slice(slice) => {
             let item = slice.elem;
             parse_quote!(Vec<#item>)
@@ -50,27 +50,27 @@ pub(super) fn owned_canonical(target: &Type) -> Type {
 }
 
 /// The owned type for generated code, as resolved by the compiler.
-pub(super) fn sent(ty: &Type) -> Type {
-    rewrite(ty, &mut |ty| target(ty).map(owned_sent))
+pub(super) fn wire_type(ty: &Type) -> Type {
+    rewrite(ty, &mut |ty| referent(ty).map(owned_wire_type))
 }
 
-pub(super) fn owned_sent(target: &Type) -> Type {
-    match ungrouped(target) {
-        Type::Slice(slice) if borrows(target) => {
-            let item = sent(&slice.elem);
+pub(super) fn owned_wire_type(referent_type: &Type) -> Type {
+    match ungrouped(referent_type) {
+        Type::Slice(slice) if borrows(referent_type) => {
+            let item = wire_type(&slice.elem);
             parse_quote!(::std::vec::Vec<#item>)
         }
-        _ if borrows(target) => sent(target),
+        _ if borrows(referent_type) => wire_type(referent_type),
         _ => {
-            let borrowed = as_borrowed(target);
-            parse_quote_spanned!(generated_span(target.span())=> #borrowed::Owned)
+            let borrowed = conversion_impl(referent_type);
+            parse_quote_spanned!(generated_span(referent_type.span())=> #borrowed::Owned)
         }
     }
 }
 
 /// The `Lends` implementation that converts the referent type to and from its owned form.
-pub(super) fn as_borrowed(target: &Type) -> TokenStream {
-    let is_cloned = match ungrouped(target) {
+pub(super) fn conversion_impl(referent_type: &Type) -> TokenStream {
+    let is_cloned = match ungrouped(referent_type) {
         Type::Slice(slice) => is_primitive(&slice.elem),
         Type::Path(path) if path.path.is_ident("str") => true,
         other => is_primitive(other),
@@ -78,43 +78,43 @@ pub(super) fn as_borrowed(target: &Type) -> TokenStream {
     let code = if is_cloned {
         quote!(0)
     } else {
-        quote!({ __nebula::code(|| <__nebula::BorrowProbe<#target>>::NEW.nebula_code()) })
+        quote!({ __nebula::code(|| <__nebula::BorrowProbe<#referent_type>>::NEW.nebula_code()) })
     };
-    quote_spanned!(generated_span(target.span())=> <__nebula::Code<#code> as __nebula::Lends<#target>>)
+    quote_spanned!(generated_span(referent_type.span())=> <__nebula::Code<#code> as __nebula::Lends<#referent_type>>)
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Direction {
     /// From the declared type to the wire type.
-    Copy,
+    ToOwned,
     /// From the wire type to the declared type, which borrows from it.
-    Lend,
+    Borrow,
 }
 
 /// The expression that makes an owned copy of the variable `name`, which has the declared type.
 /// `None` if the type borrows inside an unknown container.
-pub(super) fn copy(ty: &Type, name: &Ident) -> Option<TokenStream> {
-    convert(ty, &quote!(&#name), Direction::Copy)
+pub(super) fn to_owned_expr(ty: &Type, name: &Ident) -> Option<TokenStream> {
+    convert(ty, &quote!(&#name), Direction::ToOwned)
 }
 
 /// The statements that shadow the sent variable `name` with a variable of the declared type.
-/// Returns `None` as [`copy`] does, and also if references nest deeper than in `Option<&[&str]>`.
-pub(super) fn lend(ty: &Type, name: &Ident) -> Option<TokenStream> {
-    let lent = |ty, value| convert(ty, &value, Direction::Lend);
+/// Returns `None` as [`to_owned_expr`] does, and also if references nest deeper than in `Option<&[&str]>`.
+pub(super) fn borrow_statements(ty: &Type, name: &Ident) -> Option<TokenStream> {
+    let borrow_as = |ty, value| convert(ty, &value, Direction::Borrow);
     let option = quote!(::core::option::Option);
     // A reference to references points into a temporary collection, which needs a variable.
     if let Some(inner) = reference_to_borrowed(ty) {
-        let inner = lent(inner, quote!(&#name))?;
+        let inner = borrow_as(inner, quote!(&#name))?;
         return Some(quote!(let #name = #inner; let #name = &#name;));
     }
     if let Some(inner) = only_argument(ty, "Option").and_then(reference_to_borrowed) {
         let is_slice = matches!(ungrouped(inner), Type::Slice(_));
         let borrow = if is_slice { quote!(as_deref) } else { quote!(as_ref) };
-        let inner = lent(&parse_quote!(Option<#inner>), quote!(&#name))?;
+        let inner = borrow_as(&parse_quote!(Option<#inner>), quote!(&#name))?;
         return Some(quote!(let #name = #inner; let #name = #option::#borrow(&#name);));
     }
-    let lent = lent(ty, quote!(&#name))?;
-    Some(quote!(let #name = #lent;))
+    let borrowed = borrow_as(ty, quote!(&#name))?;
+    Some(quote!(let #name = #borrowed;))
 }
 
 fn reference_to_borrowed(ty: &Type) -> Option<&Type> {
@@ -127,18 +127,18 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
     if !borrows(ty) {
         return Some(quote!(::core::clone::Clone::clone(#value)));
     }
-    if let Some(target) = target(ty) {
-        let borrowed = as_borrowed(target);
+    if let Some(referent_type) = referent(ty) {
+        let borrowed = conversion_impl(referent_type);
         let is_cow = last_segment(ty).is_some();
-        let span = generated_span(target.span());
+        let span = generated_span(referent_type.span());
         return match direction {
-            Direction::Copy if borrows(target) => convert(target, &quote!(&**#value), direction),
-            Direction::Copy => Some(quote_spanned!(span=> #borrowed::copy(&**#value))),
-            Direction::Lend if borrows(target) => None,
-            Direction::Lend if is_cow => {
+            Direction::ToOwned if borrows(referent_type) => convert(referent_type, &quote!(&**#value), direction),
+            Direction::ToOwned => Some(quote_spanned!(span=> #borrowed::copy(&**#value))),
+            Direction::Borrow if borrows(referent_type) => None,
+            Direction::Borrow if is_cow => {
                 Some(quote_spanned!(span=> ::std::borrow::Cow::Borrowed(#borrowed::lend(#value))))
             }
-            Direction::Lend => Some(quote_spanned!(span=> #borrowed::lend(#value))),
+            Direction::Borrow => Some(quote_spanned!(span=> #borrowed::lend(#value))),
         };
     }
     let [key, item] = ["key", "item"].map(|name| Ident::new(name, Span::mixed_site()));

@@ -1,7 +1,7 @@
 //! Parses the signature of an `#[api]` method into its declared types and its wire types.
 //!
-//! Each argument and reply has three types. The *declared* type is the one in the trait. The *sent*
-//! type is owned and `'static`, for generated code. The *canonical* type is the sent type as a user
+//! Each argument and reply has three types. The *declared* type is the one in the trait. The *wire*
+//! type is owned and `'static`, for generated code. The *canonical* type is the wire type as a user
 //! would write it, and determines the signature key, so `&str` and `String` have the same key.
 
 pub(crate) mod arguments;

@@ -31,9 +31,9 @@ pub(crate) struct Reply {
     pub(crate) canonical: Type,
     /// The reply type with any stream replaced by a nameable type. The compiler decides how errors
     /// and items are sent.
-    pub(crate) sent: Type,
+    pub(crate) wire_type: Type,
     /// For a borrowed reply, the expression that copies the [variable](Self::variable).
-    pub(crate) copy: Option<TokenStream>,
+    pub(crate) to_owned: Option<TokenStream>,
 }
 
 impl Reply {
@@ -41,22 +41,22 @@ impl Reply {
         let (style, output) = style(sig, errors);
         let declared = with_lifetimes(&output, "_");
         let (value, error) = result_arguments(&declared).unwrap_or((&declared, None));
-        let mut copy = None;
+        let mut to_owned = None;
         if let Some(item) = streams::reply_item(&declared) {
             check_item(item, errors);
         } else if borrowed::borrows(value) {
-            copy = copy_value(&declared, value, errors);
+            to_owned = copy_value(&declared, value, errors);
         } else if !may_borrow_a_stream(value) {
             sendable::check(value, "a reply", true, errors);
         }
         error.inspect(|error| check_error(error, errors));
-        let owned = |owned: fn(&Type) -> Type| match copy {
+        let owned = |owned: fn(&Type) -> Type| match to_owned {
             Some(_) => with_value(&declared, &owned(value)),
             None => declared.clone(),
         };
         let canonical = streams::unboxed(&owned(borrowed::canonical));
-        let sent = with_lifetimes(&streams::nameable(&owned(borrowed::sent)), "static");
-        Self { style, declared, canonical, sent, copy }
+        let wire_type = with_lifetimes(&streams::nameable(&owned(borrowed::wire_type)), "static");
+        Self { style, declared, canonical, wire_type, to_owned }
     }
 
     /// The variable that holds the return value in the dispatcher.
@@ -94,7 +94,7 @@ impl Reply {
         let declared = &self.declared;
         streams::reply_item(declared).is_some()
             || streams::is_named_stream(declared)
-            || self.copy.is_none() && has_lifetimes(declared)
+            || self.to_owned.is_none() && has_lifetimes(declared)
     }
 }
 
@@ -145,7 +145,7 @@ fn check_item(item: &Type, errors: &mut CompileErrors) {
 fn check_error(error: &Type, errors: &mut CompileErrors) {
     rewrite(error, &mut |ty| {
         let is_rejected = match ty {
-            Type::Path(path) => sendable::rejects_self(path, "an error", errors),
+            Type::Path(path) => sendable::reject_self(path, "an error", errors),
             Type::Reference(reference)
                 if reference.lifetime.as_ref().is_some_and(|it| it.ident == "static") =>
             {
@@ -164,14 +164,14 @@ fn check_error(error: &Type, errors: &mut CompileErrors) {
 /// The expression that copies a reply whose `value` borrows.
 fn copy_value(declared: &Type, value: &Type, errors: &mut CompileErrors) -> Option<TokenStream> {
     let reply = Reply::variable();
-    let Some(copy) = borrowed::copy(value, &reply) else {
-        sendable::must_be_owned(value, "a reply", errors);
+    let Some(to_owned) = borrowed::to_owned_expr(value, &reply) else {
+        sendable::report_borrowed(value, "a reply", errors);
         return None;
     };
     sendable::check(&borrowed::canonical(value), "a reply", true, errors);
     Some(match result_arguments(declared) {
-        Some(_) => quote!(::core::result::Result::map(#reply, |#reply| #copy)),
-        None => copy,
+        Some(_) => quote!(::core::result::Result::map(#reply, |#reply| #to_owned)),
+        None => to_owned,
     })
 }
 

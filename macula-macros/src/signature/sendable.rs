@@ -12,8 +12,8 @@ use crate::syntax::{self, ungrouped};
 /// as `an argument`. If `sized` is false, the type is behind a pointer, as in `Box<str>`.
 pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileErrors) {
     match ungrouped(ty) {
-        Type::Reference(_) => must_be_owned(ty, subject, errors),
-        Type::ImplTrait(opaque) => opaque_type(opaque, subject, errors),
+        Type::Reference(_) => report_borrowed(ty, subject, errors),
+        Type::ImplTrait(opaque) => report_opaque_type(opaque, subject, errors),
         Type::TraitObject(object) if bound(&object.bounds, "Stream").is_some() => {
             errors.at(object, format!("{subject} cannot contain a stream; {STREAM_POSITION_RULE}"));
         }
@@ -36,7 +36,7 @@ pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileE
         }
         Type::Slice(slice) if !sized => check(&slice.elem, subject, true, errors),
         Type::Slice(slice) => {
-            let item = syntax::readable(&slice.elem);
+            let item = syntax::type_to_string(&slice.elem);
             errors.at(
                 slice,
                 format!("{subject} must have a size known at compile time; write `Vec<{item}>`"),
@@ -52,12 +52,12 @@ pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileE
 const STREAM_POSITION_RULE: &str = "a stream is only allowed as a whole argument, as the return type, \
  or as the `Ok` type of a returned `Result`";
 
-pub(super) fn must_be_owned(ty: &Type, subject: &str, errors: &mut CompileErrors) {
-    let owned = syntax::readable(&borrowed::canonical(ty));
+pub(super) fn report_borrowed(ty: &Type, subject: &str, errors: &mut CompileErrors) {
+    let owned = syntax::type_to_string(&borrowed::canonical(ty));
     errors.at(ty, format!("{subject} of this type cannot be borrowed; write `{owned}`"));
 }
 
-fn opaque_type(opaque: &TypeImplTrait, subject: &str, errors: &mut CompileErrors) {
+fn report_opaque_type(opaque: &TypeImplTrait, subject: &str, errors: &mut CompileErrors) {
     match bound(&opaque.bounds, "Stream") {
         Some(stream) if associated_type(stream).is_none() => {
             errors.at(
@@ -79,7 +79,7 @@ fn opaque_type(opaque: &TypeImplTrait, subject: &str, errors: &mut CompileErrors
 }
 
 /// Rejects `Self`, `Self::Name` and `Alias<Self>`. Returns whether the path is one of them.
-pub(super) fn rejects_self(path: &TypePath, subject: &str, errors: &mut CompileErrors) -> bool {
+pub(super) fn reject_self(path: &TypePath, subject: &str, errors: &mut CompileErrors) -> bool {
     const REPLACE: &str = "replace `Self` with a concrete type";
     let is_container =
         |name: &Ident| ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|it| name == it);
@@ -106,7 +106,7 @@ pub(super) fn rejects_self(path: &TypePath, subject: &str, errors: &mut CompileE
 }
 
 fn check_path(path: &TypePath, subject: &str, sized: bool, errors: &mut CompileErrors) {
-    if rejects_self(path, subject, errors) {
+    if reject_self(path, subject, errors) {
         return;
     }
     if sized && path.path.is_ident("str") {

@@ -68,7 +68,7 @@ pub(crate) fn nameable(ty: &Type) -> Type {
 
 /// The type that the client's call returns, for its documentation.
 pub(crate) fn client_return_type(ty: &Type) -> String {
-    syntax::readable(&rewrite(ty, &mut |ty| {
+    syntax::type_to_string(&rewrite(ty, &mut |ty| {
         let item = item(ty)?;
         let arguments = match result_arguments(item) {
             Some((value, error)) => {

@@ -7,7 +7,7 @@ use syn::{Attribute, Lit, LitStr, Meta, Path};
 use crate::options::{AttrOption, options};
 use crate::recover::CompileErrors;
 
-const CASE_OPTIONS: &str = "code, public, name, message, transparent";
+const VARIANT_OPTIONS: &str = "code, public, name, message, transparent";
 const TYPE_OPTIONS: &str = "crate";
 const FIELD_OPTIONS: &str = "data";
 /// The maximum length of a status code. Must match nebula's limit.
@@ -17,8 +17,8 @@ const MAX_KEY_BYTES: usize = 64;
 
 /// The options of a variant or a struct.
 #[derive(Default)]
-pub(super) struct CaseOptions {
-    pub(super) http: Option<u16>,
+pub(super) struct VariantOptions {
+    pub(super) http_status: Option<u16>,
     pub(super) public: Option<Ident>,
     pub(super) name: Option<LitStr>,
     pub(super) message: Option<LitStr>,
@@ -59,29 +59,29 @@ pub(super) fn take_crate(
 /// Reports all remaining options as errors, because an enum accepts only `crate`.
 pub(super) fn reject_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
     for option in options {
-        unknown(option, "an enum", TYPE_OPTIONS, errors);
+        report_unknown(option, "an enum", TYPE_OPTIONS, errors);
     }
 }
 
 /// Reads the options of a variant or a struct.
-pub(super) fn parse_case_options(
+pub(super) fn parse_variant_options(
     options: &[AttrOption],
     errors: &mut CompileErrors,
-) -> CaseOptions {
-    let mut case = CaseOptions::default();
+) -> VariantOptions {
+    let mut case = VariantOptions::default();
     let option_count = options.len();
     let mut bad_code = false;
     for option in options {
         match option.name.unraw().to_string().as_str() {
             "code" => {
-                case.http = http(option, errors);
-                bad_code = case.http.is_none();
+                case.http_status = parse_http_status(option, errors);
+                bad_code = case.http_status.is_none();
             }
             "public" => case.public = flag_ident(option, errors),
-            "name" => case.name = option.text("not_found", code_error, errors),
-            "message" => case.message = option.text("No such user", message_error, errors),
+            "name" => case.name = option.string_value("not_found", code_error, errors),
+            "message" => case.message = option.string_value("No such user", message_error, errors),
             "transparent" => case.transparent = flag_ident(option, errors),
-            _ => unknown(option, "a variant", CASE_OPTIONS, errors),
+            _ => report_unknown(option, "a variant", VARIANT_OPTIONS, errors),
         }
     }
     match (&case.transparent, &case.public) {
@@ -90,7 +90,7 @@ pub(super) fn parse_case_options(
             "`transparent` cannot be combined with other options, because the name, HTTP code \
              and message come from the field",
         ),
-        (None, Some(keyword)) if case.http.is_none() && !bad_code => {
+        (None, Some(keyword)) if case.http_status.is_none() && !bad_code => {
             errors.at(keyword, "`public` requires an HTTP status code; write `code = 404, public`")
         }
         _ => {}
@@ -106,10 +106,10 @@ pub(super) fn parse_field_options(
     let mut data = None;
     for option in options {
         if option.name != "data" {
-            unknown(option, "a field", FIELD_OPTIONS, errors);
+            report_unknown(option, "a field", FIELD_OPTIONS, errors);
         } else if option.value.is_none() {
             data = Some((option.name.clone(), None));
-        } else if let Some(key) = option.text("id", key_error, errors) {
+        } else if let Some(key) = option.string_value("id", key_error, errors) {
             data = Some((option.name.clone(), Some(key)));
         }
     }
@@ -150,14 +150,14 @@ fn flag_ident(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> 
     option.flag(errors).then(|| option.name.clone())
 }
 
-fn http(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
+fn parse_http_status(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
     match option.literal() {
         Some(Lit::Int(number)) => {
-            let http = number.base10_parse().ok().filter(|http| (300..=599).contains(http));
-            if http.is_none() {
+            let http_status = number.base10_parse().ok().filter(|http_status| (300..=599).contains(http_status));
+            if http_status.is_none() {
                 errors.at(number, "`code` must be an HTTP status code from 300 to 599");
             }
-            http
+            http_status
         }
         Some(Lit::Str(text)) => {
             errors.at(
@@ -174,11 +174,11 @@ fn http(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
     }
 }
 
-fn unknown(option: &AttrOption, target: &str, known: &str, errors: &mut CompileErrors) {
+fn report_unknown(option: &AttrOption, target: &str, known: &str, errors: &mut CompileErrors) {
     let elsewhere = [
-        (CASE_OPTIONS, "on a variant"),
+        (VARIANT_OPTIONS, "on a variant"),
         (TYPE_OPTIONS, "on the type"),
         (FIELD_OPTIONS, "on a field"),
     ];
-    option.unknown(&format!("`#[status]` on {target}"), known, &elsewhere, errors);
+    option.report_unknown(&format!("`#[status]` on {target}"), known, &elsewhere, errors);
 }

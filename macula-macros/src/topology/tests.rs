@@ -7,7 +7,7 @@ const TWO: &str = "db-1@h1 db eu\nweb@h2 web\n";
 fn module_of(compact: &str) -> (String, String) {
     let declared = syn::parse_str("pub(super) mod cluster = \"n.toml\"").unwrap();
     let mut errors = CompileErrors::default();
-    let known = from_compact(compact);
+    let known = decode_nodes(compact);
     let module = module(&quote!(::nebula), &declared, &known, true, &mut errors);
     let file = syn::parse2(module.clone()).unwrap_or_else(|error| panic!("{error}: {module}"));
     (prettyplease::unparse(&file), errors.into_tokens().to_string())
@@ -104,13 +104,13 @@ fn the_generated_sel_knows_the_nodes() {
 fn four() -> NodeTags {
     let text = "full@host4 db search storage\nnebula@host1 db\nsearch@host3 db search\n\
                 storage@host2 storage\n";
-    let known = from_compact(text);
-    assert_eq!(compact(&known), text);
+    let known = decode_nodes(text);
+    assert_eq!(encode_nodes(&known), text);
     known
 }
 
 fn faults(source: &str) -> Vec<String> {
-    match select(&four(), source.parse().unwrap()) {
+    match parse_checked_selector(&four(), source.parse().unwrap()) {
         Ok(_) => Vec::new(),
         Err(faults) => faults.into_iter().map(|fault| fault.to_string()).collect(),
     }
@@ -143,7 +143,7 @@ fn selectors_that_match_no_node_are_rejected() {
     for source in ["&db !&db", "@nebula &search", "!*"] {
         assert_eq!(faults(source), [format!("no configured node matches `{source}`")]);
     }
-    let none = select(&NodeTags::new(), "&db".parse().unwrap()).unwrap_err().to_string();
+    let none = parse_checked_selector(&NodeTags::new(), "&db".parse().unwrap()).unwrap_err().to_string();
     assert_eq!(none, "no configured node has the tag `db` (tags: none are configured)");
 }
 
@@ -194,7 +194,7 @@ fn accepts_and_rejects_the_same_input_as_the_library() {
     assert!(corpus.len() > 20);
     for (text, expected) in corpus {
         match (read(text), expected) {
-            (Ok(known), Expected::Nodes(nodes)) => assert_eq!(compact(&known), nodes, "{text}"),
+            (Ok(known), Expected::Nodes(nodes)) => assert_eq!(encode_nodes(&known), nodes, "{text}"),
             (Err(fault), Expected::Fault(words)) => assert_eq!(fault, words, "{text}"),
             (Ok(known), Expected::Fault(words)) => panic!("{words}\n{text}\n{known:?}"),
             (Err(fault), Expected::Nodes(_)) => panic!("{fault}\n{text}"),

@@ -34,7 +34,7 @@ struct ValueWithType<'v>(&'static RandomType, &'v RandomValue);
 impl Serialize for ValueWithType<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match (&self.0.1, self.1) {
-            (RandomTypeKind::Small, RandomValue::Number(number)) => to.serialize_u8(*number as u8),
+            (RandomTypeKind::U8, RandomValue::Number(number)) => to.serialize_u8(*number as u8),
             (_, RandomValue::Number(number)) => to.serialize_u64(*number),
             (_, RandomValue::Text(text)) => to.serialize_str(text),
             (_, RandomValue::Option(None)) => to.serialize_none(),
@@ -90,7 +90,7 @@ impl<'de> DeserializeSeed<'de> for &'static RandomType {
 impl<const NUMBER: usize> RandomTypeVisitor<NUMBER> {
     fn read<'de, D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
         match &self.0.1 {
-            RandomTypeKind::Small => {
+            RandomTypeKind::U8 => {
                 u8::deserialize(from).map(|number| RandomValue::Number(number.into()))
             }
             RandomTypeKind::Number => u64::deserialize(from).map(RandomValue::Number),

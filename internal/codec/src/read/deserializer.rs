@@ -15,19 +15,19 @@ use crate::{Format, dropped_fields};
 
 /// Scalars. `$fast` is inlined, and reads valid postcard. If it returns `None`, it has consumed
 /// nothing, and a function that all fields of the type share handles CBOR, probing and errors.
-macro_rules! leaves {
+macro_rules! scalars {
     ($($method:ident $kind:ident $visit:ident($reader:ident)
         $fast:expr, $postcard:expr, $cbor:expr;)*) => {$(
         #[inline]
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
             #[inline(never)]
-            fn general<'de, V: Visitor<'de>>(
+            fn slow_path<'de, V: Visitor<'de>>(
                 $reader: &mut ValueReader<'de>,
                 visitor: V,
             ) -> Result<V::Value> {
-                $reader.begin_leaf::<V>(TypeKind::$kind)?;
+                $reader.begin_scalar::<V>(TypeKind::$kind)?;
                 let value = visitor.$visit(if $reader.is_postcard() { $postcard } else { $cbor })?;
-                $reader.end_leaf();
+                $reader.end_scalar();
                 Ok(value)
             }
             let $reader = self;
@@ -35,7 +35,7 @@ macro_rules! leaves {
                 return visitor.$visit(value);
             }
             cold_path();
-            general($reader, visitor)
+            slow_path($reader, visitor)
         }
     )*};
 }
@@ -68,8 +68,8 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             CborToken::Null => visitor.visit_unit(),
             CborToken::Text(text) => visitor.visit_borrowed_str(text),
             CborToken::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
-            CborToken::Array(length) => self.list(length, visitor),
-            CborToken::Map(length) => self.map(length, visitor),
+            CborToken::Array(length) => self.read_list(length, visitor),
+            CborToken::Map(length) => self.read_map(length, visitor),
             CborToken::Some => {
                 let value = visitor.visit_some(self.descend()?)?;
                 self.ascend();
@@ -78,39 +78,39 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         }
     }
 
-    leaves! {
+    scalars! {
         deserialize_u8 U8 visit_u8(reader) reader.try_array().map(u8::from_le_bytes),
-            reader.byte()?, reader.integer("u8")?;
+            reader.byte()?, reader.cbor_integer("u8")?;
         deserialize_u16 U16 visit_u16(reader) reader.try_varint::<16>().map(|n| n as u16),
-            reader.varint(16)? as u16, reader.integer("u16")?;
+            reader.varint(16)? as u16, reader.cbor_integer("u16")?;
         deserialize_u32 U32 visit_u32(reader) reader.try_varint::<32>().map(|n| n as u32),
-            reader.varint(32)? as u32, reader.integer("u32")?;
+            reader.varint(32)? as u32, reader.cbor_integer("u32")?;
         deserialize_u64 U64 visit_u64(reader) reader.try_varint::<64>(),
-            reader.varint(64)?, reader.integer("u64")?;
+            reader.varint(64)?, reader.cbor_integer("u64")?;
         deserialize_u128 U128 visit_u128(reader) reader.try_varint::<64>().map(u128::from),
-            reader.varint_128()?, reader.integer("u128")?;
+            reader.varint_128()?, reader.cbor_integer("u128")?;
         deserialize_i8 I8 visit_i8(reader) reader.try_array().map(i8::from_le_bytes),
-            reader.byte()? as i8, reader.integer("i8")?;
-        deserialize_i16 I16 visit_i16(reader) reader.try_signed::<16>().map(|n| n as i16),
-            reader.signed(16)? as i16, reader.integer("i16")?;
-        deserialize_i32 I32 visit_i32(reader) reader.try_signed::<32>().map(|n| n as i32),
-            reader.signed(32)? as i32, reader.integer("i32")?;
-        deserialize_i64 I64 visit_i64(reader) reader.try_signed::<64>(),
-            reader.signed(64)?, reader.integer("i64")?;
-        deserialize_i128 I128 visit_i128(reader) reader.try_signed::<64>().map(i128::from),
-            reader.signed_128()?, reader.integer("i128")?;
+            reader.byte()? as i8, reader.cbor_integer("i8")?;
+        deserialize_i16 I16 visit_i16(reader) reader.try_signed_varint::<16>().map(|n| n as i16),
+            reader.signed_varint(16)? as i16, reader.cbor_integer("i16")?;
+        deserialize_i32 I32 visit_i32(reader) reader.try_signed_varint::<32>().map(|n| n as i32),
+            reader.signed_varint(32)? as i32, reader.cbor_integer("i32")?;
+        deserialize_i64 I64 visit_i64(reader) reader.try_signed_varint::<64>(),
+            reader.signed_varint(64)?, reader.cbor_integer("i64")?;
+        deserialize_i128 I128 visit_i128(reader) reader.try_signed_varint::<64>().map(i128::from),
+            reader.signed_varint_128()?, reader.cbor_integer("i128")?;
         deserialize_f32 F32 visit_f32(reader) reader.try_array().map(f32::from_le_bytes),
             f32::from_le_bytes(take_array(&mut reader.bytes)?), reader.cbor_f32()?;
         deserialize_f64 F64 visit_f64(reader) reader.try_array().map(f64::from_le_bytes),
             f64::from_le_bytes(take_array(&mut reader.bytes)?), reader.cbor_f64()?;
-        deserialize_bool Bool visit_bool(reader) reader.try_flag(),
-            reader.flag()?, reader.cbor_bool()?;
+        deserialize_bool Bool visit_bool(reader) reader.try_bool(),
+            reader.postcard_bool()?, reader.cbor_bool()?;
     }
 
     fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.begin_leaf::<V>(TypeKind::Char)?;
+        self.begin_scalar::<V>(TypeKind::Char)?;
         let value = visitor.visit_char(self.character()?)?;
-        self.end_leaf();
+        self.end_scalar();
         Ok(value)
     }
 
@@ -119,9 +119,9 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             return visitor.visit_borrowed_str(self.text()?);
         }
         cold_path();
-        self.begin_leaf::<V>(TypeKind::Text)?;
+        self.begin_scalar::<V>(TypeKind::Text)?;
         let value = visitor.visit_borrowed_str(self.text()?)?;
-        self.end_leaf();
+        self.end_scalar();
         Ok(value)
     }
 
@@ -135,9 +135,9 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             // The bytes may be encoded as a list.
             return self.deserialize_any(visitor);
         }
-        self.begin_leaf::<V>(TypeKind::Bytes)?;
-        let value = visitor.visit_borrowed_bytes(self.slice()?)?;
-        self.end_leaf();
+        self.begin_scalar::<V>(TypeKind::Bytes)?;
+        let value = visitor.visit_borrowed_bytes(self.byte_string()?)?;
+        self.end_scalar();
         Ok(value)
     }
 
@@ -148,11 +148,11 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let is_some = if self.is_fast_path
-            && let Some(is_some) = self.try_flag()
+            && let Some(is_some) = self.try_bool()
         {
             is_some
         } else {
-            self.begin::<V>(TypeKind::Option, &[], 0)?;
+            self.begin_container::<V>(TypeKind::Option, &[], 0)?;
             self.option_tag()?
         };
         let value = if is_some {
@@ -162,11 +162,11 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         } else {
             visitor.visit_none()?
         };
-        Ok(self.end(value))
+        Ok(self.end_container(value))
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.begin_leaf::<V>(TypeKind::Unit)?;
+        self.begin_scalar::<V>(TypeKind::Unit)?;
         if !self.is_postcard() {
             match cbor::take(&mut self.bytes)? {
                 CborToken::Null => {}
@@ -174,7 +174,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             }
         }
         let value = visitor.visit_unit()?;
-        self.end_leaf();
+        self.end_scalar();
         Ok(value)
     }
 
@@ -200,24 +200,24 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         if !self.is_postcard() {
             return self.cbor_list(visitor);
         }
-        self.begin::<V>(TypeKind::List, &[], 0)?;
-        let length = self.length()?;
-        if let Some(value) = self.packed::<V>(length)? {
+        self.begin_container::<V>(TypeKind::List, &[], 0)?;
+        let length = self.read_length()?;
+        if let Some(value) = self.try_read_packed::<V>(length)? {
             return Ok(value);
         }
-        self.fields(length, visitor)
+        self.read_entries_and_end(length, visitor)
     }
 
     #[inline]
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
         if self.is_fast_path {
             if is_byte_array::<V>() {
-                return visit_each_byte(self.chunks::<1>(length)?.as_flattened(), visitor);
+                return visit_each_byte(self.take_chunks::<1>(length)?.as_flattened(), visitor);
             }
-            return self.entries(length, visitor);
+            return self.read_entries(length, visitor);
         }
         cold_path();
-        self.general_tuple(length, visitor)
+        self.read_tuple_slow(length, visitor)
     }
 
     #[inline]
@@ -232,14 +232,14 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if self.is_postcard() {
-            self.begin::<V>(TypeKind::Map, &[], 0)?;
-            let length = self.length()?;
+            self.begin_container::<V>(TypeKind::Map, &[], 0)?;
+            let length = self.read_length()?;
             let value = visitor.visit_map(&mut EntryReader::new(self.descend()?, Some(length)))?;
             self.ascend();
-            return Ok(self.end(value));
+            return Ok(self.end_container(value));
         }
-        let length = self.map_head(&visitor)?;
-        self.map(length, visitor)
+        let length = self.read_map_head(&visitor)?;
+        self.read_map(length, visitor)
     }
 
     #[inline]
@@ -252,11 +252,11 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         if !self.is_fast_path {
             cold_path();
             if !self.is_postcard() {
-                return self.named_fields(fields.len(), visitor);
+                return self.read_named_fields(fields.len(), visitor);
             }
-            self.begin::<V>(TypeKind::Struct, fields, fields.len())?;
+            self.begin_container::<V>(TypeKind::Struct, fields, fields.len())?;
         }
-        self.fields(fields.len(), visitor)
+        self.read_entries_and_end(fields.len(), visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -265,10 +265,10 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        self.begin::<V>(TypeKind::Enum, variants, variants.len())?;
+        self.begin_container::<V>(TypeKind::Enum, variants, variants.len())?;
         let has_content = self.is_postcard() || self.cbor_variant_head(&visitor)?;
         let value = visitor.visit_enum(VariantReader { reader: &mut *self, has_content })?;
-        Ok(self.end(value))
+        Ok(self.end_container(value))
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -288,9 +288,9 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         // The parts of an ignored value do not count.
-        let ignored = self.ignored + 1;
+        let ignored_entries = self.ignored_entries + 1;
         let value = self.deserialize_any(visitor);
-        self.ignored = ignored;
+        self.ignored_entries = ignored_entries;
         value
     }
 
@@ -324,17 +324,17 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes a tuple in CBOR or for a probe.
     #[inline(never)]
-    fn general_tuple<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
+    fn read_tuple_slow<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
         if !self.is_postcard() {
             return self.cbor_list(visitor);
         }
-        self.begin::<V>(TypeKind::Tuple, &[], length)?;
-        self.fields(length, visitor)
+        self.begin_container::<V>(TypeKind::Tuple, &[], length)?;
+        self.read_entries_and_end(length, visitor)
     }
 
     pub(super) fn cbor_list<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
         match cbor::take(&mut self.bytes)? {
-            CborToken::Array(length) => self.list(length, visitor),
+            CborToken::Array(length) => self.read_list(length, visitor),
             // A list of bytes may be encoded as a byte string.
             CborToken::Bytes(bytes) => visit_each_byte(bytes, visitor),
             item => Err(ReadError::invalid_type(unexpected(item), &visitor)),

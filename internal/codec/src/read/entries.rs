@@ -128,7 +128,7 @@ impl<'r, 'de> de::EnumAccess<'de> for VariantReader<'r, 'de> {
                 let number: U32Deserializer<ReadError> = number.into_deserializer();
                 let variant = seed.deserialize(number);
                 if let Some(probe) = &mut self.reader.probe {
-                    probe.choose_variant(variant.is_ok());
+                    probe.record_variant_exists(variant.is_ok());
                 }
                 variant?
             }
@@ -182,7 +182,7 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
         self.check_content("a variant with content")?;
         self.set_variant_kind("tuple", &[]);
         match self.reader.format {
-            Format::Postcard => self.reader.entries(length, visitor),
+            Format::Postcard => self.reader.read_entries(length, visitor),
             Format::Cbor => self.reader.cbor_list(visitor),
         }
     }
@@ -195,8 +195,8 @@ impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
         self.check_content("a variant with fields")?;
         self.set_variant_kind("struct", fields);
         match self.reader.format {
-            Format::Postcard => self.reader.entries(fields.len(), visitor),
-            Format::Cbor => self.reader.named_fields(fields.len(), visitor),
+            Format::Postcard => self.reader.read_entries(fields.len(), visitor),
+            Format::Cbor => self.reader.read_named_fields(fields.len(), visitor),
         }
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u
             return Ok(Some(split));
         }
         let mut reader = ValueReader::new(bytes, format);
-        return Ok(Some((reader.slice()?, reader.bytes)));
+        return Ok(Some((reader.byte_string()?, reader.bytes)));
     }
     match cbor::take(&mut bytes)? {
         CborToken::Bytes(taken) => Ok(Some((taken, bytes))),
@@ -82,7 +82,7 @@ pub(crate) struct ValueReader<'de> {
     /// The remaining budget of elements that the lists of this message may declare.
     element_budget: usize,
     /// The number of entries that the innermost struct has ignored.
-    ignored: usize,
+    ignored_entries: usize,
     probe: Option<Box<TypeProbe>>,
 }
 
@@ -104,22 +104,22 @@ impl<'de> ValueReader<'de> {
     fn new(bytes: &'de [u8], format: Format) -> Self {
         let is_fast_path = format == Format::Postcard;
         let element_budget = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
-        Self { bytes, format, is_fast_path, depth: 0, element_budget, ignored: 0, probe: None }
+        Self { bytes, format, is_fast_path, depth: 0, element_budget, ignored_entries: 0, probe: None }
     }
 
     /// Starts a scalar.
     #[inline]
-    fn begin_leaf<V: Visitor<'de>>(&mut self, kind: TypeKind) -> Result<()> {
+    fn begin_scalar<V: Visitor<'de>>(&mut self, kind: TypeKind) -> Result<()> {
         if let Some(probe) = &mut self.probe {
-            self.bytes = probe.leaf(kind, type_name::<V>())?;
+            self.bytes = probe.scalar_sample(kind, type_name::<V>())?;
         }
         Ok(())
     }
 
-    /// Finishes the scalar from [`begin_leaf`](Self::begin_leaf), after the visitor has accepted
+    /// Finishes the scalar from [`begin_scalar`](Self::begin_scalar), after the visitor has accepted
     /// it.
     #[inline]
-    fn end_leaf(&mut self) {
+    fn end_scalar(&mut self) {
         if let Some(probe) = &mut self.probe {
             probe.accept();
         }
@@ -127,7 +127,7 @@ impl<'de> ValueReader<'de> {
 
     /// Starts a value with these field or variant names, or with this number of elements.
     #[inline]
-    fn begin<V: Visitor<'de>>(
+    fn begin_container<V: Visitor<'de>>(
         &mut self,
         kind: TypeKind,
         names: &'static [&'static str],
@@ -141,9 +141,9 @@ impl<'de> ValueReader<'de> {
         Ok(())
     }
 
-    /// Finishes the value that [`begin`](Self::begin) started, and returns it.
+    /// Finishes the value that [`begin_container`](Self::begin_container) started, and returns it.
     #[inline]
-    fn end<T>(&mut self, value: T) -> T {
+    fn end_container<T>(&mut self, value: T) -> T {
         // If the value had to be dropped on unwinding, it would be built on the stack and copied.
         let value = ManuallyDrop::new(value);
         if let Some(probe) = &mut self.probe {
@@ -170,7 +170,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes the length of a list or a map in postcard.
     #[inline]
-    fn length(&mut self) -> Result<usize> {
+    fn read_length(&mut self) -> Result<usize> {
         let length = self.varint(u64::BITS)? as usize;
         match self.element_budget.checked_sub(length) {
             Some(remaining) => {
@@ -188,7 +188,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes `length` entries by position.
     #[inline]
-    fn entries<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
+    fn read_entries<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
         // Restoring the depth has less latency than decrementing it.
         let depth = self.depth;
         let value = visitor.visit_seq(&mut EntryReader::new(self.descend()?, Some(length)))?;
@@ -196,15 +196,15 @@ impl<'de> ValueReader<'de> {
         Ok(value)
     }
 
-    /// Decodes the entries of a value after [`begin`](Self::begin), and finishes the value.
+    /// Decodes the entries of a value after [`begin_container`](Self::begin_container), and finishes the value.
     #[inline]
-    fn fields<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
-        let value = self.entries(length, visitor)?;
-        Ok(self.end(value))
+    fn read_entries_and_end<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
+        let value = self.read_entries(length, visitor)?;
+        Ok(self.end_container(value))
     }
 
     /// Decodes all entries of a list in CBOR. `length` is `None` if the list has an end marker.
-    fn list<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
+    fn read_list<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
         let mut entries = EntryReader::new(self.descend()?, length);
         let value = visitor.visit_seq(&mut entries)?;
         entries.finish()?;
@@ -214,26 +214,26 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes a struct in CBOR. `names` is the number of its fields and aliases.
     #[inline(never)]
-    fn named_fields<V: Visitor<'de>>(&mut self, names: usize, visitor: V) -> Result<V::Value> {
-        let length = self.map_head(&visitor)?;
-        let outer = std::mem::take(&mut self.ignored);
-        let value = self.map(length, visitor)?;
-        let ignored = std::mem::replace(&mut self.ignored, outer);
-        if ignored > 0 && length.is_none_or(|length| length < names + ignored) {
+    fn read_named_fields<V: Visitor<'de>>(&mut self, names: usize, visitor: V) -> Result<V::Value> {
+        let length = self.read_map_head(&visitor)?;
+        let outer_ignored_entries = std::mem::take(&mut self.ignored_entries);
+        let value = self.read_map(length, visitor)?;
+        let ignored_entries = std::mem::replace(&mut self.ignored_entries, outer_ignored_entries);
+        if ignored_entries > 0 && length.is_none_or(|length| length < names + ignored_entries) {
             dropped_fields::mark_suspect();
         }
         Ok(value)
     }
 
     /// Decodes the number of entries of a map in CBOR.
-    fn map_head(&mut self, expected: &dyn Expected) -> Result<Option<usize>> {
+    fn read_map_head(&mut self, expected: &dyn Expected) -> Result<Option<usize>> {
         match cbor::take_inline(&mut self.bytes)? {
             CborToken::Map(length) => Ok(length),
             item => Err(ReadError::invalid_type(unexpected(item), expected)),
         }
     }
 
-    fn map<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
+    fn read_map<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
         let mut entries = EntryReader::new(self.descend()?, length);
         let value = visitor.visit_map(&mut entries)?;
         entries.finish()?;

@@ -16,30 +16,30 @@ impl<'de> ValueReader<'de> {
     /// Decodes `length` elements in postcard if `V` is serde's visitor for such a `Vec`. Another
     /// visitor may validate or convert the elements, so it must run.
     #[inline]
-    pub(super) fn packed<V: Visitor<'de>>(&mut self, length: usize) -> Result<Option<V::Value>> {
+    pub(super) fn try_read_packed<V: Visitor<'de>>(&mut self, length: usize) -> Result<Option<V::Value>> {
         let mut value: Option<V::Value> = None;
         if is_from_serde::<V>() && self.is_fast_path {
             if let Ok(value) = cast!(&mut value, &mut Option<Vec<u8>>) {
-                *value = Some(self.chunks::<1>(length)?.as_flattened().to_vec());
+                *value = Some(self.take_chunks::<1>(length)?.as_flattened().to_vec());
             } else if let Ok(value) = cast!(&mut value, &mut Option<Vec<f32>>) {
-                *value = Some(self.floats_32(length)?);
+                *value = Some(self.read_f32_vec(length)?);
             } else if let Ok(value) = cast!(&mut value, &mut Option<Vec<f64>>) {
-                *value = Some(self.floats_64(length)?);
+                *value = Some(self.read_f64_vec(length)?);
             }
         }
         Ok(value)
     }
 
-    fn floats_32(&mut self, length: usize) -> Result<Vec<f32>> {
-        Ok(self.chunks(length)?.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect())
+    fn read_f32_vec(&mut self, length: usize) -> Result<Vec<f32>> {
+        Ok(self.take_chunks(length)?.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect())
     }
 
-    fn floats_64(&mut self, length: usize) -> Result<Vec<f64>> {
-        Ok(self.chunks(length)?.iter().map(|bytes| f64::from_le_bytes(*bytes)).collect())
+    fn read_f64_vec(&mut self, length: usize) -> Result<Vec<f64>> {
+        Ok(self.take_chunks(length)?.iter().map(|bytes| f64::from_le_bytes(*bytes)).collect())
     }
 
     #[inline]
-    pub(super) fn chunks<const N: usize>(&mut self, length: usize) -> Result<&'de [[u8; N]]> {
+    pub(super) fn take_chunks<const N: usize>(&mut self, length: usize) -> Result<&'de [[u8; N]]> {
         // The depth limit applies as to any other list.
         self.descend()?.ascend();
         Ok(take_slice(&mut self.bytes, length.saturating_mul(N) as u64)?.as_chunks().0)
@@ -85,7 +85,7 @@ mod tests {
                 return visit_each_byte(&[0], visitor);
             }
             ValueReader::new(&[0; 8], Format::Postcard)
-                .packed::<V>(1)?
+                .try_read_packed::<V>(1)?
                 .ok_or_else(ReadError::unexpected_end)
         }
 

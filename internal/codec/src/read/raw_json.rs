@@ -21,7 +21,7 @@ impl<'de> ValueReader<'de> {
     #[cold]
     pub(super) fn raw_json(&mut self) -> Result<Entry<'de>> {
         if let Some(probe) = &mut self.probe {
-            self.bytes = probe.leaf(TypeKind::Text, RAW_VALUE)?;
+            self.bytes = probe.scalar_sample(TypeKind::Text, RAW_VALUE)?;
         }
         if !self.is_postcard() {
             let is_struct = matches!(cbor::take(&mut self.bytes)?, CborToken::Map(Some(1)));
@@ -34,7 +34,7 @@ impl<'de> ValueReader<'de> {
         #[cfg(feature = "json")]
         serde_json::from_str::<serde::de::IgnoredAny>(json)
             .map_err(|error| ReadError::new(format!("invalid raw JSON: {error}")))?;
-        self.end_leaf();
+        self.end_scalar();
         Ok(MapDeserializer::new(iter::once((RAW_VALUE, json))))
     }
 }

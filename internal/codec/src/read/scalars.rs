@@ -22,7 +22,7 @@ impl<'de> ValueReader<'de> {
     }
 
     #[inline]
-    pub(super) fn try_flag(&mut self) -> Option<bool> {
+    pub(super) fn try_bool(&mut self) -> Option<bool> {
         let [flag @ (0 | 1), rest @ ..] = self.bytes else { return None };
         self.bytes = rest;
         Some(*flag == 1)
@@ -34,7 +34,7 @@ impl<'de> ValueReader<'de> {
     }
 
     #[inline]
-    pub(super) fn try_signed<const BITS: usize>(&mut self) -> Option<i64> {
+    pub(super) fn try_signed_varint<const BITS: usize>(&mut self) -> Option<i64> {
         self.try_varint::<BITS>().map(varint::unzigzag)
     }
 
@@ -61,16 +61,16 @@ impl<'de> ValueReader<'de> {
         varint::take(&mut self.bytes, u128::BITS)
     }
 
-    pub(super) fn signed(&mut self, bits: u32) -> Result<i64> {
+    pub(super) fn signed_varint(&mut self, bits: u32) -> Result<i64> {
         self.varint(bits).map(varint::unzigzag)
     }
 
-    pub(super) fn signed_128(&mut self) -> Result<i128> {
+    pub(super) fn signed_varint_128(&mut self) -> Result<i128> {
         let number = self.varint_128()?;
         Ok((number >> 1) as i128 ^ -((number & 1) as i128))
     }
 
-    pub(super) fn flag(&mut self) -> Result<bool> {
+    pub(super) fn postcard_bool(&mut self) -> Result<bool> {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
@@ -85,7 +85,7 @@ impl<'de> ValueReader<'de> {
             (Format::Cbor, Some(&(cbor::NULL | cbor::SOME))) => Ok(self.byte()? == cbor::SOME),
             (Format::Cbor, Some(_)) => Ok(true),
             (Format::Postcard, _) => self
-                .try_flag()
+                .try_bool()
                 .ok_or_else(|| ReadError::new("invalid `Option` tag: expected 0 or 1")),
         }
     }
@@ -117,7 +117,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes an integer in CBOR, if it fits the type.
     #[inline]
-    pub(super) fn integer<T: TryFrom<i128> + TryFrom<u128>>(
+    pub(super) fn cbor_integer<T: TryFrom<i128> + TryFrom<u128>>(
         &mut self,
         expected: &'static str,
     ) -> Result<T> {
@@ -151,7 +151,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes a byte string in postcard: its length and its bytes.
     #[inline]
-    pub(super) fn slice(&mut self) -> Result<&'de [u8]> {
+    pub(super) fn byte_string(&mut self) -> Result<&'de [u8]> {
         let length = self.varint(u64::BITS)?;
         take_slice(&mut self.bytes, length)
     }
@@ -161,7 +161,7 @@ impl<'de> ValueReader<'de> {
         if !self.is_postcard() {
             return self.cbor_text();
         }
-        cbor::utf8(self.slice()?)
+        cbor::utf8(self.byte_string()?)
     }
 
     /// Whether the next CBOR value is a string.

@@ -192,7 +192,7 @@ fn list_is_rejected_when_it_differs_from_its_declared_length() {
     for format in FORMATS {
         for actual in [1, 3] {
             let result = write(&List { declared: Some(2), actual }, format, &mut Vec::new());
-            assert!(matches!(result, Err(WriteError::Refused(_))), "{result:?}");
+            assert!(matches!(result, Err(WriteError::Custom(_))), "{result:?}");
         }
     }
 }

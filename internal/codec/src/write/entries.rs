@@ -21,7 +21,7 @@ pub(crate) struct EntryWriter<'w, 'o> {
 impl<'w, 'o> ValueWriter<'o> {
     /// Starts a list or a map. `length` is `None` if it is unknown.
     #[inline]
-    pub(super) fn entries(
+    pub(super) fn begin_collection(
         &'w mut self,
         major_type: u8,
         length: Option<usize>,
@@ -30,13 +30,13 @@ impl<'w, 'o> ValueWriter<'o> {
             self.indefinite_head(major_type)?;
             return self.enter(if self.depth < MAX_DEPTH { usize::MAX } else { 0 }, true);
         };
-        self.length(major_type, length);
+        self.write_length(major_type, length);
         self.enter(length, false)
     }
 
     /// Starts a tuple or a struct. Postcard does not write the number of fields.
     #[inline]
-    pub(super) fn fields(
+    pub(super) fn begin_fields(
         &'w mut self,
         major_type: u8,
         fields: usize,
@@ -47,9 +47,9 @@ impl<'w, 'o> ValueWriter<'o> {
             // serde does not count omitted fields.
             is_indefinite = major_type == cbor::MAP && self.marks_omitted;
             if is_indefinite {
-                self.marker(cbor::MAP_INDEFINITE);
+                self.write_marker(cbor::MAP_INDEFINITE);
             } else {
-                self.head(major_type, fields as u64);
+                self.write_head(major_type, fields as u64);
             }
         }
         self.enter(fields, is_indefinite)
@@ -71,7 +71,7 @@ impl<'w, 'o> ValueWriter<'o> {
             let reason = "the length of a list or map is unknown";
             return Err(WriteError::NeedsNames(reason.to_owned()).into());
         }
-        self.marker(if major_type == cbor::MAP {
+        self.write_marker(if major_type == cbor::MAP {
             cbor::MAP_INDEFINITE
         } else {
             cbor::ARRAY_INDEFINITE
@@ -80,15 +80,15 @@ impl<'w, 'o> ValueWriter<'o> {
     }
 
     #[inline(never)]
-    fn marker(&mut self, byte: u8) {
+    fn write_marker(&mut self, byte: u8) {
         self.out.flush().push(byte);
     }
 
     /// Writes a field of a struct. In CBOR, a field starts with its name.
-    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
+    fn write_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
         if self.format == Format::Cbor {
             cold_path();
-            self.name(name);
+            self.write_name(name);
         }
         value.serialize(self)
     }
@@ -100,7 +100,7 @@ impl<'w, 'o> ValueWriter<'o> {
             return Err(WriteError::NeedsNames(reason).into());
         }
         if self.marks_omitted {
-            self.name(name);
+            self.write_name(name);
             self.out.flush().extend_from_slice(OMITTED);
         }
         Ok(())
@@ -110,7 +110,7 @@ impl<'w, 'o> ValueWriter<'o> {
 impl EntryWriter<'_, '_> {
     /// Counts an entry.
     #[inline]
-    fn begin(&mut self) -> Result {
+    fn count_entry(&mut self) -> Result {
         if self.remaining == 0 {
             return Err(if self.is_indefinite {
                 WriteError::too_deep()
@@ -124,7 +124,7 @@ impl EntryWriter<'_, '_> {
 
     /// Returns the buffer, to which the caller must append all entries.
     #[inline]
-    pub(super) fn bulk(&mut self) -> &mut Vec<u8> {
+    pub(super) fn bulk_buffer(&mut self) -> &mut Vec<u8> {
         self.remaining = 0;
         self.writer.out.flush()
     }
@@ -133,7 +133,7 @@ impl EntryWriter<'_, '_> {
     fn finish(self) -> Result {
         self.writer.depth = self.outer_depth;
         if self.is_indefinite {
-            self.writer.marker(cbor::BREAK);
+            self.writer.write_marker(cbor::BREAK);
         } else if self.remaining > 0 {
             return Err(wrong_entry_count());
         }
@@ -154,7 +154,7 @@ macro_rules! lists {
 
             #[inline]
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
-                self.begin()?;
+                self.count_entry()?;
                 value.serialize(&mut *self.writer)
             }
 
@@ -181,8 +181,8 @@ macro_rules! structs {
 
             #[inline(always)]
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
-                self.begin()?;
-                self.writer.field(name, value)
+                self.count_entry()?;
+                self.writer.write_field(name, value)
             }
 
             #[inline]
@@ -206,7 +206,7 @@ impl ser::SerializeMap for EntryWriter<'_, '_> {
 
     #[inline]
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result {
-        self.begin()?;
+        self.count_entry()?;
         key.serialize(&mut *self.writer)
     }
 

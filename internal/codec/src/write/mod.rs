@@ -76,7 +76,7 @@ impl<'o> ValueWriter<'o> {
 
     /// Writes a number or a length, which has this major type in CBOR.
     #[inline(never)]
-    fn head(&mut self, major_type: u8, number: u64) {
+    fn write_head(&mut self, major_type: u8, number: u64) {
         match self.format {
             Format::Postcard => self.out.varint(number),
             Format::Cbor => put_head(major_type, number, self.out.flush()),
@@ -84,14 +84,14 @@ impl<'o> ValueWriter<'o> {
     }
 
     #[inline]
-    fn length(&mut self, major_type: u8, length: usize) {
-        if !self.out.try_short(length) {
-            self.head(major_type, length as u64);
+    fn write_length(&mut self, major_type: u8, length: usize) {
+        if !self.out.try_one_byte_varint(length) {
+            self.write_head(major_type, length as u64);
         }
     }
 
     #[inline(never)]
-    fn signed(&mut self, number: i64) {
+    fn write_signed(&mut self, number: i64) {
         match self.format {
             Format::Postcard => self.out.varint(varint::zigzag(number)),
             Format::Cbor if number < 0 => {
@@ -103,21 +103,21 @@ impl<'o> ValueWriter<'o> {
 
     /// Writes a `u8` or an `i8`.
     #[inline(never)]
-    fn byte(&mut self, number: i64) {
+    fn write_int8(&mut self, number: i64) {
         match self.format {
             Format::Postcard => self.out.flush().push(number as u8),
-            Format::Cbor => self.signed(number),
+            Format::Cbor => self.write_signed(number),
         }
     }
 
     /// Writes a value that takes one byte in both formats.
     #[inline(never)]
-    fn simple(&mut self, postcard: u8, cbor: u8) {
+    fn write_single_byte(&mut self, postcard: u8, cbor: u8) {
         self.out.flush().push(if self.format == Format::Postcard { postcard } else { cbor });
     }
 
     #[inline(never)]
-    fn float_32(&mut self, number: f32) {
+    fn write_f32(&mut self, number: f32) {
         match self.format {
             Format::Postcard => self.out.flush().extend_from_slice(&number.to_le_bytes()),
             Format::Cbor => cbor::put_fixed(cbor::FLOAT_32, number.to_be_bytes(), self.out.flush()),
@@ -125,7 +125,7 @@ impl<'o> ValueWriter<'o> {
     }
 
     #[inline(never)]
-    fn float_64(&mut self, number: f64) {
+    fn write_f64(&mut self, number: f64) {
         match self.format {
             Format::Postcard => self.out.flush().extend_from_slice(&number.to_le_bytes()),
             Format::Cbor => cbor::put_fixed(cbor::FLOAT_64, number.to_be_bytes(), self.out.flush()),
@@ -133,7 +133,7 @@ impl<'o> ValueWriter<'o> {
     }
 
     /// Writes a number in CBOR: with this major type if it fits into 64 bits, else with the tag.
-    fn bignum(&mut self, major_type: u8, tag: u8, number: u128) {
+    fn write_bignum(&mut self, major_type: u8, tag: u8, number: u128) {
         match u64::try_from(number) {
             Ok(short) => put_head(major_type, short, self.out.flush()),
             Err(_) => {
@@ -144,14 +144,14 @@ impl<'o> ValueWriter<'o> {
         }
     }
 
-    fn text(&mut self, text: &str) {
+    fn write_str(&mut self, text: &str) {
         if !self.out.try_string(text.as_bytes()) {
-            self.general_string(cbor::TEXT, text.as_bytes());
+            self.write_string_slow(cbor::TEXT, text.as_bytes());
         }
     }
 
     #[inline(never)]
-    fn general_string(&mut self, major_type: u8, bytes: &[u8]) {
+    fn write_string_slow(&mut self, major_type: u8, bytes: &[u8]) {
         let out = self.out.flush();
         match self.format {
             Format::Postcard => varint::put(bytes.len() as u64, out),
@@ -162,26 +162,26 @@ impl<'o> ValueWriter<'o> {
 
     /// Writes the name of a field or a variant in CBOR.
     #[inline(never)]
-    fn name(&mut self, name: &str) {
+    fn write_name(&mut self, name: &str) {
         cbor::put_text(name, self.out.flush());
     }
 
     /// Writes a variant, up to its content.
     #[inline]
-    fn variant(&mut self, number: u32, name: &str, has_content: bool) {
-        if !self.out.try_short(number as usize) {
-            self.general_variant(number, name, has_content);
+    fn write_variant(&mut self, number: u32, name: &str, has_content: bool) {
+        if !self.out.try_one_byte_varint(number as usize) {
+            self.write_variant_slow(number, name, has_content);
         }
     }
 
-    fn general_variant(&mut self, number: u32, name: &str, has_content: bool) {
+    fn write_variant_slow(&mut self, number: u32, name: &str, has_content: bool) {
         if self.format == Format::Postcard {
             return varint::put(number, self.out.flush());
         }
         if has_content {
             put_head(cbor::MAP, 1, self.out.flush());
         }
-        self.name(name);
+        self.write_name(name);
     }
 
     /// Starts a `Some`. In CBOR, returns the offset of its content.
@@ -214,7 +214,7 @@ pub enum WriteError {
     TooDeep,
     /// The value cannot be encoded in any format.
     #[error("{0}")]
-    Refused(String),
+    Custom(String),
 }
 
 impl WriteError {
@@ -227,6 +227,6 @@ impl WriteError {
 impl ser::Error for Box<WriteError> {
     #[cold]
     fn custom<T: fmt::Display>(reason: T) -> Self {
-        Self::new(WriteError::Refused(reason.to_string()))
+        Self::new(WriteError::Custom(reason.to_string()))
     }
 }

@@ -46,7 +46,7 @@ impl<'o> Output<'o> {
     #[inline]
     pub(super) fn try_put<const N: usize>(&mut self, bytes: [u8; N]) -> bool {
         let start = self.length;
-        let Some(spare) = self.spare() else { return false };
+        let Some(spare) = self.spare_capacity() else { return false };
         *spare = bytes;
         self.length = start + N;
         true
@@ -55,7 +55,7 @@ impl<'o> Output<'o> {
     #[inline]
     pub(super) fn try_varint(&mut self, number: u64) -> bool {
         let start = self.length;
-        let Some(spare) = self.spare() else { return false };
+        let Some(spare) = self.spare_capacity() else { return false };
         self.length = start + varint::encode(number, spare);
         true
     }
@@ -71,7 +71,7 @@ impl<'o> Output<'o> {
 
     /// Appends a varint if it takes one byte, as most lengths and variant indexes do.
     #[inline]
-    pub(super) fn try_short(&mut self, number: usize) -> bool {
+    pub(super) fn try_one_byte_varint(&mut self, number: usize) -> bool {
         number < 0x80 && self.try_put([number as u8])
     }
 
@@ -89,7 +89,7 @@ impl<'o> Output<'o> {
     }
 
     #[inline]
-    fn spare<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
+    fn spare_capacity<const N: usize>(&mut self) -> Option<&mut [u8; N]> {
         if self.length > CAPACITY - N {
             cold_path();
             return None;

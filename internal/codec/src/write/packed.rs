@@ -14,7 +14,7 @@ const SPARE_CAPACITY: usize = 256;
 
 /// Returns the size of an element in postcard, if `I` iterates over a slice of fixed-size numbers.
 #[inline]
-pub(super) fn width<I>() -> Option<usize> {
+pub(super) fn element_size<I>() -> Option<usize> {
     use std::slice::Iter;
     match type_name::<I>() {
         name if name == type_name::<Iter<'_, u8>>() => Some(1),
@@ -24,19 +24,19 @@ pub(super) fn width<I>() -> Option<usize> {
     }
 }
 
-/// Appends `length` numbers in postcard. `I` must have a [`width`].
+/// Appends `length` numbers in postcard. `I` must have an [`element_size`].
 #[inline]
 pub(super) fn put<I: Iterator<Item: Serialize>>(numbers: I, length: usize, out: &mut Vec<u8>) {
-    if let Some(width) = width::<I>() {
-        fill(numbers, width, append_zeros(length * width, out));
+    if let Some(element_size) = element_size::<I>() {
+        fill(numbers, element_size, append_zeros(length * element_size, out));
     }
 }
 
 #[inline]
-fn fill(numbers: impl Iterator<Item: Serialize>, width: usize, out: &mut [u8]) {
-    for (number, bytes) in numbers.zip(out.chunks_exact_mut(width)) {
+fn fill(numbers: impl Iterator<Item: Serialize>, element_size: usize, out: &mut [u8]) {
+    for (number, bytes) in numbers.zip(out.chunks_exact_mut(element_size)) {
         if let Ok(bits) = number.serialize(ToBits) {
-            bytes.copy_from_slice(&bits.to_le_bytes()[..width]);
+            bytes.copy_from_slice(&bits.to_le_bytes()[..element_size]);
         }
     }
 }

@@ -7,14 +7,14 @@ use super::{Result, ValueWriter, WriteError, packed};
 use crate::varint::{self, zigzag};
 use crate::{Format, cbor};
 
-/// Scalars. `$fast` is inlined, and writes postcard. If it fails, `$general` writes the value.
+/// Scalars. `$fast` is inlined, and writes postcard. If it fails, `$slow` writes the value.
 macro_rules! scalars {
     ($($method:ident($($value:ident: $type:ty)?)
-        $fast:ident($postcard:expr) else $general:ident($($argument:expr),*);)*) => {$(
+        $fast:ident($postcard:expr) else $slow:ident($($argument:expr),*);)*) => {$(
         #[inline]
         fn $method(self, $($value: $type)?) -> Result {
             if !self.out.$fast($postcard) {
-                self.$general($($argument),*);
+                self.$slow($($argument),*);
             }
             Ok(())
         }
@@ -33,25 +33,25 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     type SerializeStructVariant = EntryWriter<'w, 'o>;
 
     scalars! {
-        serialize_u8(n: u8) try_put([n]) else byte(n.into());
-        serialize_u16(n: u16) try_varint(n.into()) else head(cbor::UNSIGNED, n.into());
-        serialize_u32(n: u32) try_varint(n.into()) else head(cbor::UNSIGNED, n.into());
-        serialize_u64(n: u64) try_varint(n) else head(cbor::UNSIGNED, n);
-        serialize_i8(n: i8) try_put([n as u8]) else byte(n.into());
-        serialize_i16(n: i16) try_varint(zigzag(n.into())) else signed(n.into());
-        serialize_i32(n: i32) try_varint(zigzag(n.into())) else signed(n.into());
-        serialize_i64(n: i64) try_varint(zigzag(n)) else signed(n);
-        serialize_f32(n: f32) try_put(n.to_le_bytes()) else float_32(n);
-        serialize_f64(n: f64) try_put(n.to_le_bytes()) else float_64(n);
+        serialize_u8(n: u8) try_put([n]) else write_int8(n.into());
+        serialize_u16(n: u16) try_varint(n.into()) else write_head(cbor::UNSIGNED, n.into());
+        serialize_u32(n: u32) try_varint(n.into()) else write_head(cbor::UNSIGNED, n.into());
+        serialize_u64(n: u64) try_varint(n) else write_head(cbor::UNSIGNED, n);
+        serialize_i8(n: i8) try_put([n as u8]) else write_int8(n.into());
+        serialize_i16(n: i16) try_varint(zigzag(n.into())) else write_signed(n.into());
+        serialize_i32(n: i32) try_varint(zigzag(n.into())) else write_signed(n.into());
+        serialize_i64(n: i64) try_varint(zigzag(n)) else write_signed(n);
+        serialize_f32(n: f32) try_put(n.to_le_bytes()) else write_f32(n);
+        serialize_f64(n: f64) try_put(n.to_le_bytes()) else write_f64(n);
         serialize_bool(flag: bool) try_put([flag.into()])
-            else simple(flag.into(), if flag { cbor::TRUE } else { cbor::FALSE });
-        serialize_none() try_put([0]) else simple(0, cbor::NULL);
+            else write_single_byte(flag.into(), if flag { cbor::TRUE } else { cbor::FALSE });
+        serialize_none() try_put([0]) else write_single_byte(0, cbor::NULL);
     }
 
     fn serialize_u128(self, number: u128) -> Result {
         match self.format {
             Format::Postcard => varint::put(number, self.out.flush()),
-            Format::Cbor => self.bignum(cbor::UNSIGNED, cbor::BIGNUM, number),
+            Format::Cbor => self.write_bignum(cbor::UNSIGNED, cbor::BIGNUM, number),
         }
         Ok(())
     }
@@ -62,27 +62,27 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
                 varint::put(((number << 1) ^ (number >> 127)) as u128, self.out.flush())
             }
             Format::Cbor if number < 0 => {
-                self.bignum(cbor::NEGATIVE, cbor::NEGATIVE_BIGNUM, !number as u128);
+                self.write_bignum(cbor::NEGATIVE, cbor::NEGATIVE_BIGNUM, !number as u128);
             }
-            Format::Cbor => self.bignum(cbor::UNSIGNED, cbor::BIGNUM, number as u128),
+            Format::Cbor => self.write_bignum(cbor::UNSIGNED, cbor::BIGNUM, number as u128),
         }
         Ok(())
     }
 
     fn serialize_char(self, value: char) -> Result {
-        self.text(value.encode_utf8(&mut [0; 4]));
+        self.write_str(value.encode_utf8(&mut [0; 4]));
         Ok(())
     }
 
     #[inline]
     fn serialize_str(self, text: &str) -> Result {
-        self.text(text);
+        self.write_str(text);
         Ok(())
     }
 
     fn serialize_bytes(self, bytes: &[u8]) -> Result {
         if !self.out.try_string(bytes) {
-            self.general_string(cbor::BYTES, bytes);
+            self.write_string_slow(cbor::BYTES, bytes);
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 
     #[inline]
     fn serialize_unit_variant(self, _: &str, number: u32, name: &str) -> Result {
-        self.variant(number, name, false);
+        self.write_variant(number, name, false);
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         name: &str,
         value: &T,
     ) -> Result {
-        self.variant(number, name, true);
+        self.write_variant(number, name, true);
         value.serialize(self.descend()?)?;
         self.ascend();
         Ok(())
@@ -140,16 +140,16 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 
     #[inline]
     fn serialize_seq(self, length: Option<usize>) -> Result<EntryWriter<'w, 'o>> {
-        self.entries(cbor::ARRAY, length)
+        self.begin_collection(cbor::ARRAY, length)
     }
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result {
         let elements = elements.into_iter();
         let (length, upper) = elements.size_hint();
-        let is_packed = packed::width::<I::IntoIter>().is_some() && self.format == Format::Postcard;
-        let mut list = self.entries(cbor::ARRAY, (upper == Some(length)).then_some(length))?;
+        let is_packed = packed::element_size::<I::IntoIter>().is_some() && self.format == Format::Postcard;
+        let mut list = self.begin_collection(cbor::ARRAY, (upper == Some(length)).then_some(length))?;
         if is_packed {
-            packed::put(elements, length, list.bulk());
+            packed::put(elements, length, list.bulk_buffer());
         } else {
             for element in elements {
                 list.serialize_element(&element)?;
@@ -160,12 +160,12 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 
     #[inline]
     fn serialize_tuple(self, length: usize) -> Result<EntryWriter<'w, 'o>> {
-        self.fields(cbor::ARRAY, length)
+        self.begin_fields(cbor::ARRAY, length)
     }
 
     #[inline]
     fn serialize_tuple_struct(self, _: &str, length: usize) -> Result<EntryWriter<'w, 'o>> {
-        self.fields(cbor::ARRAY, length)
+        self.begin_fields(cbor::ARRAY, length)
     }
 
     #[inline]
@@ -176,18 +176,18 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         name: &str,
         length: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
-        self.variant(number, name, true);
-        self.fields(cbor::ARRAY, length)
+        self.write_variant(number, name, true);
+        self.begin_fields(cbor::ARRAY, length)
     }
 
     #[inline]
     fn serialize_map(self, length: Option<usize>) -> Result<EntryWriter<'w, 'o>> {
-        self.entries(cbor::MAP, length)
+        self.begin_collection(cbor::MAP, length)
     }
 
     #[inline]
     fn serialize_struct(self, _: &str, length: usize) -> Result<EntryWriter<'w, 'o>> {
-        self.fields(cbor::MAP, length)
+        self.begin_fields(cbor::MAP, length)
     }
 
     #[inline]
@@ -198,8 +198,8 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         name: &str,
         length: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
-        self.variant(number, name, true);
-        self.fields(cbor::MAP, length)
+        self.write_variant(number, name, true);
+        self.begin_fields(cbor::MAP, length)
     }
 
     /// Type shapes are inferred from the compact form, which postcard uses. In CBOR, which has

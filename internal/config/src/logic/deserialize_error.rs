@@ -41,19 +41,19 @@ struct ErrorLocation {
     key: String,
     origin: Origin,
     description: String,
-    secret: bool,
+    is_secret: bool,
     is_table: bool,
 }
 
 impl ErrorLocation {
-    fn new(key: &KeyPath<'_>, node: &ConfigValue) -> Box<Self> {
-        let secret = key.is_secret();
+    fn new(key: &KeyPath<'_>, config_value: &ConfigValue) -> Box<Self> {
+        let is_secret = key.is_secret();
         Box::new(Self {
             key: key.to_string(),
-            origin: node.origin.clone(),
-            description: describe_value(node, secret),
-            secret,
-            is_table: matches!(node.kind, ValueKind::Table(_)),
+            origin: config_value.origin.clone(),
+            description: describe_value(config_value, is_secret),
+            is_secret,
+            is_table: matches!(config_value.kind, ValueKind::Table(_)),
         })
     }
 }
@@ -72,16 +72,16 @@ impl DeserializeError {
     }
 
     /// Sets the location, unless an inner value has already set it.
-    pub(crate) fn at(mut self, key: &KeyPath<'_>, node: &ConfigValue) -> Self {
-        self.location.get_or_insert_with(|| ErrorLocation::new(key, node));
+    pub(crate) fn with_location(mut self, key: &KeyPath<'_>, config_value: &ConfigValue) -> Self {
+        self.location.get_or_insert_with(|| ErrorLocation::new(key, config_value));
         self
     }
 
     /// Converts this to a [`ConfigError`]. Without a location, the error refers to the whole
-    /// `node`.
-    pub(crate) fn into_error(self, key: &KeyPath<'_>, node: &ConfigValue) -> ConfigError {
-        let ErrorLocation { key, origin, description, secret, is_table } =
-            *self.location.unwrap_or_else(|| ErrorLocation::new(key, node));
+    /// `config_value`.
+    pub(crate) fn into_error(self, key: &KeyPath<'_>, config_value: &ConfigValue) -> ConfigError {
+        let ErrorLocation { key, origin, description, is_secret, is_table } =
+            *self.location.unwrap_or_else(|| ErrorLocation::new(key, config_value));
         let origin = Box::new(origin);
         match self.kind {
             DeserializeErrorKind::Expected { expected, found }
@@ -113,7 +113,7 @@ impl DeserializeError {
                 let reason = format!("`{field}` is set twice, under two of its names");
                 ConfigError::Invalid { key, origin, value: description, reason }
             }
-            DeserializeErrorKind::Other(_) if secret => {
+            DeserializeErrorKind::Other(_) if is_secret => {
                 let expected = "a different value".to_owned();
                 ConfigError::Value { key, origin, value: description, expected }
             }
@@ -132,7 +132,7 @@ impl de::Error for DeserializeError {
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::expected(describe_expected(&expected.to_string()), kind(&found))
+        Self::expected(describe_expected(&expected.to_string()), describe_unexpected(&found))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
@@ -191,7 +191,7 @@ fn describe_expected(expected: &str) -> String {
         .replace("a nonzero", "a nonzero number of type")
 }
 
-fn kind(found: &Unexpected<'_>) -> &'static str {
+fn describe_unexpected(found: &Unexpected<'_>) -> &'static str {
     match found {
         Unexpected::Bool(_) => "a boolean",
         Unexpected::Unsigned(_) | Unexpected::Signed(_) => "an integer",

@@ -76,11 +76,11 @@ impl Patch {
         }
     }
 
-    pub(crate) fn into_node(self, layer: Layer) -> Result<ConfigValue, ConfigError> {
+    pub(crate) fn into_value(self, layer: Layer) -> Result<ConfigValue, ConfigError> {
         match self.0 {
             PatchContent::Text(text) => parse_text(&text, &|line| Origin::in_text(layer, line)),
             PatchContent::Serialized(serialized) => {
-                Self::from(serialized.to_table()).into_node(layer)
+                Self::from(serialized.to_table()).into_value(layer)
             }
             PatchContent::Table(table) => {
                 ConfigValue::from_value(table.into(), &Origin::in_layer(layer))
@@ -138,8 +138,8 @@ impl LayerValues {
     /// Invalid TOML, exceeded limits and reserved keys.
     pub(crate) fn file(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let path = Arc::from(path);
-        let node = parse_text(text, &|line| Origin::in_file(&path, line))?;
-        Self::split(Layer::File, node)
+        let config_value = parse_text(text, &|line| Origin::in_file(&path, line))?;
+        Self::split(Layer::File, config_value)
     }
 
     /// Parses the variables with this prefix; see [`parse_environment`].
@@ -183,7 +183,7 @@ impl LayerValues {
         let section_id = SectionId::Plugin(name.clone());
         let serialized =
             Vec::from_iter(patch.serialized().map(|root| (section_id.clone(), root.clone())));
-        let by_section = BTreeMap::from([(section_id, patch.into_node(layer)?)]);
+        let by_section = BTreeMap::from([(section_id, patch.into_value(layer)?)]);
         Ok(Self { layer, from_added_plugin: true, by_section, serialized })
     }
 
@@ -198,7 +198,7 @@ impl LayerValues {
                 );
             }
         }
-        Ok(Self { serialized, ..Self::split(layer, patch.into_node(layer)?)? })
+        Ok(Self { serialized, ..Self::split(layer, patch.into_value(layer)?)? })
     }
 
     /// Returns the plugins that have programmatically set values, with their origins. Files and the
@@ -207,52 +207,52 @@ impl LayerValues {
         if !matches!(self.layer, Layer::Start | Layer::Runtime) {
             return Vec::new();
         }
-        let plugins = self.by_section.iter().filter_map(|(section_id, node)| match section_id {
-            SectionId::Plugin(name) => Some((Arc::clone(name), node.origin.clone())),
+        let plugins = self.by_section.iter().filter_map(|(section_id, config_value)| match section_id {
+            SectionId::Plugin(name) => Some((Arc::clone(name), config_value.origin.clone())),
             SectionId::Service => None,
         });
         plugins.collect()
     }
 
-    fn split(layer: Layer, mut node: ConfigValue) -> Result<Self, ConfigError> {
+    fn split(layer: Layer, mut config_value: ConfigValue) -> Result<Self, ConfigError> {
         let mut by_section = BTreeMap::new();
-        if let ValueKind::Table(nodes) = &mut node.kind {
-            if let Some(key) = RESERVED_KEYS.into_iter().find(|&key| nodes.contains_key(key)) {
-                let origin = nodes.get(key).map_or(&node.origin, |node| &node.origin).clone();
+        if let ValueKind::Table(children) = &mut config_value.kind {
+            if let Some(key) = RESERVED_KEYS.into_iter().find(|&key| children.contains_key(key)) {
+                let origin = children.get(key).map_or(&config_value.origin, |config_value| &config_value.origin).clone();
                 return Err(ConfigError::Reserved {
                     key: key.to_owned(),
                     origin: Box::new(origin),
                 });
             }
-            if let Some(plugins) = nodes.remove(PLUGINS_KEY) {
-                let key = KeyPath::Top.field(PLUGINS_KEY);
+            if let Some(plugins) = children.remove(PLUGINS_KEY) {
+                let key = KeyPath::Root.field(PLUGINS_KEY);
                 let expected = "a table with one section per plugin, such as \
                  `[plugins.rate_limit]` (plugins themselves are added in code)";
-                for (name, section) in table(plugins, &key, expected)? {
+                for (name, section) in require_table(plugins, &key, expected)? {
                     let section_key = key.field(&name);
-                    table(section.clone(), &section_key, "a table with the plugin's settings")?;
+                    require_table(section.clone(), &section_key, "a table with the plugin's settings")?;
                     by_section.insert(SectionId::Plugin(name.into()), section);
                 }
             }
-            if !nodes.is_empty() {
-                by_section.insert(SectionId::Service, node);
+            if !children.is_empty() {
+                by_section.insert(SectionId::Service, config_value);
             }
         }
         Ok(Self { layer, from_added_plugin: false, by_section, serialized: Vec::new() })
     }
 }
 
-fn table(
-    node: ConfigValue,
+fn require_table(
+    config_value: ConfigValue,
     key: &KeyPath<'_>,
     expected: &str,
 ) -> Result<BTreeMap<String, ConfigValue>, ConfigError> {
-    let value = describe_value(&node, false);
-    match node.kind {
-        ValueKind::Table(nodes) => Ok(nodes),
+    let value = describe_value(&config_value, false);
+    match config_value.kind {
+        ValueKind::Table(children) => Ok(children),
         _ => Err(ConfigError::Value {
             key: key.to_string(),
-            origin: Box::new(node.origin),
+            origin: Box::new(config_value.origin),
             value,
             expected: expected.to_owned(),
         }),

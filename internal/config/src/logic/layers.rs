@@ -5,7 +5,7 @@
 //! re-merged after each change, so that a runtime update survives a reload of the file.
 //!
 //! Protocol: [`set`](OverrideLayers::set) replaces the values of a layer, except in the runtime
-//! layer, where each update is merged over earlier ones. [`fold`](OverrideLayers::fold) merges the
+//! layer, where each update is merged over earlier ones. [`merge_layers`](OverrideLayers::merge_layers) merges the
 //! layers over the defaults from code. A custom merge is called once per layer and once per runtime
 //! update, oldest update first.
 //!
@@ -31,7 +31,7 @@ pub(crate) struct OverrideLayers {
     layer_values: BTreeMap<Layer, BTreeMap<SectionId, ConfigValue>>,
     /// The values supplied with plugins added at runtime. They take precedence over the start
     /// layer, but not over runtime updates.
-    added_plugins: BTreeMap<SectionId, ConfigValue>,
+    added_plugin_values: BTreeMap<SectionId, ConfigValue>,
     updates: BTreeMap<SectionId, RuntimeUpdates>,
 }
 
@@ -43,11 +43,11 @@ struct RuntimeUpdates {
     uncompacted: Vec<ConfigValue>,
     /// Whether these updates include the values supplied with the plugin, because those values
     /// arrived after some of the updates.
-    includes_added: bool,
+    includes_plugin_values: bool,
 }
 
 impl RuntimeUpdates {
-    fn nodes(&self) -> impl Iterator<Item = &ConfigValue> {
+    fn values(&self) -> impl Iterator<Item = &ConfigValue> {
         self.base.iter().chain(&self.uncompacted)
     }
 }
@@ -69,28 +69,28 @@ impl OverrideLayers {
             self.layer_values.insert(layer, by_section);
             return Ok(());
         }
-        for (section_id, node) in by_section {
+        for (section_id, value) in by_section {
             if from_added_plugin {
-                self.added_plugins.insert(section_id.clone(), node.clone());
+                self.added_plugin_values.insert(section_id.clone(), value.clone());
                 // The latest values override earlier updates.
                 let Some(updates) = self.updates.get_mut(&section_id) else { continue };
-                updates.includes_added = true;
+                updates.includes_plugin_values = true;
             }
             // With a custom merge, two updates cannot be combined in advance.
             let has_custom_merge =
-                sections.get(&section_id).is_some_and(SectionDefinition::has_merge);
+                sections.get(&section_id).is_some_and(SectionDefinition::has_custom_merge);
             let uncompacted = &mut self.updates.entry(section_id).or_default().uncompacted;
             match uncompacted.last_mut() {
-                Some(last) if !has_custom_merge => last.merge(node),
-                _ => uncompacted.push(node),
+                Some(last) if !has_custom_merge => last.merge(value),
+                _ => uncompacted.push(value),
             }
         }
         let is_over_limit = self.count() > MAX_VALUES;
-        for (section_id, section) in sections.iter().filter(|(_, section)| section.has_merge()) {
+        for (section_id, section) in sections.iter().filter(|(_, section)| section.has_custom_merge()) {
             let uncompacted =
                 self.updates.get(section_id).map_or(0, |updates| updates.uncompacted.len());
             if uncompacted > MAX_SEPARATE_UPDATES || is_over_limit && uncompacted > 0 {
-                let base = Some(self.fold(section_id, section)?);
+                let base = Some(self.merge_layers(section_id, section)?);
                 let compacted = RuntimeUpdates { base, ..RuntimeUpdates::default() };
                 self.updates.insert(section_id.clone(), compacted);
             }
@@ -103,7 +103,7 @@ impl OverrideLayers {
 
     /// Returns the number of values in all updates.
     fn count(&self) -> usize {
-        self.updates.values().flat_map(RuntimeUpdates::nodes).map(ConfigValue::count).sum()
+        self.updates.values().flat_map(RuntimeUpdates::values).map(ConfigValue::count).sum()
     }
 
     /// Removes all runtime updates.
@@ -113,14 +113,14 @@ impl OverrideLayers {
 
     /// Removes the updates of one section, and the values supplied with its plugin.
     pub(crate) fn remove_section(&mut self, section_id: &SectionId) {
-        self.added_plugins.remove(section_id);
+        self.added_plugin_values.remove(section_id);
         self.updates.remove(section_id);
     }
 
     /// Rebases the runtime updates of a replaced section onto its replacement.
     pub(crate) fn rebase_updates(&mut self, section_id: &SectionId) {
         if let Some(updates) = self.updates.get_mut(section_id) {
-            updates.includes_added |= updates.base.is_some();
+            updates.includes_plugin_values |= updates.base.is_some();
             updates.uncompacted.splice(..0, updates.base.take());
         }
     }
@@ -130,23 +130,23 @@ impl OverrideLayers {
     /// # Errors
     ///
     /// Errors of a custom merge, and exceeded limits.
-    pub(crate) fn fold(
+    pub(crate) fn merge_layers(
         &self,
         section_id: &SectionId,
         section: &SectionDefinition,
     ) -> Result<ConfigValue, ConfigError> {
         match self.updates.get(section_id) {
             Some(RuntimeUpdates { base: Some(base), uncompacted, .. }) => {
-                section.fold(section_id, Some(base), uncompacted.iter())
+                section.merge_layers(section_id, Some(base), uncompacted.iter())
             }
-            _ => section.fold(section_id, None, self.values_of(section_id)),
+            _ => section.merge_layers(section_id, None, self.values_of(section_id)),
         }
     }
 
     /// Returns the sections that have values in any layer.
     pub(crate) fn section_ids(&self) -> impl Iterator<Item = &SectionId> {
         let layer_values = self.layer_values.values().flat_map(BTreeMap::keys);
-        layer_values.chain(self.added_plugins.keys()).chain(self.updates.keys())
+        layer_values.chain(self.added_plugin_values.keys()).chain(self.updates.keys())
     }
 
     /// Returns the values of a section, from the lowest-precedence layer to the highest.
@@ -158,8 +158,8 @@ impl OverrideLayers {
             values.get(section_id).or_else(|| values.get(lowercase_id?))
         });
         let updates = self.updates.get(section_id);
-        let is_in_updates = updates.is_some_and(|updates| updates.includes_added);
-        let added = self.added_plugins.get(section_id).filter(|_| !is_in_updates);
-        layer_values.chain(added).chain(updates.into_iter().flat_map(RuntimeUpdates::nodes))
+        let is_in_updates = updates.is_some_and(|updates| updates.includes_plugin_values);
+        let added = self.added_plugin_values.get(section_id).filter(|_| !is_in_updates);
+        layer_values.chain(added).chain(updates.into_iter().flat_map(RuntimeUpdates::values))
     }
 }

@@ -143,44 +143,44 @@ const MAX_SHOWN_KEY_CHARS: usize = 64;
 /// `Display` writes it as TOML does: `pool.sizes[2]`, `plugins."rate limit"`.
 #[derive(Clone, Copy)]
 pub(crate) enum KeyPath<'a> {
-    Top,
+    Root,
     Field(&'a KeyPath<'a>, &'a str),
     Index(&'a KeyPath<'a>, usize),
 }
 
 /// One segment of an owned key path.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum KeyStep {
+pub(crate) enum KeySegment {
     Field(String),
     Index(usize),
 }
 
 impl KeyPath<'_> {
-    pub(crate) fn steps(&self) -> Vec<KeyStep> {
-        let (parent, step) = match *self {
-            Self::Top => return Vec::new(),
-            Self::Field(parent, name) => (parent, KeyStep::Field(name.to_owned())),
-            Self::Index(parent, index) => (parent, KeyStep::Index(index)),
+    pub(crate) fn segments(&self) -> Vec<KeySegment> {
+        let (parent, segment) = match *self {
+            Self::Root => return Vec::new(),
+            Self::Field(parent, name) => (parent, KeySegment::Field(name.to_owned())),
+            Self::Index(parent, index) => (parent, KeySegment::Index(index)),
         };
-        let mut steps = parent.steps();
-        steps.push(step);
-        steps
+        let mut segments = parent.segments();
+        segments.push(segment);
+        segments
     }
 
     /// Returns the number of keys and indices in this path.
     pub(crate) fn depth(&self) -> usize {
         match self {
-            Self::Top => 0,
+            Self::Root => 0,
             Self::Field(parent, _) | Self::Index(parent, _) => parent.depth() + 1,
         }
     }
 
-    /// Formats this path with `steps` appended.
-    pub(crate) fn join(&self, steps: &[KeyStep]) -> String {
-        match steps {
+    /// Formats this path with `segments` appended.
+    pub(crate) fn join(&self, segments: &[KeySegment]) -> String {
+        match segments {
             [] => self.to_string(),
-            [KeyStep::Field(name), rest @ ..] => self.field(name).join(rest),
-            [KeyStep::Index(index), rest @ ..] => self.index(*index).join(rest),
+            [KeySegment::Field(name), rest @ ..] => self.field(name).join(rest),
+            [KeySegment::Index(index), rest @ ..] => self.index(*index).join(rest),
         }
     }
 
@@ -198,7 +198,7 @@ impl KeyPath<'_> {
     /// the words in [`SECRET_WORDS`].
     pub(crate) fn is_secret(&self) -> bool {
         match self {
-            Self::Top => false,
+            Self::Root => false,
             Self::Index(parent, _) => parent.is_secret(),
             Self::Field(parent, name) => looks_secret(name) || parent.is_secret(),
         }
@@ -223,10 +223,10 @@ fn looks_secret(name: &str) -> bool {
 impl fmt::Display for KeyPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Top => Ok(()),
+            Self::Root => Ok(()),
             Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
             Self::Field(parent, name) => {
-                if !matches!(parent, KeyPath::Top) {
+                if !matches!(parent, KeyPath::Root) {
                     write!(f, "{parent}.")?;
                 }
                 let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
@@ -246,12 +246,12 @@ mod tests {
 
     #[test]
     fn key_displays_as_in_toml() {
-        let pool = KeyPath::Top.field("pool");
+        let pool = KeyPath::Root.field("pool");
         assert_eq!(pool.field("sizes").index(2).field("max").to_string(), "pool.sizes[2].max");
         assert_eq!(pool.field("rate limit").to_string(), r#"pool."rate limit""#);
         assert_eq!(pool.field("").to_string(), r#"pool."""#);
         assert_eq!(pool.field("a\u{1b}[2J").to_string(), r#"pool."a\u{1b}[2J""#);
-        assert_eq!(KeyPath::Top.field(&"x".repeat(1000)).to_string(), "x".repeat(64));
+        assert_eq!(KeyPath::Root.field(&"x".repeat(1000)).to_string(), "x".repeat(64));
     }
 
     #[test]
@@ -259,11 +259,11 @@ mod tests {
         for secret in
             ["password", "DB_PASSWORD", "api_key", "apiKey", "key", "private-key", "authToken"]
         {
-            assert!(KeyPath::Top.field(secret).is_secret(), "{secret}");
-            assert!(KeyPath::Top.field(secret).field("x").index(1).is_secret(), "{secret}");
+            assert!(KeyPath::Root.field(secret).is_secret(), "{secret}");
+            assert!(KeyPath::Root.field(secret).field("x").index(1).is_secret(), "{secret}");
         }
         for open in ["per_second", "keys_per_page", "pass_count", "name", ""] {
-            assert!(!KeyPath::Top.field(open).is_secret(), "{open}");
+            assert!(!KeyPath::Root.field(open).is_secret(), "{open}");
         }
     }
 }

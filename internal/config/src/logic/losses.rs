@@ -23,7 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
 
-use super::location::{KeyPath, KeyStep, Layer};
+use super::location::{KeyPath, KeySegment, Layer};
 use super::reader::{DeserializeTrace, TracedStruct, read_traced};
 use super::serialize::{SerializedValue, serialize};
 use super::value::{ConfigValue, ValueKind};
@@ -35,7 +35,7 @@ const MAX_PROBED_VALUES: usize = 1_000_000;
 const MASKS: [&str; 4] = ["*", "•", "redacted", "xxx"];
 
 /// The path from a section to one of its values.
-type OwnedKeyPath = Vec<KeyStep>;
+type OwnedKeyPath = Vec<KeySegment>;
 
 /// The result of deserializing a section into its type and serializing it again.
 #[derive(Default)]
@@ -50,10 +50,10 @@ pub(crate) struct RoundTrip {
 /// [`round_trip`] for the type of a section.
 pub(crate) type RoundTripFn = fn(&ConfigValue) -> RoundTrip;
 
-pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) -> RoundTrip {
-    let node = node.clone();
+pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(config_value: &ConfigValue) -> RoundTrip {
+    let config_value = config_value.clone();
     let run = move || {
-        let (value, trace) = read_traced::<C>(&node, &KeyPath::Top);
+        let (value, trace) = read_traced::<C>(&config_value, &KeyPath::Root);
         let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
         let serialized = value.ok().and_then(|value| serialize(&value).ok());
         RoundTrip { trace, serialized, has_duplicate }
@@ -66,7 +66,7 @@ pub(crate) struct LossCheck<'a> {
     merged: &'a ConfigValue,
     /// The parts of the value from code that no other layer has replaced: arrays, tables and
     /// custom-serialized strings.
-    remaining: BTreeMap<OwnedKeyPath, (&'a SerializedValue, &'a ConfigValue)>,
+    not_overridden: BTreeMap<OwnedKeyPath, (&'a SerializedValue, &'a ConfigValue)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
     merged_round_trip: RoundTrip,
@@ -82,26 +82,26 @@ impl<'a> LossCheck<'a> {
     ) -> Self {
         let mut check = Self {
             merged,
-            remaining: BTreeMap::new(),
+            not_overridden: BTreeMap::new(),
             round_trip,
             merged_round_trip: round_trip(merged),
         };
-        check.add_remaining(source, merged, layer, OwnedKeyPath::new());
+        check.collect_not_overridden(source, merged, layer, OwnedKeyPath::new());
         check
     }
 
-    /// Checks the defaults; `code` is the section without other layers. Returns the section after
+    /// Checks the defaults; `code_defaults` is the section without other layers. Returns the section after
     /// restoring any `None` that would otherwise be lost.
     ///
     /// # Errors
     ///
     /// The path of a value that would be lost.
-    pub(crate) fn check_defaults(&self, code: &ConfigValue) -> Result<ConfigValue, OwnedKeyPath> {
+    pub(crate) fn check_defaults(&self, code_defaults: &ConfigValue) -> Result<ConfigValue, OwnedKeyPath> {
         let lost = self.find_unserialized(|_, _| true, true).or_else(|| self.find_short_tuple());
         if let Some(path) = lost.or_else(|| self.find_masked()) {
             return Err(path);
         }
-        let defaults_only = (self.round_trip)(code).serialized;
+        let defaults_only = (self.round_trip)(code_defaults).serialized;
         let mut complete = self.merged.clone();
         for (path, is_none) in self.defaulted_fields() {
             // Skip fields that exist only because another layer selected a different variant.
@@ -112,7 +112,7 @@ impl<'a> LossCheck<'a> {
             if !is_none && !self.is_skipped_when_none(&path) {
                 return Err(path);
             }
-            complete.put(&path, ValueKind::None);
+            complete.set_at(&path, ValueKind::None);
         }
         Ok(complete)
     }
@@ -140,38 +140,38 @@ impl<'a> LossCheck<'a> {
         lost.or_else(|| skipped.find(has_other_value)).or_else(|| self.find_masked())
     }
 
-    fn add_remaining(
+    fn collect_not_overridden(
         &mut self,
         serialized: &'a SerializedValue,
-        node: &'a ConfigValue,
+        config_value: &'a ConfigValue,
         layer: Layer,
         path: OwnedKeyPath,
     ) {
-        let is_from_layer = |node: &ConfigValue| node.origin.layer() == layer;
-        match (serialized, &node.kind) {
-            (SerializedValue::Table { entries, .. }, ValueKind::Table(nodes)) => {
+        let is_from_layer = |config_value: &ConfigValue| config_value.origin.layer() == layer;
+        match (serialized, &config_value.kind) {
+            (SerializedValue::Table { entries, .. }, ValueKind::Table(children)) => {
                 for (name, entry) in entries {
-                    if let Some(node) = nodes.get(name) {
-                        self.add_remaining(entry, node, layer, child_path(&path, name));
+                    if let Some(config_value) = children.get(name) {
+                        self.collect_not_overridden(entry, config_value, layer, child_path(&path, name));
                     }
                 }
             }
             // A custom merge may keep some of the elements.
-            (SerializedValue::Array(items), ValueKind::Array(nodes)) => {
-                for (index, (item, node)) in items.iter().zip(nodes).enumerate() {
-                    if is_from_layer(node) {
-                        let path = [&path[..], &[KeyStep::Index(index)]].concat();
-                        self.add_remaining(item, node, layer, path);
+            (SerializedValue::Array(items), ValueKind::Array(children)) => {
+                for (index, (item, config_value)) in items.iter().zip(children).enumerate() {
+                    if is_from_layer(config_value) {
+                        let path = [&path[..], &[KeySegment::Index(index)]].concat();
+                        self.collect_not_overridden(item, config_value, layer, path);
                     }
                 }
-                if !is_from_layer(node) {
+                if !is_from_layer(config_value) {
                     return;
                 }
             }
-            (SerializedValue::CustomString(_), _) if is_from_layer(node) => {}
+            (SerializedValue::CustomString(_), _) if is_from_layer(config_value) => {}
             _ => return,
         }
-        self.remaining.insert(path, (serialized, node));
+        self.not_overridden.insert(path, (serialized, config_value));
     }
 
     /// The remaining values that were serialized and deserialized as structs.
@@ -179,10 +179,10 @@ impl<'a> LossCheck<'a> {
         &self,
     ) -> impl Iterator<Item = (&OwnedKeyPath, &TracedStruct, &SerializedValue, &ConfigValue)> {
         self.merged_round_trip.trace.structs.iter().filter_map(|(path, traced)| {
-            let &(serialized, node) = self.remaining.get(path)?;
+            let &(serialized, config_value) = self.not_overridden.get(path)?;
             let is_struct =
                 matches!(serialized, SerializedValue::Table { struct_type: Some(_), .. });
-            is_struct.then_some((path, traced, serialized, node))
+            is_struct.then_some((path, traced, serialized, config_value))
         })
     }
 
@@ -196,9 +196,9 @@ impl<'a> LossCheck<'a> {
         let mut checked = BTreeSet::new();
         let mut structs =
             self.structs().filter(|(_, traced, serialized, _)| is_relevant(traced, serialized));
-        structs.find_map(|(path, traced, serialized, node)| {
+        structs.find_map(|(path, traced, serialized, config_value)| {
             let (known, unknown): (Vec<&str>, Vec<&str>) = traced.fields.iter().partition(|name| {
-                serialized.get(name).is_some() || allow_override && node.get(name).is_some()
+                serialized.get(name).is_some() || allow_override && config_value.get(name).is_some()
             });
             // Deduplicate, so that a list of similar structs is checked only once.
             if unknown.is_empty() || !checked.insert((traced.type_name, unknown.clone())) {
@@ -215,15 +215,15 @@ impl<'a> LossCheck<'a> {
     fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
         let mut probe = self.merged.clone();
         let field = child_path(path, name);
-        probe.put(path, ValueKind::Table(BTreeMap::new()));
-        probe.put(&field, ValueKind::None);
+        probe.set_at(path, ValueKind::Table(BTreeMap::new()));
+        probe.set_at(&field, ValueKind::None);
         (self.round_trip)(&probe).trace.field_ids.remove(&field)
     }
 
     /// Finds a tuple struct or variant that deserializes more fields than it serialized.
     fn find_short_tuple(&self) -> Option<OwnedKeyPath> {
         self.merged_round_trip.trace.tuples.iter().find_map(|(path, length)| {
-            match self.remaining.get(path)? {
+            match self.not_overridden.get(path)? {
                 (SerializedValue::Array(items), _) if items.len() < *length => Some(path.clone()),
                 _ => None,
             }
@@ -234,7 +234,7 @@ impl<'a> LossCheck<'a> {
     /// whether the field was originally serialized as `None`.
     fn defaulted_fields(&self) -> Vec<(OwnedKeyPath, bool)> {
         let mut found = Vec::new();
-        for (path, (serialized, node)) in &self.remaining {
+        for (path, (serialized, config_value)) in &self.not_overridden {
             let reserialized = self
                 .merged_round_trip
                 .serialized
@@ -243,15 +243,15 @@ impl<'a> LossCheck<'a> {
             let Some(reserialized @ SerializedValue::Table { entries, .. }) = reserialized else {
                 continue;
             };
-            let ValueKind::Table(nodes) = &node.kind else { continue };
-            if path.iter().any(|step| matches!(step, KeyStep::Index(_)))
-                && !includes(reserialized, serialized)
+            let ValueKind::Table(children) = &config_value.kind else { continue };
+            if path.iter().any(|segment| matches!(segment, KeySegment::Index(_)))
+                && !contains_scalars_of(reserialized, serialized)
             {
                 // A round trip reorders the elements of a set.
                 continue;
             }
-            let may_have_alias = nodes.keys().any(|name| !entries.contains_key(name));
-            for (name, value) in entries.iter().filter(|(name, _)| !nodes.contains_key(*name)) {
+            let may_have_alias = children.keys().any(|name| !entries.contains_key(name));
+            for (name, value) in entries.iter().filter(|(name, _)| !children.contains_key(*name)) {
                 let field = child_path(path, name);
                 if value.is_present() && !(may_have_alias && self.is_set_by_alias(&field, value)) {
                     found
@@ -263,9 +263,9 @@ impl<'a> LossCheck<'a> {
     }
 
     fn is_set_by_alias(&self, field: &OwnedKeyPath, value: &SerializedValue) -> bool {
-        let node = value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
-        node.and_then(Result::ok)
-            .is_some_and(|node| self.round_trip_with(field, node.kind).has_duplicate)
+        let config_value = value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
+        config_value.and_then(Result::ok)
+            .is_some_and(|config_value| self.round_trip_with(field, config_value.kind).has_duplicate)
     }
 
     /// Whether the field can be `None`, and is skipped in that case.
@@ -277,14 +277,14 @@ impl<'a> LossCheck<'a> {
 
     fn round_trip_with(&self, path: &OwnedKeyPath, value: ValueKind) -> RoundTrip {
         let mut probe = self.merged.clone();
-        probe.put(path, value);
+        probe.set_at(path, value);
         (self.round_trip)(&probe)
     }
 
     /// Finds a mask: a string that its type still serializes after deserializing a different
     /// string.
     fn find_masked(&self) -> Option<OwnedKeyPath> {
-        let strings = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
+        let strings = self.not_overridden.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
         let strings: Vec<_> = strings.filter(|(_, text)| may_be_mask(text)).collect();
         // Alter all strings together, and bisect if that is rejected.
         let mut groups = VecDeque::from([&strings[..]]);
@@ -292,7 +292,7 @@ impl<'a> LossCheck<'a> {
             let group = groups.pop_front().filter(|group| !group.is_empty())?;
             let mut probe = self.merged.clone();
             for (path, text) in group {
-                probe.put(path, ValueKind::Scalar(Value::String(altered_string(text))));
+                probe.set_at(path, ValueKind::Scalar(Value::String(altered_string(text))));
             }
             match (self.round_trip)(&probe).serialized {
                 Some(reserialized) => {
@@ -313,8 +313,8 @@ impl<'a> LossCheck<'a> {
     }
 }
 
-fn child_path(path: &[KeyStep], name: &str) -> OwnedKeyPath {
-    [path, &[KeyStep::Field(name.to_owned())]].concat()
+fn child_path(path: &[KeySegment], name: &str) -> OwnedKeyPath {
+    [path, &[KeySegment::Field(name.to_owned())]].concat()
 }
 
 /// Whether a struct was serialized by the type that deserializes it, or by a reference to or a box
@@ -325,7 +325,7 @@ fn is_same_type(traced: &TracedStruct, serialized: &SerializedValue) -> bool {
 }
 
 /// Whether every scalar entry of the table `subset` has the same value in the table `superset`.
-fn includes(superset: &SerializedValue, subset: &SerializedValue) -> bool {
+fn contains_scalars_of(superset: &SerializedValue, subset: &SerializedValue) -> bool {
     let SerializedValue::Table { entries, .. } = subset else { return false };
     entries.iter().all(|(name, value)| match value {
         SerializedValue::Scalar(_) | SerializedValue::CustomString(_) => {

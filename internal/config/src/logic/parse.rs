@@ -45,7 +45,7 @@ pub(crate) fn parse_text(
     let document = DeTable::parse(text).map_err(|error| {
         converter.syntax_error(error.span().unwrap_or_default().start, error.message())
     })?;
-    converter.value(&DeValue::Table(document.into_inner()), 0, &KeyPath::Top)
+    converter.convert(&DeValue::Table(document.into_inner()), 0, &KeyPath::Root)
 }
 
 /// Parses the value of a variable. Returns `None` if it is not TOML or if a number is too large.
@@ -53,9 +53,9 @@ pub(crate) fn parse_value(text: &str, origin: &Origin) -> Result<Option<ConfigVa
     let Ok(value) = DeValue::parse(text) else { return Ok(None) };
     let locate = |_| (origin.clone(), 1);
     let mut converter = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
-    match converter.value(value.get_ref(), 0, &KeyPath::Top) {
+    match converter.convert(value.get_ref(), 0, &KeyPath::Root) {
         Err(ConfigError::Syntax { .. }) => Ok(None),
-        node => node.map(Some),
+        config_value => config_value.map(Some),
     }
 }
 
@@ -68,7 +68,7 @@ struct DocumentConverter<'a> {
 
 impl DocumentConverter<'_> {
     /// Converts the value that begins at the byte offset `start`.
-    fn value(
+    fn convert(
         &mut self,
         value: &DeValue<'_>,
         start: usize,
@@ -78,21 +78,21 @@ impl DocumentConverter<'_> {
         let too_large = || self.syntax_error(start, "number is too large");
         let scalar = match value {
             DeValue::Table(table) => {
-                self.budget.enter(key, &origin)?;
-                let nodes = table.iter().map(|(name, item)| {
+                self.budget.charge(key, &origin)?;
+                let children = table.iter().map(|(name, item)| {
                     let name = name.get_ref().to_string();
-                    let node = self.value(item.get_ref(), item.span().start, &key.field(&name))?;
-                    Ok((name, node))
+                    let config_value = self.convert(item.get_ref(), item.span().start, &key.field(&name))?;
+                    Ok((name, config_value))
                 });
-                let kind = ValueKind::Table(nodes.collect::<Result<_, ConfigError>>()?);
+                let kind = ValueKind::Table(children.collect::<Result<_, ConfigError>>()?);
                 return Ok(ConfigValue::new(kind, origin));
             }
             DeValue::Array(values) => {
-                self.budget.enter(key, &origin)?;
-                let nodes = values.iter().enumerate();
-                let nodes = nodes
-                    .map(|(i, item)| self.value(item.get_ref(), item.span().start, &key.index(i)));
-                let kind = ValueKind::Array(nodes.collect::<Result<_, _>>()?);
+                self.budget.charge(key, &origin)?;
+                let children = values.iter().enumerate();
+                let children = children
+                    .map(|(i, item)| self.convert(item.get_ref(), item.span().start, &key.index(i)));
+                let kind = ValueKind::Array(children.collect::<Result<_, _>>()?);
                 return Ok(ConfigValue::new(kind, origin));
             }
             DeValue::String(text) => Value::String(text.to_string()),
@@ -104,7 +104,7 @@ impl DocumentConverter<'_> {
             DeValue::Boolean(boolean) => Value::Boolean(*boolean),
             DeValue::Datetime(time) => Value::Datetime(*time),
         };
-        self.budget.enter(key, &origin)?;
+        self.budget.charge(key, &origin)?;
         Ok(ConfigValue::new(ValueKind::Scalar(scalar), origin))
     }
 
@@ -129,8 +129,8 @@ pub(crate) fn parse_environment(
     let matching: BTreeMap<_, _> = variables.into_iter().filter(has_prefix).collect();
     let mut merged = ConfigValue::empty(Origin::in_layer(Layer::Environment));
     for (name, value) in matching {
-        let addition = variable(&name, &value, &name_prefix)?;
-        join(&mut merged, addition, &KeyPath::Top)?;
+        let addition = parse_variable(&name, &value, &name_prefix)?;
+        merge_variable(&mut merged, addition, &KeyPath::Root)?;
     }
     merged.check_limits()?;
     Ok(merged)
@@ -146,7 +146,7 @@ fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
 }
 
 /// Returns the table of one variable.
-fn variable(name: &OsStr, value: &OsStr, name_prefix: &str) -> Result<ConfigValue, ConfigError> {
+fn parse_variable(name: &OsStr, value: &OsStr, name_prefix: &str) -> Result<ConfigValue, ConfigError> {
     let invalid =
         |reason| ConfigError::Variable { variable: name.to_string_lossy().into_owned(), reason };
     let origin = Origin::in_variable(name);
@@ -165,9 +165,9 @@ fn variable(name: &OsStr, value: &OsStr, name_prefix: &str) -> Result<ConfigValu
         return Err(ConfigError::TooDeep { key, origin: Box::new(origin) });
     }
     let leaf = match parse_value(value, &origin)? {
-        Some(node) => {
-            let is_string = matches!(node.kind, ValueKind::Scalar(Value::String(_)));
-            ConfigValue { raw: (!is_string).then(|| Arc::from(value)), ..node }
+        Some(config_value) => {
+            let is_string = matches!(config_value.kind, ValueKind::Scalar(Value::String(_)));
+            ConfigValue { raw: (!is_string).then(|| Arc::from(value)), ..config_value }
         }
         None => ConfigValue::new(ValueKind::Scalar(value.into()), origin.clone()),
     };
@@ -178,19 +178,19 @@ fn variable(name: &OsStr, value: &OsStr, name_prefix: &str) -> Result<ConfigValu
 
 /// Merges one variable's table into the table built from the preceding variables. A duplicate key
 /// is an error.
-fn join(
+fn merge_variable(
     merged: &mut ConfigValue,
     addition: ConfigValue,
     key: &KeyPath<'_>,
 ) -> Result<(), ConfigError> {
     match (&mut merged.kind, addition.kind) {
-        (ValueKind::Table(nodes), ValueKind::Table(others)) => {
+        (ValueKind::Table(children), ValueKind::Table(others)) => {
             // The table now combines several variables, so no single raw text represents it.
             merged.raw = None;
             for (name, other) in others {
-                match nodes.get_mut(&name) {
-                    Some(node) => join(node, other, &key.field(&name))?,
-                    None => drop(nodes.insert(name, other)),
+                match children.get_mut(&name) {
+                    Some(config_value) => merge_variable(config_value, other, &key.field(&name))?,
+                    None => drop(children.insert(name, other)),
                 }
             }
             Ok(())
@@ -215,20 +215,20 @@ mod tests {
         parse_text(text, &origin).map_err(|error| error.to_string())
     }
 
-    fn line(node: &ConfigValue, path: &str) -> Option<usize> {
-        node.find(path).and_then(|node| node.origin.line())
+    fn line(config_value: &ConfigValue, path: &str) -> Option<usize> {
+        config_value.find(path).and_then(|config_value| config_value.origin.line())
     }
 
     #[test]
     fn each_value_has_its_line() {
         let text = "a = 1\n[pool]\nsizes = [\n  0x10,\n  2.5,\n]\n[[rules]]\nname = 'x'\n";
-        let node = read(text).unwrap_or_else(|error| panic!("{error}"));
+        let config_value = read(text).unwrap_or_else(|error| panic!("{error}"));
         let lines = [("a", 1), ("pool.sizes", 3), ("pool.sizes[0]", 4), ("rules[0].name", 8)];
         for (path, expected) in lines {
-            assert_eq!(line(&node, path), Some(expected), "{path}");
+            assert_eq!(line(&config_value, path), Some(expected), "{path}");
         }
         let table: toml::Table = text.parse().unwrap();
-        assert_eq!(node.to_table(), table);
+        assert_eq!(config_value.to_table(), table);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use toml::Value;
 
 use super::deserialize_error::DeserializeError;
 use super::error::ConfigError;
-use super::location::{KeyPath, KeyStep, Origin};
+use super::location::{KeyPath, KeySegment, Origin};
 use super::value::{ConfigValue, ValueKind};
 
 /// The maximum number of recorded unused keys for each configuration.
@@ -33,19 +33,19 @@ type Result<T, E = DeserializeError> = std::result::Result<T, E>;
 
 /// Returns the deserialized value and its unused keys, at most [`MAX_UNUSED`].
 pub(crate) fn read<C: DeserializeOwned>(
-    node: &ConfigValue,
+    config_value: &ConfigValue,
     key: &KeyPath<'_>,
 ) -> Result<(C, Vec<UnusedKey>), ConfigError> {
-    let (value, trace) = read_traced(node, key);
-    Ok((value.map_err(|error| error.into_error(key, node))?, trace.unused))
+    let (value, trace) = read_traced(config_value, key);
+    Ok((value.map_err(|error| error.into_error(key, config_value))?, trace.unused))
 }
 
 pub(crate) fn read_traced<C: DeserializeOwned>(
-    node: &ConfigValue,
+    config_value: &ConfigValue,
     key: &KeyPath<'_>,
 ) -> (Result<C>, DeserializeTrace) {
     let trace = RefCell::default();
-    let value = C::deserialize(ConfigReader { node, key, trace: &trace, siblings: &[] });
+    let value = C::deserialize(ConfigReader { config_value, key, trace: &trace, sibling_fields: &[] });
     (value, trace.into_inner())
 }
 
@@ -53,12 +53,12 @@ pub(crate) fn read_traced<C: DeserializeOwned>(
 #[derive(Default)]
 pub(crate) struct DeserializeTrace {
     unused: Vec<UnusedKey>,
-    pub(crate) structs: BTreeMap<Vec<KeyStep>, TracedStruct>,
+    pub(crate) structs: BTreeMap<Vec<KeySegment>, TracedStruct>,
     /// The numbers of fields of tuple structs and tuple variants.
-    pub(crate) tuples: BTreeMap<Vec<KeyStep>, usize>,
-    pub(crate) options: BTreeSet<Vec<KeyStep>>,
+    pub(crate) tuples: BTreeMap<Vec<KeySegment>, usize>,
+    pub(crate) options: BTreeSet<Vec<KeySegment>>,
     /// An id for each key. A struct field's name and its aliases share one id.
-    pub(crate) field_ids: BTreeMap<Vec<KeyStep>, String>,
+    pub(crate) field_ids: BTreeMap<Vec<KeySegment>, String>,
 }
 
 /// A struct or a struct variant that was read.
@@ -70,27 +70,27 @@ pub(crate) struct TracedStruct {
 
 #[derive(Clone, Copy)]
 struct ConfigReader<'a> {
-    node: &'a ConfigValue,
+    config_value: &'a ConfigValue,
     key: &'a KeyPath<'a>,
     trace: &'a RefCell<DeserializeTrace>,
     /// The fields of the enclosing struct.
-    siblings: &'static [&'static str],
+    sibling_fields: &'static [&'static str],
 }
 
 impl<'a> ConfigReader<'a> {
     /// Returns the reader of a value inside this one.
-    fn child(self, key: &'a KeyPath<'a>, node: &'a ConfigValue) -> Self {
-        Self { node, key, siblings: &[], ..self }
+    fn child(self, key: &'a KeyPath<'a>, config_value: &'a ConfigValue) -> Self {
+        Self { config_value, key, sibling_fields: &[], ..self }
     }
 
     /// Sets this value as the error's location, unless a nested value already set the location.
     fn locate(&self, error: DeserializeError) -> DeserializeError {
-        error.at(self.key, self.node)
+        error.with_location(self.key, self.config_value)
     }
 
     /// Returns the text, if this can be read as a string.
     fn text(&self) -> Option<&str> {
-        match (&self.node.kind, &self.node.raw) {
+        match (&self.config_value.kind, &self.config_value.raw) {
             (_, Some(raw)) => Some(raw),
             (ValueKind::Scalar(Value::String(text)), None) => Some(text),
             _ => None,
@@ -102,26 +102,26 @@ impl<'a> ConfigReader<'a> {
         self.trace
             .borrow_mut()
             .structs
-            .insert(self.key.steps(), TracedStruct { type_name, fields });
+            .insert(self.key.segments(), TracedStruct { type_name, fields });
     }
 
     fn record_tuple(&self, length: usize) {
-        self.trace.borrow_mut().tuples.insert(self.key.steps(), length);
+        self.trace.borrow_mut().tuples.insert(self.key.segments(), length);
     }
 
     fn record_option(&self) {
-        self.trace.borrow_mut().options.insert(self.key.steps());
+        self.trace.borrow_mut().options.insert(self.key.segments());
     }
 
     fn record_unused(&self) {
         let unused = &mut self.trace.borrow_mut().unused;
         if unused.len() < MAX_UNUSED {
-            unused.push(UnusedKey::new(self.key, self.node, self.siblings.iter().copied()));
+            unused.push(UnusedKey::new(self.key, self.config_value, self.sibling_fields.iter().copied()));
         }
     }
 
     fn record_field(&self, name: &str, id: &dyn Debug) {
-        self.trace.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
+        self.trace.borrow_mut().field_ids.insert(self.key.field(name).segments(), format!("{id:?}"));
     }
 
     fn table<'de, V: Visitor<'de>>(
@@ -129,11 +129,11 @@ impl<'a> ConfigReader<'a> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        match &self.node.kind {
-            ValueKind::Table(nodes) => visitor.visit_map(TableReader {
+        match &self.config_value.kind {
+            ValueKind::Table(children) => visitor.visit_map(TableReader {
                 table: self,
                 fields,
-                rest: nodes.iter(),
+                rest: children.iter(),
                 value: None,
             }),
             _ => self.deserialize_any(visitor),
@@ -145,7 +145,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
     type Error = DeserializeError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let visited = match &self.node.kind {
+        let visited = match &self.config_value.kind {
             ValueKind::Scalar(Value::String(text)) => visitor.visit_str(text),
             ValueKind::Scalar(Value::Integer(number)) => visitor.visit_i64(*number),
             ValueKind::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
@@ -153,13 +153,13 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
             ValueKind::Scalar(Value::Datetime(time)) => visitor.visit_string(time.to_string()),
             // Unreachable in practice: `ValueKind` has dedicated variants for arrays and tables.
             ValueKind::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
-            ValueKind::Array(nodes) => {
-                let mut elements = ArrayReader { array: self, rest: nodes.iter().enumerate() };
+            ValueKind::Array(children) => {
+                let mut elements = ArrayReader { array: self, rest: children.iter().enumerate() };
                 visitor.visit_seq(&mut elements).and_then(|value| match elements.rest.len() {
                     0 => Ok(value),
                     rest => {
-                        let expected = format!("an array of length {}", nodes.len() - rest);
-                        Err(de::Error::invalid_length(nodes.len(), &expected.as_str()))
+                        let expected = format!("an array of length {}", children.len() - rest);
+                        Err(de::Error::invalid_length(children.len(), &expected.as_str()))
                     }
                 })
             }
@@ -186,7 +186,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.record_option();
-        let visited = match self.node.kind {
+        let visited = match self.config_value.kind {
             ValueKind::None => visitor.visit_none(),
             _ => visitor.visit_some(self),
         };
@@ -218,7 +218,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
         visitor: V,
     ) -> Result<V::Value> {
         self.record_struct(type_name::<V::Value>(), fields);
-        let visited = match &self.node.kind {
+        let visited = match &self.config_value.kind {
             // The date and time types of the crate `toml` expect a struct with one field.
             ValueKind::Scalar(Value::Datetime(time)) => {
                 let entries = fields.iter().take(1).map(|&field| (field, time.to_string()));
@@ -237,11 +237,11 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        let visited = match (&self.node.kind, self.text()) {
-            (ValueKind::Table(nodes), _) if nodes.len() == 1 => match nodes.iter().next() {
-                Some((name, node)) => {
+        let visited = match (&self.config_value.kind, self.text()) {
+            (ValueKind::Table(children), _) if children.len() == 1 => match children.iter().next() {
+                Some((name, config_value)) => {
                     let key = self.key.field(name);
-                    visitor.visit_enum(VariantTable { name, content: self.child(&key, node) })
+                    visitor.visit_enum(VariantTable { name, content: self.child(&key, config_value) })
                 }
                 None => self.deserialize_any(visitor),
             },
@@ -272,11 +272,11 @@ impl<'de> SeqAccess<'de> for ArrayReader<'_> {
     type Error = DeserializeError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
-        let Some((index, node)) = self.rest.next() else { return Ok(None) };
+        let Some((index, config_value)) = self.rest.next() else { return Ok(None) };
         let key = self.array.key.index(index);
-        seed.deserialize(self.array.child(&key, node))
+        seed.deserialize(self.array.child(&key, config_value))
             .map(Some)
-            .map_err(|error| error.at(&key, node))
+            .map_err(|error| error.with_location(&key, config_value))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -296,10 +296,10 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
     type Error = DeserializeError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
-        let Some((name, node)) = self.rest.next() else { return Ok(None) };
-        self.value = Some((name, node));
+        let Some((name, config_value)) = self.rest.next() else { return Ok(None) };
+        self.value = Some((name, config_value));
         let read = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
-        let read = read.map_err(|error| error.at(&self.table.key.field(name), node))?;
+        let read = read.map_err(|error| error.with_location(&self.table.key.field(name), config_value))?;
         if !self.fields.is_empty() {
             // Serde's derive deserializes a key as an enum with one variant per field.
             self.table.record_field(name, &discriminant(&read));
@@ -308,12 +308,12 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value> {
-        let Some((name, node)) = self.value.take() else {
+        let Some((name, config_value)) = self.value.take() else {
             return Err(de::Error::custom("value requested before its key"));
         };
         let key = self.table.key.field(name);
-        let reader = ConfigReader { siblings: self.fields, ..self.table.child(&key, node) };
-        seed.deserialize(reader).map_err(|error| error.at(&key, node))
+        let reader = ConfigReader { sibling_fields: self.fields, ..self.table.child(&key, config_value) };
+        seed.deserialize(reader).map_err(|error| error.with_location(&key, config_value))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -371,14 +371,14 @@ pub(crate) struct UnusedKey {
 impl UnusedKey {
     pub(crate) fn new<'a>(
         key: &KeyPath<'_>,
-        node: &ConfigValue,
+        config_value: &ConfigValue,
         known: impl Iterator<Item = &'a str>,
     ) -> Self {
         let suggestion = match key {
             KeyPath::Field(_, name) => closest(name, known),
             _ => None,
         };
-        Self { key: key.to_string(), origin: node.origin.clone(), suggestion }
+        Self { key: key.to_string(), origin: config_value.origin.clone(), suggestion }
     }
 }
 

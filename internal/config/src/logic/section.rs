@@ -13,7 +13,7 @@ use toml::Table;
 
 use super::error::{ConfigError, Invalid, SectionId};
 use super::layer_values::{PLUGINS_KEY, RESERVED_KEYS};
-use super::location::{KeyPath, KeyStep, Layer, Origin, is_secret_path};
+use super::location::{KeyPath, KeySegment, Layer, Origin, is_secret_path};
 use super::losses::{LossCheck, RoundTripFn, round_trip};
 use super::reader::{UnusedKey, read};
 use super::serialize::{SerializedValue, serialize};
@@ -115,7 +115,7 @@ pub type SectionDefinitions = BTreeMap<SectionId, SectionDefinition>;
 /// A section after all layers were merged, deserialized and validated.
 #[derive(Clone)]
 pub(crate) struct CheckedSection {
-    pub(crate) node: ConfigValue,
+    pub(crate) config_value: ConfigValue,
     pub(crate) value: AnyConfig,
     pub(crate) unused: Vec<UnusedKey>,
 }
@@ -161,23 +161,23 @@ impl SectionDefinition {
         let code_defaults = ConfigValue::from_value(table.into(), &origin)?;
         let defaults = code_defaults.clone();
         let value = Arc::new(value);
-        let check = move |node: ConfigValue, key: &KeyPath<'_>, section_id: &SectionId| {
+        let check = move |config_value: ConfigValue, key: &KeyPath<'_>, section_id: &SectionId| {
             // Serialization may be lossy, so use the original value as long as no layer changes it.
-            let (value, unused) = if node.value_eq(&defaults) {
+            let (value, unused) = if config_value.value_eq(&defaults) {
                 (Arc::clone(&value), Vec::new())
             } else {
-                let node = LossCheck::new(&serialized, Layer::Code, &node, round_trip::<C>)
+                let config_value = LossCheck::new(&serialized, Layer::Code, &config_value, round_trip::<C>)
                     .check_defaults(&defaults)
-                    .map_err(|path| not_written(key, &path, Layer::Code))?;
+                    .map_err(|path| lost_value_error(key, &path, Layer::Code))?;
                 let (value, unused) =
-                    catch_config_panic(section_id, "reads", || read::<C>(&node, key))??;
+                    catch_config_panic(section_id, "reads", || read::<C>(&config_value, key))??;
                 (Arc::new(value), unused)
             };
             if let Some(validate) = &validate {
                 catch_config_panic(section_id, "validates", || validate(&value))?
-                    .map_err(|invalid| validation_error(invalid, &node, key))?;
+                    .map_err(|invalid| validation_error(invalid, &config_value, key))?;
             }
-            Ok(CheckedSection { node, value, unused })
+            Ok(CheckedSection { config_value, value, unused })
         };
         Ok(Self { code_defaults, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
     }
@@ -190,7 +190,7 @@ impl SectionDefinition {
 
     /// Returns whether there is a custom merge. Updates must then be stored separately, because
     /// they cannot be combined in advance.
-    pub(crate) fn has_merge(&self) -> bool {
+    pub(crate) fn has_custom_merge(&self) -> bool {
         self.merge.is_some()
     }
 
@@ -200,7 +200,7 @@ impl SectionDefinition {
     }
 
     /// Merges updates sequentially into `base`, or into the defaults.
-    pub(crate) fn fold<'a>(
+    pub(crate) fn merge_layers<'a>(
         &self,
         section_id: &SectionId,
         base: Option<&ConfigValue>,
@@ -234,18 +234,18 @@ impl SectionDefinition {
         let merged =
             catch_config_panic(section_id, "merges", || merge(&old, &new))?.map_err(rejected)?;
         let Some(merged) = merged else { return Ok(None) };
-        let mut node = ConfigValue::from_value(merged.into(), &update.origin)?;
-        node.restore_origins(Some(current), Some(update));
-        Ok(Some(node))
+        let mut config_value = ConfigValue::from_value(merged.into(), &update.origin)?;
+        config_value.restore_origins(Some(current), Some(update));
+        Ok(Some(config_value))
     }
 
     /// Deserializes and validates a merged table.
     pub(crate) fn check(
         &self,
         section_id: &SectionId,
-        node: ConfigValue,
+        config_value: ConfigValue,
     ) -> Result<CheckedSection, ConfigError> {
-        with_key(section_id, |key| (self.check)(node, key, section_id))
+        with_section_path(section_id, |key| (self.check)(config_value, key, section_id))
     }
 
     /// Checks that no value of a patch in `layer` is lost in the merged table.
@@ -254,41 +254,41 @@ impl SectionDefinition {
         section_id: &SectionId,
         patch: &SerializedValue,
         layer: Layer,
-        node: &ConfigValue,
+        config_value: &ConfigValue,
     ) -> Result<(), ConfigError> {
-        match LossCheck::new(patch, layer, node, self.round_trip).lost_in_patch() {
-            Some(path) => Err(with_key(section_id, |key| not_written(key, &path, layer))),
+        match LossCheck::new(patch, layer, config_value, self.round_trip).lost_in_patch() {
+            Some(path) => Err(with_section_path(section_id, |key| lost_value_error(key, &path, layer))),
             None => Ok(()),
         }
     }
 }
 
 /// Calls `run` with the path of a section.
-fn with_key<T>(section_id: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
+fn with_section_path<T>(section_id: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
     match section_id {
-        SectionId::Service => run(&KeyPath::Top),
-        SectionId::Plugin(name) => run(&KeyPath::Top.field(PLUGINS_KEY).field(name)),
+        SectionId::Service => run(&KeyPath::Root),
+        SectionId::Plugin(name) => run(&KeyPath::Root.field(PLUGINS_KEY).field(name)),
     }
 }
 
-fn not_written(section: &KeyPath<'_>, path: &[KeyStep], layer: Layer) -> ConfigError {
+fn lost_value_error(section: &KeyPath<'_>, path: &[KeySegment], layer: Layer) -> ConfigError {
     ConfigError::NotWritten { key: section.join(path), origin: Box::new(Origin::in_layer(layer)) }
 }
 
 /// Converts an error of `validate`.
-fn validation_error(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
+fn validation_error(invalid: Invalid, config_value: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
     let Invalid { key: path, message: reason } = invalid;
     let key = match (key.to_string(), path.as_str()) {
         (section, "") => section,
         (section, path) if section.is_empty() => path.to_owned(),
         (section, path) => format!("{section}.{path}"),
     };
-    match node.find(&path) {
+    match config_value.find(&path) {
         None => ConfigError::Missing { key, reason: Some(reason) },
-        Some(node) => ConfigError::Invalid {
-            value: describe_value(node, is_secret_path(&key)),
+        Some(config_value) => ConfigError::Invalid {
+            value: describe_value(config_value, is_secret_path(&key)),
             key,
-            origin: Box::new(node.origin.clone()),
+            origin: Box::new(config_value.origin.clone()),
             reason,
         },
     }

@@ -12,7 +12,7 @@ use serde::de::value::Error;
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use toml::{Table, Value};
 
-use super::location::{KeyPath, KeyStep};
+use super::location::{KeyPath, KeySegment};
 
 /// A serialized Rust value. It has no `Debug`, because it may contain secrets.
 #[derive(Clone)]
@@ -76,11 +76,11 @@ impl SerializedValue {
     }
 
     /// Returns the value at this path, if it is present.
-    pub(crate) fn at(&self, path: &[KeyStep]) -> Option<&Self> {
-        let found = path.iter().try_fold(self, |at, step| match (step, at) {
-            (KeyStep::Field(name), _) => at.get(name),
-            (KeyStep::Index(index), Self::Array(items)) => items.get(*index),
-            (KeyStep::Index(_), _) => None,
+    pub(crate) fn at(&self, path: &[KeySegment]) -> Option<&Self> {
+        let found = path.iter().try_fold(self, |at, segment| match (segment, at) {
+            (KeySegment::Field(name), _) => at.get(name),
+            (KeySegment::Index(index), Self::Array(items)) => items.get(*index),
+            (KeySegment::Index(_), _) => None,
         });
         found.filter(|found| found.is_present())
     }
@@ -101,7 +101,7 @@ type Result<T = SerializedValue> = std::result::Result<T, Error>;
 
 /// Serializes `value` to a table. Errors include the value's path and the reason.
 pub(crate) fn serialize<T: Serialize>(value: &T) -> Result {
-    match value.serialize(TomlWriter::new(value, &KeyPath::Top))? {
+    match value.serialize(TomlWriter::new(value, &KeyPath::Root))? {
         table @ SerializedValue::Table { .. } => Ok(table),
         _ => Err(Error::custom("expected a struct or a map")),
     }
@@ -117,18 +117,18 @@ fn serialize_nested<T: Serialize + ?Sized>(value: &T, path: &KeyPath<'_>) -> Res
 
 fn error_at(path: &KeyPath<'_>, reason: impl fmt::Display) -> Error {
     match path {
-        KeyPath::Top => Error::custom(reason),
-        _ => Error::custom(format!("`{}` {reason}", unquoted(path))),
+        KeyPath::Root => Error::custom(reason),
+        _ => Error::custom(format!("`{}` {reason}", unquoted_path(path))),
     }
 }
 
 /// Formats a path as in code: `servers[1].port`.
-fn unquoted(path: &KeyPath<'_>) -> String {
+fn unquoted_path(path: &KeyPath<'_>) -> String {
     match path {
-        KeyPath::Top => String::new(),
-        KeyPath::Index(parent, index) => format!("{}[{index}]", unquoted(parent)),
-        KeyPath::Field(KeyPath::Top, name) => Safe(name).to_string(),
-        KeyPath::Field(parent, name) => format!("{}.{}", unquoted(parent), Safe(name)),
+        KeyPath::Root => String::new(),
+        KeyPath::Index(parent, index) => format!("{}[{index}]", unquoted_path(parent)),
+        KeyPath::Field(KeyPath::Root, name) => Safe(name).to_string(),
+        KeyPath::Field(parent, name) => format!("{}.{}", unquoted_path(parent), Safe(name)),
     }
 }
 

@@ -93,9 +93,9 @@ impl ConfigSnapshot {
         }
         for (name, origin) in configured_plugins {
             if !sections.contains_key(&SectionId::Plugin(Arc::clone(&name))) {
-                let names = || plugins(sections.keys());
+                let names = || plugin_names(sections.keys());
                 return Err(ConfigError::UnknownPlugin {
-                    key: KeyPath::Top.field(PLUGINS_KEY).field(&name).to_string(),
+                    key: KeyPath::Root.field(PLUGINS_KEY).field(&name).to_string(),
                     origin: Box::new(origin),
                     close: closest(&name, names()),
                     known: names().map(str::to_owned).collect(),
@@ -105,14 +105,14 @@ impl ConfigSnapshot {
         let mut checked = BTreeMap::new();
         let mut changed = Vec::new();
         for (section_id, section) in &sections {
-            let node = layers.fold(section_id, section)?;
+            let config_value = layers.merge_layers(section_id, section)?;
             for (layer, by_section) in &patches {
                 let mut serialized = by_section.iter().filter(|(id, _)| id == section_id);
                 serialized
-                    .try_for_each(|(_, it)| section.check_patch(section_id, it, *layer, &node))?;
+                    .try_for_each(|(_, it)| section.check_patch(section_id, it, *layer, &config_value))?;
             }
             let before = self.checked.get(section_id);
-            let unchanged = before.filter(|before| before.node.value_eq(&node));
+            let unchanged = before.filter(|before| before.config_value.value_eq(&config_value));
             if before.is_some() && unchanged.is_none() {
                 changed.push(section_id.clone());
             }
@@ -121,13 +121,13 @@ impl ConfigSnapshot {
             let checked_section = match unchanged {
                 // An unchanged section keeps the same `Arc`.
                 Some(unchanged) if has_same_validator => {
-                    CheckedSection { node, ..unchanged.clone() }
+                    CheckedSection { config_value, ..unchanged.clone() }
                 }
-                _ => section.check(section_id, node)?,
+                _ => section.check(section_id, config_value)?,
             };
             checked.insert(section_id.clone(), checked_section);
         }
-        let unused = unused(&layers, &checked);
+        let unused = find_unused_keys(&layers, &checked);
         let new = unused.iter().filter(|key| !self.unused.contains(key)).cloned().collect();
         let version = self.version + 1;
         let after = Arc::new(Self { version, layers, sections, checked, unused });
@@ -145,12 +145,12 @@ impl ConfigSnapshot {
 
     /// Returns the table of a section after merging all layers.
     pub(crate) fn table(&self, section_id: &SectionId) -> Option<Table> {
-        self.checked.get(section_id).map(|checked| checked.node.to_table())
+        self.checked.get(section_id).map(|checked| checked.config_value.to_table())
     }
 }
 
 /// Returns the unused keys, and the values for unknown sections.
-fn unused(
+fn find_unused_keys(
     layers: &OverrideLayers,
     checked: &BTreeMap<SectionId, CheckedSection>,
 ) -> Vec<UnusedKey> {
@@ -161,24 +161,24 @@ fn unused(
     for section_id in unknown_sections {
         let is_case_variant =
             checked.keys().any(|known| known.lowercased().as_ref() == Some(section_id));
-        for node in layers.values_of(section_id) {
-            if is_case_variant && node.origin.variable().is_some() {
+        for config_value in layers.values_of(section_id) {
+            if is_case_variant && config_value.origin.variable().is_some() {
                 continue;
             }
             match section_id {
                 SectionId::Plugin(name) => {
-                    let key = KeyPath::Top.field(PLUGINS_KEY);
+                    let key = KeyPath::Root.field(PLUGINS_KEY);
                     unused_keys.push(UnusedKey::new(
                         &key.field(name),
-                        node,
-                        plugins(checked.keys()),
+                        config_value,
+                        plugin_names(checked.keys()),
                     ));
                 }
                 SectionId::Service => {
-                    let ValueKind::Table(nodes) = &node.kind else { continue };
-                    let keys = nodes.iter();
-                    unused_keys.extend(keys.map(|(name, node)| {
-                        UnusedKey::new(&KeyPath::Top.field(name), node, [PLUGINS_KEY].into_iter())
+                    let ValueKind::Table(children) = &config_value.kind else { continue };
+                    let keys = children.iter();
+                    unused_keys.extend(keys.map(|(name, config_value)| {
+                        UnusedKey::new(&KeyPath::Root.field(name), config_value, [PLUGINS_KEY].into_iter())
                     }));
                 }
             }
@@ -188,7 +188,7 @@ fn unused(
 }
 
 /// Returns the names of the plugins among these sections.
-fn plugins<'p>(ids: impl Iterator<Item = &'p SectionId>) -> impl Iterator<Item = &'p str> {
+fn plugin_names<'p>(ids: impl Iterator<Item = &'p SectionId>) -> impl Iterator<Item = &'p str> {
     ids.filter_map(|section_id| match section_id {
         SectionId::Plugin(name) => Some(&**name),
         SectionId::Service => None,

@@ -7,7 +7,7 @@ use nebula_util::text::Safe;
 use toml::{Table, Value};
 
 use super::error::ConfigError;
-use super::location::{KeyPath, KeyStep, MAX_DEPTH, MAX_VALUES, Origin};
+use super::location::{KeyPath, KeySegment, MAX_DEPTH, MAX_VALUES, Origin};
 
 /// A value with its origin. Nested values have their own origins.
 #[derive(Clone)]
@@ -19,7 +19,7 @@ pub(crate) struct ConfigValue {
     pub(crate) raw: Option<Arc<str>>,
     /// Whether this table replaced another value. It then replaces the values of lower layers
     /// instead of being merged with them. This keeps the merge associative.
-    pub(crate) replaces: bool,
+    pub(crate) replaces_lower_layers: bool,
 }
 
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub(crate) enum ValueKind {
 
 impl ConfigValue {
     pub(crate) fn new(kind: ValueKind, origin: Origin) -> Self {
-        Self { kind, origin, raw: None, replaces: false }
+        Self { kind, origin, raw: None, replaces_lower_layers: false }
     }
 
     pub(crate) fn empty(origin: Origin) -> Self {
@@ -43,13 +43,13 @@ impl ConfigValue {
 
     /// Converts a value that has a single origin, and checks the limits.
     pub(crate) fn from_value(value: Value, origin: &Origin) -> Result<Self, ConfigError> {
-        ValueBudget::new().value(value, origin, &KeyPath::Top)
+        ValueBudget::new().convert(value, origin, &KeyPath::Root)
     }
 
     pub(crate) fn to_value(&self) -> Value {
         match &self.kind {
             ValueKind::Scalar(value) => value.clone(),
-            ValueKind::Array(nodes) => Value::Array(nodes.iter().map(Self::to_value).collect()),
+            ValueKind::Array(children) => Value::Array(children.iter().map(Self::to_value).collect()),
             ValueKind::Table(_) | ValueKind::None => Value::Table(self.to_table()),
         }
     }
@@ -57,8 +57,8 @@ impl ConfigValue {
     /// Returns the table without origins. Returns an empty table for other values.
     pub(crate) fn to_table(&self) -> Table {
         match &self.kind {
-            ValueKind::Table(nodes) => {
-                nodes.iter().map(|(k, n)| (k.clone(), n.to_value())).collect()
+            ValueKind::Table(children) => {
+                children.iter().map(|(k, n)| (k.clone(), n.to_value())).collect()
             }
             _ => Table::new(),
         }
@@ -69,34 +69,34 @@ impl ConfigValue {
         if self.count() > MAX_VALUES {
             return Err(ConfigError::TooMany { layer: self.origin.layer() });
         }
-        ValueBudget::new().enter_all(self, &KeyPath::Top)
+        ValueBudget::new().charge_recursively(self, &KeyPath::Root)
     }
 
     /// Returns the number of values, including this one.
     pub(crate) fn count(&self) -> usize {
         1 + match &self.kind {
             ValueKind::Scalar(_) | ValueKind::None => 0,
-            ValueKind::Array(nodes) => nodes.iter().map(Self::count).sum(),
-            ValueKind::Table(nodes) => nodes.values().map(Self::count).sum(),
+            ValueKind::Array(children) => children.iter().map(Self::count).sum(),
+            ValueKind::Table(children) => children.values().map(Self::count).sum(),
         }
     }
 
     /// Returns the entry of this table with this name.
     pub(crate) fn get(&self, name: &str) -> Option<&Self> {
         match &self.kind {
-            ValueKind::Table(nodes) => nodes.get(name),
+            ValueKind::Table(children) => children.get(name),
             _ => None,
         }
     }
 
     /// Returns the value at a path in text form (`pool.sizes[2]`), if it exists.
     pub(crate) fn find(&self, path: &str) -> Option<&Self> {
-        path.split('.').filter(|step| !step.is_empty()).try_fold(self, |at, step| {
-            let mut parts = step.split('[');
+        path.split('.').filter(|segment| !segment.is_empty()).try_fold(self, |at, segment| {
+            let mut parts = segment.split('[');
             let named = at.get(parts.next()?)?;
             parts.try_fold(named, |at, index| match &at.kind {
-                ValueKind::Array(nodes) => {
-                    nodes.get(index.strip_suffix(']')?.parse::<usize>().ok()?)
+                ValueKind::Array(children) => {
+                    children.get(index.strip_suffix(']')?.parse::<usize>().ok()?)
                 }
                 _ => None,
             })
@@ -105,22 +105,22 @@ impl ConfigValue {
 
     /// Sets the value at a path. Does nothing if the parent table or the array element does not
     /// exist.
-    pub(crate) fn put(&mut self, path: &[KeyStep], kind: ValueKind) {
-        let Some((step, rest)) = path.split_first() else {
+    pub(crate) fn set_at(&mut self, path: &[KeySegment], kind: ValueKind) {
+        let Some((segment, rest)) = path.split_first() else {
             *self = Self::new(kind, self.origin.clone());
             return;
         };
-        let next = match (step, &mut self.kind) {
-            (KeyStep::Field(name), ValueKind::Table(nodes)) if rest.is_empty() => {
-                nodes.insert(name.clone(), Self::new(kind, self.origin.clone()));
+        let next = match (segment, &mut self.kind) {
+            (KeySegment::Field(name), ValueKind::Table(children)) if rest.is_empty() => {
+                children.insert(name.clone(), Self::new(kind, self.origin.clone()));
                 return;
             }
-            (KeyStep::Field(name), ValueKind::Table(nodes)) => nodes.get_mut(name),
-            (KeyStep::Index(index), ValueKind::Array(nodes)) => nodes.get_mut(*index),
+            (KeySegment::Field(name), ValueKind::Table(children)) => children.get_mut(name),
+            (KeySegment::Index(index), ValueKind::Array(children)) => children.get_mut(*index),
             _ => None,
         };
         if let Some(next) = next {
-            next.put(rest, kind);
+            next.set_at(rest, kind);
         }
     }
 
@@ -154,20 +154,20 @@ impl ConfigValue {
     pub(crate) fn merge(&mut self, overlay: Self) {
         match (&mut self.kind, overlay) {
             (
-                ValueKind::Table(nodes),
-                Self { kind: ValueKind::Table(others), origin, replaces: false, .. },
+                ValueKind::Table(children),
+                Self { kind: ValueKind::Table(others), origin, replaces_lower_layers: false, .. },
             ) => {
                 for (name, other) in others {
-                    match nodes.get_mut(&name) {
-                        Some(node) => node.merge(other),
-                        None => drop(nodes.insert(name, other)),
+                    match children.get_mut(&name) {
+                        Some(config_value) => config_value.merge(other),
+                        None => drop(children.insert(name, other)),
                     }
                 }
                 self.origin = origin;
                 // The raw text no longer represents the whole merged table.
                 self.raw = None;
             }
-            (_, overlay) => *self = Self { replaces: true, ..overlay },
+            (_, overlay) => *self = Self { replaces_lower_layers: true, ..overlay },
         }
     }
 
@@ -186,18 +186,18 @@ impl ConfigValue {
                 return;
             }
         }
-        if let ValueKind::Table(nodes) = &mut self.kind {
-            for (name, node) in nodes {
+        if let ValueKind::Table(children) = &mut self.kind {
+            for (name, config_value) in children {
                 let entry = |source: Option<&'a Self>| source.and_then(|source| source.get(name));
-                node.restore_origins(entry(current), entry(update));
+                config_value.restore_origins(entry(current), entry(update));
             }
         }
-        if let (ValueKind::Array(nodes), Some(ValueKind::Array(source))) =
+        if let (ValueKind::Array(children), Some(ValueKind::Array(source))) =
             (&mut self.kind, current.map(|current| &current.kind))
         {
             let unchanged =
-                nodes.iter_mut().zip(source).filter(|(node, source)| node.kind_eq(source));
-            unchanged.for_each(|(node, source)| node.clone_from(source));
+                children.iter_mut().zip(source).filter(|(config_value, source)| config_value.kind_eq(source));
+            unchanged.for_each(|(config_value, source)| config_value.clone_from(source));
         }
     }
 }
@@ -211,7 +211,7 @@ impl ValueBudget {
     }
 
     /// Counts one value and checks its depth.
-    pub(crate) fn enter(&mut self, key: &KeyPath<'_>, origin: &Origin) -> Result<(), ConfigError> {
+    pub(crate) fn charge(&mut self, key: &KeyPath<'_>, origin: &Origin) -> Result<(), ConfigError> {
         if key.depth() > MAX_DEPTH {
             return Err(ConfigError::TooDeep {
                 key: key.to_string(),
@@ -222,39 +222,39 @@ impl ValueBudget {
         Ok(())
     }
 
-    fn enter_all(&mut self, node: &ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
-        self.enter(key, &node.origin)?;
-        match &node.kind {
+    fn charge_recursively(&mut self, config_value: &ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
+        self.charge(key, &config_value.origin)?;
+        match &config_value.kind {
             ValueKind::Scalar(_) | ValueKind::None => Ok(()),
-            ValueKind::Array(nodes) => nodes
+            ValueKind::Array(children) => children
                 .iter()
                 .enumerate()
-                .try_for_each(|(i, child)| self.enter_all(child, &key.index(i))),
-            ValueKind::Table(nodes) => {
-                nodes.iter().try_for_each(|(name, child)| self.enter_all(child, &key.field(name)))
+                .try_for_each(|(i, child)| self.charge_recursively(child, &key.index(i))),
+            ValueKind::Table(children) => {
+                children.iter().try_for_each(|(name, child)| self.charge_recursively(child, &key.field(name)))
             }
         }
     }
 
-    fn value(
+    fn convert(
         &mut self,
         value: Value,
         origin: &Origin,
         key: &KeyPath<'_>,
     ) -> Result<ConfigValue, ConfigError> {
-        self.enter(key, origin)?;
+        self.charge(key, origin)?;
         let kind = match value {
             Value::Array(values) => {
-                let nodes = values.into_iter().enumerate();
-                let nodes = nodes.map(|(i, v)| self.value(v, origin, &key.index(i)));
-                ValueKind::Array(nodes.collect::<Result<_, _>>()?)
+                let children = values.into_iter().enumerate();
+                let children = children.map(|(i, v)| self.convert(v, origin, &key.index(i)));
+                ValueKind::Array(children.collect::<Result<_, _>>()?)
             }
             Value::Table(values) => {
-                let nodes = values.into_iter().map(|(name, v)| {
-                    let node = self.value(v, origin, &key.field(&name))?;
-                    Ok((name, node))
+                let children = values.into_iter().map(|(name, v)| {
+                    let config_value = self.convert(v, origin, &key.field(&name))?;
+                    Ok((name, config_value))
                 });
-                ValueKind::Table(nodes.collect::<Result<_, _>>()?)
+                ValueKind::Table(children.collect::<Result<_, _>>()?)
             }
             scalar => ValueKind::Scalar(scalar),
         };
@@ -267,9 +267,9 @@ const MAX_SHOWN_CHARS: usize = 64;
 
 /// Formats a value. Scalars are truncated to 64 characters. Arrays, tables and possible secrets are
 /// described only by their kind.
-pub(crate) fn describe_value(node: &ConfigValue, secret: bool) -> String {
-    let scalar = match &node.kind {
-        ValueKind::Array(nodes) => return format!("an array of length {}", nodes.len()),
+pub(crate) fn describe_value(config_value: &ConfigValue, secret: bool) -> String {
+    let scalar = match &config_value.kind {
+        ValueKind::Array(children) => return format!("an array of length {}", children.len()),
         ValueKind::None => return "`None`".to_owned(),
         ValueKind::Table(_) => return "a table".to_owned(),
         ValueKind::Scalar(scalar) if secret || has_credentials(scalar) => {
@@ -302,9 +302,9 @@ mod tests {
     use super::*;
 
     fn describe(value: impl Into<Value>, secret: bool) -> String {
-        let node = ConfigValue::from_value(value.into(), &Origin::in_layer(Layer::Start));
+        let config_value = ConfigValue::from_value(value.into(), &Origin::in_layer(Layer::Start));
         describe_value(
-            &node.unwrap_or_else(|_| panic!("the value should be within the limits")),
+            &config_value.unwrap_or_else(|_| panic!("the value should be within the limits")),
             secret,
         )
     }

@@ -217,7 +217,7 @@ proptest! {
         let _ = LayerValues::environment("U", variables);
         let one = [("U__TEXT".into(), raw.clone().into())];
         let node = parse_environment("U", one).unwrap();
-        let read: Result<(BTreeMap<String, String>, _), _> = reader::read(&node, &KeyPath::Top);
+        let read: Result<(BTreeMap<String, String>, _), _> = reader::read(&node, &KeyPath::Root);
         let text = read.unwrap().0.remove("text").unwrap();
         let quoted = raw.trim_start_matches('\u{feff}').starts_with(['"', '\'']);
         prop_assert!(text == raw || quoted, "{:?} {:?}", text, raw);

@@ -10,14 +10,14 @@ use crate::logic::section::CustomMergeFn;
 fn read<C: DeserializeOwned>(text: &str) -> Result<C, String> {
     let node = parse_text(text, &|line| Origin::in_file(&Path::new("u.toml").into(), line))
         .map_err(|error| error.to_string())?;
-    let read = reader::read(&node, &KeyPath::Top).map_err(|error| error.to_string())?;
+    let read = reader::read(&node, &KeyPath::Root).map_err(|error| error.to_string())?;
     Ok(read.0)
 }
 
 /// Deserializes variables with the prefix `U`, or returns the error message.
 fn read_variables<C: DeserializeOwned>(variables: &[(&str, &str)]) -> Result<C, String> {
     let node = parse_environment("U", owned(variables)).map_err(|error| error.to_string())?;
-    let read = reader::read(&node, &KeyPath::Top).map_err(|error| error.to_string())?;
+    let read = reader::read(&node, &KeyPath::Root).map_err(|error| error.to_string())?;
     Ok(read.0)
 }
 
