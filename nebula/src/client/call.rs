@@ -53,9 +53,9 @@ pub struct Call<'a, M: Method, Targets = AnyTarget> {
 }
 
 impl<'a, M: Method> Call<'a, M> {
-    pub(crate) fn new(shared: &'a ClientState, args: M::Args, input: M::Input) -> Self {
-        let method = CalledMethod::typed::<M>(shared.renamed);
-        let spec = CallSpec::new(shared, method);
+    pub(crate) fn new(client_state: &'a ClientState, args: M::Args, input: M::Input) -> Self {
+        let method = CalledMethod::typed::<M>(client_state.renamed);
+        let spec = CallSpec::new(client_state, method);
         Self { spec, args, input, targets: PhantomData }
     }
 
@@ -68,7 +68,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// are checked when the node starts.
     pub fn on(mut self, selector: impl IntoSelector) -> Call<'a, M, Configured> {
         self.spec.options = self.spec.options.on(selector);
-        self.retyped()
+        self.into_typestate()
     }
 
     /// Sends the call to exactly this node.
@@ -76,7 +76,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// The call neither fails over nor spills over to another node.
     pub fn to(mut self, node: NodeId) -> Call<'a, M, Configured> {
         self.spec.target = CallTarget::Node(node);
-        self.retyped()
+        self.into_typestate()
     }
 
     /// Sends the call to the node that `choose` picks from the method's current providers.
@@ -120,7 +120,7 @@ impl<'a, M: Method> Call<'a, M> {
         choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static,
     ) -> Call<'a, M, PickedTarget> {
         self.spec.target = CallTarget::Pick(Some(NodePicker::Repeated(RepeatedPick::new(choose))));
-        self.retyped()
+        self.into_typestate()
     }
 
     /// Sends the call once to each node that `choose` picks from the method's current providers.
@@ -134,7 +134,7 @@ impl<'a, M: Method> Call<'a, M> {
     ) -> Call<'a, M, PickedTarget> {
         let pick = NodePicker::Once(Box::new(|nodes| choose(nodes).into_iter().collect()));
         self.spec.target = CallTarget::Pick(Some(pick));
-        self.retyped()
+        self.into_typestate()
     }
 }
 
@@ -265,7 +265,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Shape: SentToMany,
     {
         self.spec.hedge = true;
-        Hedged(self.unsent())
+        Hedged(self.into_unsent())
     }
 }
 
@@ -286,7 +286,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        All(self.unsent())
+        All(self.into_unsent())
     }
 
     /// Sends the call to every target and returns the first success.
@@ -299,7 +299,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        First::new(self.unsent())
+        First::new(self.into_unsent())
     }
 
     /// Makes a fire-and-forget call: the future resolves as soon as the call is dispatched.
@@ -346,7 +346,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        Cast::new(self.unsent())
+        Cast::new(self.into_unsent())
     }
 
     /// Sends the call to every target, and returns as soon as enough nodes have succeeded or the
@@ -361,16 +361,16 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        Quorum::new(self.unsent(), successes)
+        Quorum::new(self.into_unsent(), successes)
     }
 
     /// Erases the `Targets` typestate.
-    pub(super) fn unsent(self) -> UnsentCall<'a, M> {
+    pub(super) fn into_unsent(self) -> UnsentCall<'a, M> {
         UnsentCall { spec: self.spec, args: self.args, input: self.input }
     }
 
     /// Changes the `Targets` typestate.
-    pub(super) fn retyped<Other>(self) -> Call<'a, M, Other> {
+    pub(super) fn into_typestate<Other>(self) -> Call<'a, M, Other> {
         let Self { spec, args, input, .. } = self;
         Call { spec, args, input, targets: PhantomData }
     }
@@ -383,7 +383,7 @@ impl<'a, M: Method, Targets> IntoFuture for Call<'a, M, Targets> {
     type IntoFuture = Unicast<'a, M>;
 
     fn into_future(self) -> Unicast<'a, M> {
-        Unicast::new(self.unsent())
+        Unicast::new(self.into_unsent())
     }
 }
 

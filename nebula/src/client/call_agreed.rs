@@ -36,7 +36,7 @@ where
     where
         Value<M>: PartialEq,
     {
-        Agreed::new(self.unsent().multicast(), equal, PartialEq::eq)
+        Agreed::new(self.into_unsent().multicast(), equal, PartialEq::eq)
     }
 
     /// Like [`agreed`](Self::agreed), but compares a key of each value, such as its version. If
@@ -46,6 +46,6 @@ where
         equal: impl Threshold<Targets>,
         key: impl Fn(&Value<M>) -> K + Send + 'a,
     ) -> Agreed<'a, Value<M>, Error<M>> {
-        Agreed::new(self.unsent().multicast(), equal, move |a, b| key(a) == key(b))
+        Agreed::new(self.into_unsent().multicast(), equal, move |a, b| key(a) == key(b))
     }
 }

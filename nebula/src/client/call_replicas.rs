@@ -33,7 +33,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// ```
     pub fn among(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Call<'a, M, Configured> {
         self.spec.target = CallTarget::Among(ReplicaSet::new(names));
-        self.retyped()
+        self.into_typestate()
     }
 }
 

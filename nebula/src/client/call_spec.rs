@@ -37,7 +37,7 @@ impl<M: Method> fmt::Debug for UnsentCall<'_, M> {
 
 /// A call without its arguments.
 pub(crate) struct CallSpec<'a> {
-    pub(crate) shared: &'a ClientState,
+    pub(crate) client_state: &'a ClientState,
     pub(crate) method: CalledMethod,
     pub(crate) options: Options,
     pub(crate) target: CallTarget<'a>,
@@ -50,14 +50,14 @@ pub(crate) struct CallSpec<'a> {
 
 impl<'a> CallSpec<'a> {
     /// Records a failure before the first attempt in the node's failed-call log, for operators.
-    pub(crate) fn note_failure(&self, error: &CallError) {
-        if let Some(local_node) = self.shared.home.node() {
-            local_node.failed_calls.note(self.method.names(), error);
+    pub(crate) fn record_failure(&self, error: &CallError) {
+        if let Some(local_node) = self.client_state.backend.node() {
+            local_node.failed_calls.record(self.method.names(), error);
         }
         // A call that is cancelled or expired before it begins says nothing about its method.
-        let is_stale = matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
+        let is_cancelled_or_expired = matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
         let now = Instant::now();
-        if let Some(recorder) = self.recorder(now, now).filter(|_| !is_stale) {
+        if let Some(recorder) = self.recorder(now, now).filter(|_| !is_cancelled_or_expired) {
             recorder.failed(error);
         }
     }
@@ -68,9 +68,9 @@ impl<'a> CallSpec<'a> {
         Some(CallRecorder { statistics, origin: current_service(), started, deadline })
     }
 
-    pub(crate) fn new(shared: &'a ClientState, method: CalledMethod) -> Self {
+    pub(crate) fn new(client_state: &'a ClientState, method: CalledMethod) -> Self {
         Self {
-            shared,
+            client_state,
             method,
             options: Options::default(),
             target: CallTarget::Unset,
@@ -83,12 +83,12 @@ impl<'a> CallSpec<'a> {
     /// Returns the defaults of the method, for options that the call does not set.
     #[inline]
     pub(crate) fn defaults(&self) -> &'a MethodDefaults {
-        self.shared.defaults(&self.method)
+        self.client_state.defaults(&self.method)
     }
 
     /// Returns the fingerprint of the types of the method.
-    pub(crate) fn types(&self, payload: &dyn CallPayload) -> TypesKey {
-        *self.defaults().types.get_or_init(|| payload.types())
+    pub(crate) fn types_key(&self, payload: &dyn CallPayload) -> TypesKey {
+        *self.defaults().types_key.get_or_init(|| payload.types_key())
     }
 
     /// Returns the call's selector, falling back to the client's and then to the attributes'.
@@ -98,7 +98,7 @@ impl<'a> CallSpec<'a> {
 
     /// Returns the node that makes the call, if there is one.
     pub(crate) fn node(&self) -> Option<Arc<CallingNode>> {
-        self.shared.home.node().cloned()
+        self.client_state.backend.node().cloned()
     }
 
     /// Returns the policy by which the call chooses a node.
@@ -108,7 +108,7 @@ impl<'a> CallSpec<'a> {
 
     /// Returns whether stragglers are cancelled or run to completion once the result is decided.
     pub(crate) fn stragglers(&self, is_quorum: bool) -> Stragglers {
-        let explicit = self.options.stragglers_option().or(self.shared.options.stragglers_option());
+        let explicit = self.options.stragglers_option().or(self.client_state.options.stragglers_option());
         let (service, method) = self.method.contract().unzip();
         let attributes = method.and_then(MethodInfo::stragglers);
         let is_idempotent = method.is_some_and(MethodInfo::is_idempotent);

@@ -55,7 +55,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// # }
     /// ```
     pub fn reply(self) -> CallWithMetadata<'a, M> {
-        CallWithMetadata(self.unsent())
+        CallWithMetadata(self.into_unsent())
     }
 }
 

@@ -98,7 +98,7 @@ pub(crate) struct NodeCallDefaults {
 
 impl NodeRef {
     /// Returns a reference to `local_node`, or [`in_process`](Self::in_process) if it is `None`.
-    pub(crate) fn own(local_node: Option<&CallingNode>) -> Self {
+    pub(crate) fn local(local_node: Option<&CallingNode>) -> Self {
         local_node.map_or_else(Self::in_process, CallingNode::node_ref)
     }
 }
@@ -120,12 +120,12 @@ impl CallingNode {
 
     /// The node's current topology. It may change at any time, so load it once for a consistent
     /// snapshot.
-    pub(crate) fn declared(&self) -> Option<Arc<DeclaredTopology>> {
+    pub(crate) fn current_topology(&self) -> Option<Arc<DeclaredTopology>> {
         self.topology.load()
     }
 
     /// The local service that has the method, whether or not it currently accepts calls.
-    pub(crate) fn serving(&self, method: &CalledMethod) -> Option<Arc<ServedService>> {
+    pub(crate) fn local_service_for(&self, method: &CalledMethod) -> Option<Arc<ServedService>> {
         let served = self.slots.served(method.names().0)?;
         method.position_in(&served).is_some().then_some(served)
     }
@@ -210,7 +210,7 @@ pub(crate) struct FailedCallLog(Mutex<VecDeque<(Instant, FailedCall)>>);
 impl FailedCallLog {
     /// Stores the error of a call of this method.
     #[cold]
-    pub(crate) fn note(&self, (service, method): (&str, &str), error: &CallError) {
+    pub(crate) fn record(&self, (service, method): (&str, &str), error: &CallError) {
         let now = Instant::now();
         let is_recent = |(last, _): &(Instant, _)| now.duration_since(*last) < MIN_RECORD_INTERVAL;
         if self.0.lock().back().is_some_and(is_recent) {

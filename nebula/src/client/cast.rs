@@ -21,10 +21,10 @@ use crate::client::driver::CallDriver;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
-use crate::client::future::{CallRoute, UnicastState};
+use crate::client::future::{CallDispatch, UnicastState};
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::{observe_call, outcome, within};
+use crate::client::observe::{observe_call, outcome, in_span};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
@@ -98,12 +98,12 @@ fn cast(
         consume_budget().await;
         let mut window = None;
         if let Some((local_node, size)) = spec.node().zip(max_in_flight) {
-            let actor = if let Policy::Keyed(key) = spec.policy() { key.number() } else { 0 };
-            let target = StickyKey::of(&(spec.method.names().0, actor)).number();
+            let actor = if let Policy::Keyed(key) = spec.policy() { key.as_u64() } else { 0 };
+            let target = StickyKey::of(&(spec.method.names().0, actor)).as_u64();
             window = Some(local_node.cast_windows.acquire(target, size).await);
         }
         let mut span = observe_call(&mut spec, &mut *payload, "cast");
-        let started = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
+        let started = in_span(span.as_mut(), begin(&mut spec, &mut *payload)).await;
         if let (Err(_), Some(span)) = (&started, &mut span) {
             span.finish(outcome(&started));
         }
@@ -125,29 +125,29 @@ async fn begin(
 ) -> Result<UnicastState<'static>, CallError> {
     spec.is_cast = true;
     let (mut start, precheck) = CallStart::now(spec);
-    precheck.inspect_err(|error| spec.note_failure(error))?;
-    if spec.policy().is_keyed() && spec.shared.within.is_none() {
+    precheck.inspect_err(|error| spec.record_failure(error))?;
+    if spec.policy().is_keyed() && spec.client_state.handler_context.is_none() {
         // A message to an actor inherits no deadline, or a chain of messages would end with it.
         let limits = &spec.defaults().limits;
         let options = &spec.options;
         let overridden = limits.with(options.timeout, options.max_extensions);
         start.time_budget = overridden.as_ref().unwrap_or(limits).budget(start.started, None);
     }
-    let mut plan = CallPlan::new(spec, start, spec.types(payload));
+    let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
     plan.cancellation = None;
     plan.metadata = None;
-    let driver = match CallRoute::choose(spec) {
-        CallRoute::Local { served, .. } => {
+    let driver = match CallDispatch::choose(spec) {
+        CallDispatch::Local { served, .. } => {
             CallDriver::local(plan, served.into_arc(), spec.node(), LocalStart::New(None), payload)
         }
-        CallRoute::Cluster { local, .. } => {
+        CallDispatch::Cluster { local, .. } => {
             plan.local = local;
             let mut driver = CallDriver::new(spec.node(), plan);
             let mut pick = spec.take_pick();
             if driver.has_earlier_calls() {
                 return Ok(UnicastState::Searching(driver.wait_for_earlier_calls()));
             }
-            if driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
+            if driver.use_known_candidates(&mut pick).inspect_err(|error| spec.record_failure(error))? {
                 driver
             } else {
                 driver.search(None, pick).await?

@@ -10,7 +10,7 @@ pub(crate) const HEDGES: &str = "nebula_hedges_total";
 
 /// Adds one to a counter of this node.
 #[inline]
-pub(crate) fn count(counter: &'static str, node: &str) {
+pub(crate) fn increment(counter: &'static str, node: &str) {
     #[cfg(feature = "metrics")]
     metrics::counter!(counter, "node" => node.to_owned()).increment(1);
     let _ = (counter, node);
@@ -18,7 +18,7 @@ pub(crate) fn count(counter: &'static str, node: &str) {
 
 /// Counts an attempt by this node that finished without a reply from the method.
 #[inline]
-pub(crate) fn failed(node: &str, outcome: &Outcome) {
+pub(crate) fn count_failed_attempt(node: &str, outcome: &Outcome) {
     #[cfg(feature = "metrics")]
     {
         let node = node.to_owned();

@@ -59,9 +59,9 @@ pub(crate) struct CallDriver {
     /// The concurrent hedged attempt. Boxed, because few calls have one.
     hedged: Option<Box<RunningAttempt>>,
     /// The timer after which a slow attempt is hedged; `None` once it has fired.
-    hedge: Option<Pin<Box<Sleep>>>,
+    hedge_timer: Option<Pin<Box<Sleep>>>,
     /// Whether to try the next candidate now.
-    starts_next: bool,
+    should_start_next: bool,
     /// Hardly any time has passed since the call began, so the clock is not read again.
     is_just_started: bool,
 }
@@ -73,7 +73,7 @@ pub(crate) enum NextStep {
     /// Look up the candidates again after this backoff.
     NewRound(Duration),
     /// A node was lost, or this process was frozen: find out which candidates are alive.
-    Confirm,
+    PingCandidates,
 }
 
 /// Resolves with the driver of a call when its candidates are known.
@@ -95,8 +95,8 @@ impl CallDriver {
             log: AttemptLog::default(),
             running: None,
             hedged: None,
-            hedge: None,
-            starts_next: false,
+            hedge_timer: None,
+            should_start_next: false,
             is_just_started: false,
         })
     }
@@ -119,16 +119,16 @@ impl CallDriver {
 
     /// Adopts the candidates, filtered by `pick`, if they are already known. Returns `false` if the
     /// call must [search](Self::search) for them.
-    pub(crate) fn adopt_known(
+    pub(crate) fn use_known_candidates(
         &mut self,
         pick: &mut Option<NodePicker<'_>>,
     ) -> Result<bool, CallError> {
         let Some(local_node) = &self.local_node else { return Ok(false) };
-        let Some(found) = Candidates::known(local_node, &self.plan) else { return Ok(false) };
+        let Some(found) = Candidates::try_find(local_node, &self.plan) else { return Ok(false) };
         // The application's closure may take arbitrarily long.
         self.is_just_started = pick.is_none();
         let found = self.pick(found, pick.take());
-        self.adopt(found).map(|()| true)
+        self.use_candidates(found).map(|()| true)
     }
 
     /// Sleeps for `backoff`, if it is set, and then finds the candidates.
@@ -153,36 +153,36 @@ impl CallDriver {
                     () = sleep(backoff) => {}
                 }
                 // Also refreshes the state of the local service that rejected the call earlier.
-                self.plan.local = local_node.serving(&self.plan.method);
+                self.plan.local = local_node.local_service_for(&self.plan.method);
             }
             let pick = pick.or_else(|| self.restart_pick());
             let found = Candidates::find(&local_node, &mut self.plan).await;
             let found = self.pick(found, pick);
-            let adopted = self.adopt(found);
-            self.note_failure(&adopted);
+            let adopted = self.use_candidates(found);
+            self.record_failure(&adopted);
             adopted.map(|()| self)
         };
         in_runtime(node, search).boxed()
     }
 
     /// Adopts the candidates that were found, and schedules an attempt, unless the route must
-    /// [confirm](Self::confirm) a candidate first.
-    fn adopt(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
+    /// [ping](Self::ping_candidates) a candidate first.
+    fn use_candidates(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
         let candidates = found.map_err(|no_candidates| {
             no_candidates.into_call_error(&self.plan, self.log.take(&self.plan.method))
         })?;
-        self.starts_next = self.route.has_begun()
+        self.should_start_next = self.route.has_begun()
             || self.plan.policy.is_keyed()
             || !self
                 .plan
                 .router()
-                .is_some_and(|it| Route::must_confirm_first(it, self.plan.started));
-        self.is_just_started &= self.starts_next;
+                .is_some_and(|it| Route::must_ping_first(it, self.plan.started));
+        self.is_just_started &= self.should_start_next;
         self.begin_round(candidates);
         if self.plan.hedge && self.candidates.nodes.len() > 1 {
             let _entered = enter(self.local_node.as_deref());
             let history = self.plan.history.as_ref();
-            self.hedge = history.map(|method| Box::pin(sleep(method.latency.get())));
+            self.hedge_timer = history.map(|method| Box::pin(sleep(method.latency.get())));
         }
         Ok(())
     }
@@ -205,7 +205,7 @@ impl CallDriver {
         task: &mut Context<'_>,
     ) -> Poll<NextStep> {
         loop {
-            let starts = std::mem::take(&mut self.starts_next);
+            let starts = std::mem::take(&mut self.should_start_next);
             if starts && let Err(error) = self.start_attempt(payload, task) {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
@@ -224,10 +224,10 @@ impl CallDriver {
                     Some(NextStep::End(Ok(())))
                 }
                 Some(Err(error)) => {
-                    let can_resend = self.args.kept.is_some() || has_args(payload);
-                    self.failed(*error, is_input_taken(payload), can_resend)
+                    let can_resend = self.args.retained.is_some() || has_args(payload);
+                    self.handle_failure(*error, is_input_taken(payload), can_resend)
                 }
-                None if self.running.is_none() && self.hedged.is_none() => Some(NextStep::Confirm),
+                None if self.running.is_none() && self.hedged.is_none() => Some(NextStep::PingCandidates),
                 None if self.loses_dial_race(task) || self.hedge_is_due(task) => None,
                 None => return Poll::Pending,
             };
@@ -305,13 +305,13 @@ impl CallDriver {
         };
         // A second, relayed path to the same node is also a failover target.
         let has_other = candidates.nodes.len() > 1
-            || self.repick.as_ref().is_some_and(|pick| pick.has_others)
+            || self.repick.as_ref().is_some_and(|pick| pick.has_untried)
             || local_node.mesh.has_relayed_path(&node.id);
         // Abandoning the last node when it stalls would only fail the call.
         let is_last_resort =
-            route.failover.is_on_last_node() && !local_node.mesh.peer(&node.id).suspect;
+            route.failover.is_next_loss_fatal() && !local_node.mesh.peer(&node.id).suspect;
         let can_fail_over = has_other && !is_last_resort;
-        let keeps_args = plan.hedge || plan.failover_if.is_some();
+        let retains_args = plan.hedge || plan.failover_if.is_some();
         let may_race = running.is_none() && hedged.is_none() && !plan.policy.is_keyed();
         self.dial_race = may_race
             .then(|| peers::race_dial(&local_node.mesh, route, plan.time_budget.deadline()))
@@ -319,7 +319,7 @@ impl CallDriver {
         let is_raced = self.dial_race.is_some();
         let options = AttemptOptions {
             began,
-            keeps_args,
+            retains_args,
             can_fail_over,
             is_raced,
             extension: None,
@@ -336,7 +336,7 @@ impl CallDriver {
             // A hedged attempt that cannot be sent does not abort the first attempt.
             Err(_) if running.is_some() || hedged.is_some() => Ok(()),
             Err(reason) => {
-                let mut unsent = plan.unsent(Some(local_node), reason);
+                let mut unsent = plan.unsent_log(Some(local_node), reason);
                 unsent.prepend(log.take(&plan.method));
                 Err(CallError::Protocol(unsent))
             }
@@ -345,18 +345,18 @@ impl CallDriver {
 
     /// Whether to start a hedged attempt alongside the slow attempt.
     fn hedge_is_due(&mut self, task: &mut Context<'_>) -> bool {
-        let (Some(timer), Some(local_node)) = (&mut self.hedge, &self.local_node) else {
+        let (Some(timer), Some(local_node)) = (&mut self.hedge_timer, &self.local_node) else {
             return false;
         };
         if !self.route.has_next() || timer.poll_unpin(task).is_pending() {
             return false;
         }
-        self.hedge = None;
-        self.starts_next = self.plan.router().is_some_and(|router| self.route.hedge(router));
-        if self.starts_next {
-            counters::count(counters::HEDGES, &local_node.name);
+        self.hedge_timer = None;
+        self.should_start_next = self.plan.router().is_some_and(|router| self.route.hedge(router));
+        if self.should_start_next {
+            counters::increment(counters::HEDGES, &local_node.name);
         }
-        self.starts_next
+        self.should_start_next
     }
 }
 

@@ -12,7 +12,7 @@ use crate::payload::values::CallPayload;
 pub(crate) struct EncodedArgs {
     /// A copy for later attempts, including a local attempt after an earlier handler has consumed
     /// the payload's arguments.
-    pub(crate) kept: Option<(CallCodec, VectoredBody)>,
+    pub(crate) retained: Option<(CallCodec, VectoredBody)>,
     /// The error message, if the arguments cannot be encoded.
     error: Option<String>,
 }
@@ -31,15 +31,15 @@ impl EncodedArgs {
         codec: CallCodec,
         keep: bool,
     ) -> Result<(CallCodec, VectoredBody), String> {
-        if let Some((kept, body)) = &self.kept
-            && *kept == codec
+        if let Some((retained, body)) = &self.retained
+            && *retained == codec
         {
-            return Ok((*kept, body.clone()));
+            return Ok((*retained, body.clone()));
         }
         let error = match self.error.take() {
             Some(error) => error,
             None => match self.write(payload, codec) {
-                Ok(args) if keep => return Ok(self.kept.insert(args).clone()),
+                Ok(args) if keep => return Ok(self.retained.insert(args).clone()),
                 Ok(args) => return Ok(args),
                 Err(error) => error,
             },
@@ -48,17 +48,17 @@ impl EncodedArgs {
         Err(format!("cannot encode the arguments: {error}; fix their `Serialize` impl"))
     }
 
-    pub(crate) fn kept_bytes(&self) -> usize {
-        let Some((_, body)) = &self.kept else { return 0 };
+    pub(crate) fn retained_bytes(&self) -> usize {
+        let Some((_, body)) = &self.retained else { return 0 };
         body.first.len() + body.tail.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Returns the kept arguments in one piece, if a handler has consumed those of the payload.
-    pub(crate) fn kept_if_consumed(
+    pub(crate) fn retained_if_consumed(
         &self,
         payload: &mut dyn CallPayload,
     ) -> Option<(CallCodec, Bytes)> {
-        let (codec, body) = self.kept.as_ref().filter(|_| !has_args(payload))?;
+        let (codec, body) = self.retained.as_ref().filter(|_| !has_args(payload))?;
         Some((*codec, body.clone().join()))
     }
 
@@ -67,12 +67,12 @@ impl EncodedArgs {
         payload: &mut dyn CallPayload,
         codec: CallCodec,
     ) -> Result<(CallCodec, VectoredBody), String> {
-        if let Some((kept, body)) = &self.kept
+        if let Some((retained, body)) = &self.retained
             && let Some(values) = payload.values()
         {
             // The payload's arguments may have been consumed.
             let mut values = values.empty();
-            kept.read_args(&body.clone().join(), &mut *values)?;
+            retained.read_args(&body.clone().join(), &mut *values)?;
             return codec.write_args_vectored(&*values);
         }
         codec.write_args_vectored(payload)

@@ -35,10 +35,10 @@ pub(crate) enum NegotiatedEncoding {
     /// samples first.
     Samples(Option<[u8; 8]>),
     /// Encoding with field names, because the node's types key differs, as far as is known.
-    Names(Option<[u8; 8]>),
+    FieldNames(Option<[u8; 8]>),
     /// Positional encoding under the method key, for an old release that supports only that key.
     /// The types key is sent too, in case the node has since been upgraded.
-    OldRelease([u8; 8]),
+    Legacy([u8; 8]),
     /// JSON, regardless of the node's types.
     #[cfg(feature = "json")]
     Json,
@@ -46,10 +46,10 @@ pub(crate) enum NegotiatedEncoding {
 
 impl NegotiatedEncoding {
     /// The encoding for the first call to a node.
-    pub(crate) fn first(types: TypesKey) -> Self {
+    pub(crate) fn initial(types: TypesKey) -> Self {
         match types {
             TypesKey::Known(key) => Self::SameTypes(key),
-            TypesKey::Unknown | TypesKey::NeedNames => Self::Names(None),
+            TypesKey::Unknown | TypesKey::NeedNames => Self::FieldNames(None),
             #[cfg(feature = "json")]
             TypesKey::Json => Self::Json,
         }
@@ -70,8 +70,8 @@ impl NegotiatedEncoding {
     ) -> Result<(Self, VectoredBody), String> {
         match self {
             Self::Samples(_) => Ok((self, VectoredBody::default())),
-            Self::Names(_) | Self::OldRelease(_) if missing > 0 => {
-                self.encode_without((args, payload), missing, keep)
+            Self::FieldNames(_) | Self::Legacy(_) if missing > 0 => {
+                self.encode_without_trailing_args((args, payload), missing, keep)
             }
             _ => {
                 let (codec, body) = args.encode(payload, self.codec(), keep)?;
@@ -83,7 +83,7 @@ impl NegotiatedEncoding {
     /// Like `encode`, but omits the trailing arguments if they are `None`. Otherwise sends all
     /// arguments with field names, so that the node's error names the unknown argument.
     #[cold]
-    fn encode_without(
+    fn encode_without_trailing_args(
         self,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
@@ -92,7 +92,7 @@ impl NegotiatedEncoding {
         let (_, named) = args.clone().encode(payload, CallCodec::Cbor, false)?;
         let named = named.join();
         let Some(shorter) = omit_trailing_args(missing, &named) else {
-            return Ok((Self::Names(None), named.into()));
+            return Ok((Self::FieldNames(None), named.into()));
         };
         match args.encode(payload, self.codec(), keep)? {
             // Postcard encodes each `None` as one byte.
@@ -108,15 +108,15 @@ impl NegotiatedEncoding {
     /// requested encoding.
     fn for_body(self, codec: CallCodec) -> Self {
         match (self, codec) {
-            (Self::SameTypes(_) | Self::OldRelease(_), CallCodec::Cbor) => Self::Names(None),
+            (Self::SameTypes(_) | Self::Legacy(_), CallCodec::Cbor) => Self::FieldNames(None),
             _ => self,
         }
     }
 
     pub(super) fn codec(self) -> CallCodec {
         match self {
-            Self::SameTypes(_) | Self::OldRelease(_) => CallCodec::Postcard,
-            Self::Names(_) | Self::Samples(_) => CallCodec::Cbor,
+            Self::SameTypes(_) | Self::Legacy(_) => CallCodec::Postcard,
+            Self::FieldNames(_) | Self::Samples(_) => CallCodec::Cbor,
             #[cfg(feature = "json")]
             Self::Json => CallCodec::Json,
         }
@@ -135,9 +135,9 @@ impl NegotiatedEncoding {
     #[inline]
     pub(crate) fn add_headers(self, headers: &Headers) -> Result<Headers, String> {
         let (key, value) = match self {
-            Self::Names(_) => (HEADER, CBOR.to_owned()),
+            Self::FieldNames(_) => (HEADER, CBOR.to_owned()),
             Self::Samples(_) => (HEADER, SAMPLES.to_owned()),
-            Self::OldRelease(types) => (TYPES_HEADER, key_text(types)),
+            Self::Legacy(types) => (TYPES_HEADER, key_text(types)),
             _ => return Ok(headers.clone()),
         };
         let mut headers = headers.clone();
@@ -155,21 +155,21 @@ impl NegotiatedEncoding {
     ) -> Option<Self> {
         match (self, failure) {
             (Self::SameTypes(ours), RpcError::Incompatible { theirs }) if *theirs == method => {
-                Some(Self::OldRelease(ours))
+                Some(Self::Legacy(ours))
             }
             (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {
                 Some(Self::Samples(Some(*theirs)))
             }
-            (Self::OldRelease(_), RpcError::Malformed(why)) if why == TYPES_MISMATCH => {
+            (Self::Legacy(_), RpcError::Malformed(why)) if why == TYPES_MISMATCH => {
                 Some(Self::Samples(None))
             }
             // The node's release does not support sample replies.
-            (Self::Samples(theirs), RpcError::Malformed(_)) => Some(Self::Names(theirs)),
+            (Self::Samples(theirs), RpcError::Malformed(_)) => Some(Self::FieldNames(theirs)),
             // Without a types key, nothing indicates that the node would misread positional values.
-            (Self::Names(None), RpcError::Malformed(why))
+            (Self::FieldNames(None), RpcError::Malformed(why))
                 if types == TypesKey::Unknown && why.starts_with(UNKNOWN_ENCODING_PREFIX) =>
             {
-                Some(Self::OldRelease(NO_KEY))
+                Some(Self::Legacy(NO_KEY))
             }
             _ => None,
         }
@@ -221,14 +221,14 @@ mod tests {
     #[test]
     fn encoding_changes_when_a_node_rejects_the_current_one() {
         let incompatible = |theirs| RpcError::Incompatible { theirs };
-        let first = NegotiatedEncoding::first(TypesKey::Known(OURS));
+        let first = NegotiatedEncoding::initial(TypesKey::Known(OURS));
         assert_eq!((first.key(METHOD), first.codec()), (OURS, CallCodec::Postcard));
         let known = TypesKey::Known(OURS);
         let samples = first.fallback_after(&incompatible([3; 8]), METHOD, known).unwrap();
         assert_eq!(samples, NegotiatedEncoding::Samples(Some([3; 8])));
         let unsupported = RpcError::Malformed("they are in the form `samples`".into());
         let names = samples.fallback_after(&unsupported, METHOD, known).unwrap();
-        assert_eq!(names, NegotiatedEncoding::Names(Some([3; 8])));
+        assert_eq!(names, NegotiatedEncoding::FieldNames(Some([3; 8])));
         assert_eq!((names.key(METHOD), names.codec()), (METHOD, CallCodec::Cbor));
         let old = first.fallback_after(&incompatible(METHOD), METHOD, known).unwrap();
         assert_eq!((old.key(METHOD), old.codec()), (METHOD, CallCodec::Postcard));
@@ -244,8 +244,8 @@ mod tests {
             "{UNKNOWN_ENCODING_PREFIX}, which this node does not know"
         ));
         let fallback_after =
-            |types| NegotiatedEncoding::first(types).fallback_after(&unsupported, METHOD, types);
-        assert_eq!(fallback_after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
+            |types| NegotiatedEncoding::initial(types).fallback_after(&unsupported, METHOD, types);
+        assert_eq!(fallback_after(TypesKey::Unknown), Some(NegotiatedEncoding::Legacy(NO_KEY)));
         assert_eq!(fallback_after(TypesKey::NeedNames), None, "the node would misdecode the value");
     }
 
@@ -253,8 +253,8 @@ mod tests {
     fn call_is_not_sent_again_when_another_encoding_would_not_help() {
         let malformed = RpcError::Malformed("in `net`: no".into());
         for encoding in [
-            NegotiatedEncoding::Names(None),
-            NegotiatedEncoding::OldRelease(OURS),
+            NegotiatedEncoding::FieldNames(None),
+            NegotiatedEncoding::Legacy(OURS),
             NegotiatedEncoding::SameTypes(OURS),
         ] {
             assert_eq!(encoding.fallback_after(&malformed, METHOD, TypesKey::Unknown), None);
@@ -265,7 +265,7 @@ mod tests {
         }
         let still = RpcError::Incompatible { theirs: [3; 8] };
         assert_eq!(
-            NegotiatedEncoding::Names(None).fallback_after(&still, METHOD, TypesKey::Known(OURS)),
+            NegotiatedEncoding::FieldNames(None).fallback_after(&still, METHOD, TypesKey::Known(OURS)),
             None
         );
     }

@@ -14,7 +14,7 @@ use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::method::SignatureKey;
-use crate::routing::failover::RetryFacts;
+use crate::routing::failover::RetryInfo;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
@@ -25,7 +25,7 @@ pub(crate) struct FailedAttempt {
     /// The call's remaining time budget for another attempt.
     pub(crate) time_budget: DeadlineBudget,
     /// Input to the retry rule. `None` if the call fails even when other candidates remain.
-    pub(crate) retry: Option<RetryFacts>,
+    pub(crate) retry: Option<RetryInfo>,
     error: MakeCallError,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct FailureContext {
     /// The signature key of the requested method.
     pub(crate) key: [u8; 8],
     /// Whether the call waits until a node accepts it.
-    pub(crate) waits: bool,
+    pub(crate) waits_until_accepted: bool,
     /// Whether the method ran, if that is known regardless of the failure.
     pub(crate) executed: Option<rpc::Executed>,
 }
@@ -55,7 +55,7 @@ impl FailedAttempt {
             Failure::Unwritable(_) => Phase::Resolve,
             _ => convert_phase(phase),
         };
-        let retry = retry_facts(&failure, executed, context);
+        let retry = retry_info(&failure, executed, context);
         let (outcome, error) = classify(failure, context);
         let executed = convert_executed(executed);
         let attempt = Attempt::finished(
@@ -76,12 +76,12 @@ impl FailedAttempt {
             ..attempt
         };
         let retry =
-            Some(RetryFacts { is_rejected: true, ..RetryFacts::new(rpc::Executed::No, false) });
+            Some(RetryInfo { is_rejected: true, ..RetryInfo::new(rpc::Executed::No, false) });
         Box::new(Self { attempt, time_budget, retry, error: from_log(CallError::Disconnected) })
     }
 
     /// Blames the arguments if a node could not decode a call by name, since the caller is untyped.
-    pub(crate) fn explain(&mut self, method: &CalledMethod) {
+    pub(crate) fn reclassify_decode_error(&mut self, method: &CalledMethod) {
         if let (CalledMethod::Named(_), Outcome::Unreadable(why)) =
             (method, &mut self.attempt.outcome)
             && method.stored_signature().is_none()
@@ -97,38 +97,38 @@ impl FailedAttempt {
     }
 }
 
-fn retry_facts(
+fn retry_info(
     failure: &Failure,
     executed: rpc::Executed,
     context: &FailureContext,
-) -> Option<RetryFacts> {
-    let other_node = RetryFacts::new(executed, context.waits);
-    let rejection = RetryFacts { is_rejected: true, ..other_node };
+) -> Option<RetryInfo> {
+    let other_node = RetryInfo::new(executed, context.waits_until_accepted);
+    let rejection = RetryInfo { is_rejected: true, ..other_node };
     let facts = match failure {
         Failure::Refused { refusal, executed: ran } => match (refusal, *ran) {
             (_, false) if refusal.activation_failure().is_some() => return None,
             (Refusal::Denied(_), false) => return None,
             (Refusal::Unavailable(_), false) => {
-                return Some(RetryFacts { may_retry_node: context.waits, ..rejection });
+                return Some(RetryInfo { may_retry_node: context.waits_until_accepted, ..rejection });
             }
-            (_, ran) => RetryFacts::from_error(
+            (_, ran) => RetryInfo::from_error(
                 &refusal.clone().into_rpc_error(ran),
                 executed,
-                context.waits,
+                context.waits_until_accepted,
             ),
         },
         Failure::Cancelled(..) | Failure::TooLarge { .. } => return None,
         // Treated as executed: there is no retry, and a hedged attempt may still reply.
-        Failure::Late(..) => return Some(RetryFacts::new(rpc::Executed::Yes, context.waits)),
+        Failure::Late(..) => return Some(RetryInfo::new(rpc::Executed::Yes, context.waits_until_accepted)),
         Failure::Rpc(RpcError::Deadline { .. }) => return Some(other_node),
-        Failure::Rpc(error) => RetryFacts::from_error(error, executed, context.waits),
+        Failure::Rpc(error) => RetryInfo::from_error(error, executed, context.waits_until_accepted),
         Failure::TooManyStreams { retry_after } => {
-            RetryFacts { overload_delay: Some(*retry_after), ..other_node }
+            RetryInfo { overload_delay: Some(*retry_after), ..other_node }
         }
         Failure::OtherArguments { .. } | Failure::OtherReplies { .. } => rejection,
         Failure::Unwritable(_) => other_node,
         // The method finished, but its reply is lost, as in a node crash.
-        Failure::Undecodable(_) => RetryFacts::new(rpc::Executed::Unknown, context.waits),
+        Failure::Undecodable(_) => RetryInfo::new(rpc::Executed::Unknown, context.waits_until_accepted),
     };
     // The answer of the local service is final, unless it cannot take calls now.
     (context.path != Path::Local || facts.may_retry_node || facts.overload_delay.is_some())
@@ -274,7 +274,7 @@ mod tests {
             elapsed: Duration::ZERO,
             time_budget: DeadlineBudget::fixed(Instant::now()),
             key: [1; 8],
-            waits: false,
+            waits_until_accepted: false,
             executed: None,
         };
         FailedAttempt::new(Failure::Rpc(failure), &context)

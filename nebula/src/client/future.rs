@@ -23,7 +23,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::routing::CallRouting;
-use crate::client::state::ClientHome;
+use crate::client::state::ClientBackend;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::shape::ShapeOf as _;
@@ -52,7 +52,7 @@ pub(crate) enum UnicastState<'a> {
     Searching(CandidateSearch<'a>),
     /// The call has a span or interceptors.
     Observed(Box<(UnicastState<'a>, CallObservers)>),
-    Ended,
+    Finished,
 }
 
 impl<'a, M: Method> Unicast<'a, M> {
@@ -128,7 +128,7 @@ impl<'a> UnicastState<'a> {
         if let Self::New(spec) = self {
             let kind = if spec.method.client().is_some() { "one" } else { "raw" };
             if let Some(span) = CallObservers::new(spec, payload, kind) {
-                let call = std::mem::replace(self, Self::Ended);
+                let call = std::mem::replace(self, Self::Finished);
                 *self = Self::Observed(Box::new((call, span)));
             }
         }
@@ -153,9 +153,9 @@ impl<'a> UnicastState<'a> {
         match begin(spec, payload, task) {
             ControlFlow::Break(result) => {
                 if let Err(error) = &result {
-                    spec.note_failure(error);
+                    spec.record_failure(error);
                 }
-                *self = Self::Ended;
+                *self = Self::Finished;
                 Poll::Ready(result)
             }
             ControlFlow::Continue(next) => {
@@ -177,13 +177,13 @@ impl<'a> UnicastState<'a> {
             match self {
                 Self::Driven(driver) => match ready!(driver.poll(payload, task)) {
                     NextStep::End(result) => {
-                        driver.note_failure(&result);
+                        driver.record_failure(&result);
                         break result;
                     }
                     NextStep::NewRound(after) => {
-                        self.prepare(|driver| driver.search(Some(after), None))
+                        self.start_search(|driver| driver.search(Some(after), None))
                     }
-                    NextStep::Confirm => self.prepare(CallDriver::confirm),
+                    NextStep::PingCandidates => self.start_search(CallDriver::ping_candidates),
                 },
                 Self::Inline(call) => match ready!(call.poll(payload, task)) {
                     Ok(headers) => {
@@ -211,17 +211,17 @@ impl<'a> UnicastState<'a> {
                     span.finish_call(&result, payload);
                     break result;
                 }
-                Self::New(_) | Self::Ended => panic!("call polled after completion"),
+                Self::New(_) | Self::Finished => panic!("call polled after completion"),
             }
         };
-        *self = Self::Ended;
+        *self = Self::Finished;
         Poll::Ready(result)
     }
 
     /// Lets the driver find or ping candidates before it continues.
     #[cold]
-    fn prepare(&mut self, search: impl FnOnce(Box<CallDriver>) -> CandidateSearch<'a>) {
-        if let Self::Driven(driver) = std::mem::replace(self, Self::Ended) {
+    fn start_search(&mut self, search: impl FnOnce(Box<CallDriver>) -> CandidateSearch<'a>) {
+        if let Self::Driven(driver) = std::mem::replace(self, Self::Finished) {
             *self = Self::Searching(search(driver));
         }
     }
@@ -243,10 +243,10 @@ fn begin<'a>(
         cold_path();
         return ControlFlow::Break(Err(error));
     }
-    match CallRoute::choose(spec) {
-        CallRoute::Local { local_node, served, position } => {
+    match CallDispatch::choose(spec) {
+        CallDispatch::Local { local_node, served, position } => {
             let local_start = match spec.method.contract() {
-                Some((_, method)) if !method.runs_in_place() => {
+                Some((_, method)) if !method.starts_inline() => {
                     cold_path();
                     LocalStart::New(None)
                 }
@@ -261,8 +261,8 @@ fn begin<'a>(
             let method = (served.into_arc(), position);
             ControlFlow::Continue(continue_local(spec, start, method, local_start, payload))
         }
-        CallRoute::Cluster { local_node, local } => {
-            let mut plan = CallPlan::new(spec, start, spec.types(payload));
+        CallDispatch::Cluster { local_node, local } => {
+            let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
             plan.local = local;
             let mut driver = CallDriver::new(Some(Arc::clone(local_node)), plan);
             let mut pick = spec.take_pick();
@@ -271,7 +271,7 @@ fn begin<'a>(
                     driver.wait_for_earlier_calls(),
                 ));
             }
-            match driver.adopt_known(&mut pick) {
+            match driver.use_known_candidates(&mut pick) {
                 Ok(true) => ControlFlow::Continue(UnicastState::Driven(driver)),
                 Ok(false) => {
                     ControlFlow::Continue(UnicastState::Searching(driver.search(None, pick)))
@@ -298,7 +298,7 @@ fn continue_local<'a>(
     }
     match local_start {
         LocalStart::Running(call, permit) if InlineCall::is_eligible(spec, &served, position) => {
-            let spec = std::mem::replace(spec, CallSpec::new(spec.shared, spec.method.clone()));
+            let spec = std::mem::replace(spec, CallSpec::new(spec.client_state, spec.method.clone()));
             UnicastState::Inline(InlineCall::new(spec, start, served, (call, permit)))
         }
         local_start => drive_local(spec, start, served, local_start, payload),
@@ -312,28 +312,28 @@ fn drive_local<'a>(
     local_start: LocalStart,
     payload: &mut dyn CallPayload,
 ) -> UnicastState<'a> {
-    let plan = CallPlan::new(spec, start, spec.types(payload));
+    let plan = CallPlan::new(spec, start, spec.types_key(payload));
     UnicastState::Driven(CallDriver::local(plan, served, spec.node(), local_start, payload))
 }
 
 /// The first step of a call.
-pub(crate) enum CallRoute<'a> {
+pub(crate) enum CallDispatch<'a> {
     /// The local service runs the call, if it can. There may be no node.
     Local { local_node: Option<&'a Arc<CallingNode>>, served: ServedServiceRef<'a>, position: u16 },
     /// The candidates are found first; this node may be among them.
     Cluster { local_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
 }
 
-impl<'a> CallRoute<'a> {
+impl<'a> CallDispatch<'a> {
     #[inline(always)]
     pub(crate) fn choose(spec: &CallSpec<'a>) -> Self {
-        let shared = spec.shared;
-        match &shared.home {
-            ClientHome::InProcess(served) => {
+        let client_state = spec.client_state;
+        match &client_state.backend {
+            ClientBackend::InProcess(served) => {
                 let position = spec.method.position_in(served).unwrap_or(u16::MAX);
                 Self::Local { local_node: None, served: ServedServiceRef::First(served), position }
             }
-            ClientHome::Node { local_node, local } => match spec.method.find_in(local) {
+            ClientBackend::Node { local_node, local } => match spec.method.find_in(local) {
                 Some((served, position))
                     if !served.is_closed() && runs_locally(spec, local_node, &served) =>
                 {
@@ -355,7 +355,7 @@ fn runs_locally(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedSe
     is_plain
         && spec.defaults().prefers_local
         && !is_local_suspect(spec)
-        && !local_node.routing.is_used()
+        && !local_node.routing.has_had_rules()
         || matches_local(spec, local_node, served)
 }
 
@@ -375,11 +375,11 @@ fn matches_local(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedS
                     let is_known =
                         |declared: Arc<DeclaredTopology>| declared.topology.check(selector).is_ok();
                     selector.matches(&local_node.name, &local_node.tags)
-                        && local_node.declared().is_none_or(is_known)
+                        && local_node.current_topology().is_none_or(is_known)
                 })
         }
     };
-    let version = spec.shared.options.requirement();
+    let version = spec.client_state.options.version_requirement();
     is_match
         && !spec.hedge
         && spec.options.failover_if().is_none()

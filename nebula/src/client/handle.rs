@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::client::call::Call;
 use crate::client::calling_node::CallingNode;
 use crate::client::options::Options;
-use crate::client::state::{ClientHome, ClientState};
+use crate::client::state::{ClientBackend, ClientState};
 use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::contract::{BadServiceName, ServiceInfo};
@@ -22,7 +22,7 @@ use crate::service::served::ServedService;
 /// A handle made by [`local`](Self::local) has no nodes to choose from: selectors, versions, `to`
 /// and `pick` always match its one service.
 pub struct Handle<S> {
-    shared: Arc<ClientState>,
+    state: Arc<ClientState>,
     service: PhantomData<fn() -> S>,
 }
 
@@ -46,8 +46,8 @@ impl<S: Service> Handle<S> {
     }
 
     pub(crate) fn without_node(service: Arc<dyn Dispatch>) -> Self {
-        let home = ClientHome::InProcess(ServedService::new(service));
-        Self::from_state(ClientState::new(S::INFO, home, None))
+        let backend = ClientBackend::InProcess(ServedService::new(service));
+        Self::from_state(ClientState::new(S::INFO, backend, None))
     }
 
     fn with_contract(local_node: &Arc<CallingNode>, info: &'static ServiceInfo) -> Self {
@@ -55,8 +55,8 @@ impl<S: Service> Handle<S> {
         local_node.topology.check_client(info);
         local_node.contracts.add_client_contract(info);
         let local = local_node.slots.slot(info.service_name());
-        let home = ClientHome::Node { local_node: Arc::clone(local_node), local };
-        Self::from_state(ClientState::new(S::INFO, home, renamed))
+        let backend = ClientBackend::Node { local_node: Arc::clone(local_node), local };
+        Self::from_state(ClientState::new(S::INFO, backend, renamed))
     }
 
     /// Returns a handle that calls only services whose version matches `requirement`.
@@ -67,7 +67,7 @@ impl<S: Service> Handle<S> {
 
     /// Returns a handle with other default options.
     pub fn with(&self, set: impl FnOnce(Options) -> Options) -> Self {
-        Self::from_state(self.shared.with_options(S::INFO, set(self.shared.options.clone())))
+        Self::from_state(self.state.with_options(S::INFO, set(self.state.options.clone())))
     }
 }
 
@@ -75,12 +75,12 @@ impl<S> Handle<S> {
     /// Returns a handle for calls on behalf of the handler with the context `cx`: they inherit its
     /// deadline, and are cancelled with it.
     pub fn within(&self, cx: &Context) -> Self {
-        Self::from_state(self.shared.within(cx.clone()))
+        Self::from_state(self.state.within(cx.clone()))
     }
 
     /// Creates a call of the method `M`. Nothing happens before it is awaited.
     pub fn call<M: Method<Api = S, Input = ()>>(&self, args: M::Args) -> Call<'_, M> {
-        Call::new(&self.shared, args, ())
+        Call::new(&self.state, args, ())
     }
 
     /// Creates a call of the method `M`, which takes a stream.
@@ -89,25 +89,25 @@ impl<S> Handle<S> {
         args: M::Args,
         input: M::Input,
     ) -> Call<'_, M> {
-        Call::new(&self.shared, args, input)
+        Call::new(&self.state, args, input)
     }
 
-    fn from_state(shared: ClientState) -> Self {
-        Self { shared: Arc::new(shared), service: PhantomData }
+    fn from_state(state: ClientState) -> Self {
+        Self { state: Arc::new(state), service: PhantomData }
     }
 }
 
 impl<S> Clone for Handle<S> {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), service: PhantomData }
+        Self { state: Arc::clone(&self.state), service: PhantomData }
     }
 }
 
 impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle")
-            .field("place", &self.shared.home)
-            .field("options", &self.shared.options)
+            .field("place", &self.state.backend)
+            .field("options", &self.state.options)
             .finish_non_exhaustive()
     }
 }

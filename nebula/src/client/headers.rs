@@ -44,7 +44,7 @@ impl CallHeaders {
 pub(crate) fn merge(
     client: Option<&CallHeaders>,
     call: Option<&CallHeaders>,
-    outer: &Headers,
+    inherited: &Headers,
 ) -> (Headers, Option<String>) {
     let mut error = client.and_then(CallHeaders::error).or_else(|| call?.error());
     let mut merged = client.map(|client| client.headers.clone()).unwrap_or_default();
@@ -62,10 +62,10 @@ pub(crate) fn merge(
         merged.insert_optional(PRIORITY_HEADER, priority.as_str());
     }
     let span = call.and_then(|call| call.span);
-    if outer.is_empty() && span.is_none() {
+    if inherited.is_empty() && span.is_none() {
         (merged, error)
     } else {
-        (trace::propagate(merged, outer, span), error)
+        (trace::propagate(merged, inherited, span), error)
     }
 }
 
@@ -77,11 +77,11 @@ pub(crate) fn merge(
 /// Fails if the call targets one of those actors, because it would deadlock.
 pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
     let actor_hash =
-        |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
-    let chain = with_current_call(|current, outer| {
-        let key = current.filter(|current| current.is_keyed()).zip(outer.get(KEY_HEADER));
+        |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).as_u64());
+    let chain = with_current_call(|current, inherited| {
+        let key = current.filter(|current| current.is_keyed()).zip(inherited.get(KEY_HEADER));
         let current = key.map(|(current, key)| actor_hash(current.service_name(), key));
-        let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|actors| actors.split(','));
+        let earlier = inherited.get(TURNS_HEADER).into_iter().flat_map(|actors| actors.split(','));
         let earlier = earlier.filter(|actor| actor.len() == 16).map(str::to_owned);
         current.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
     });

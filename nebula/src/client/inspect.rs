@@ -13,7 +13,7 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::targets::{FanoutKind, Targets};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::state::ClientHome;
+use crate::client::state::ClientBackend;
 use crate::cluster::{Selector, Topology};
 use crate::payload::method::Method;
 use crate::payload::types::TypesKey;
@@ -84,7 +84,7 @@ impl CallSpec<'_> {
         let in_process =
             || CandidateReport::new(service, method).available(&NodeRef::in_process().name);
         self.inspect(|query, topology| {
-            let why = query.why(&query.local_node.mesh.view());
+            let why = query.report(&query.local_node.mesh.view());
             match selector_error(query.plan, topology) {
                 Some(error) => why.with_fatal_error(&error),
                 None if why.askable() > 0 => why,
@@ -152,12 +152,12 @@ impl CallSpec<'_> {
         &self,
         inspect: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {
-        let ClientHome::Node { local_node, local } = &self.shared.home else { return None };
+        let ClientBackend::Node { local_node, local } = &self.client_state.backend else { return None };
         let mut plan = CallPlan::new(self, CallStart::now(self).0, TypesKey::NeedNames);
         plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
         // Match signatures as for a typed call, even if the call is made by name.
         plan.key = self.method.key();
-        let declared = local_node.declared();
+        let declared = local_node.current_topology();
         let topology = declared.as_deref().map(|it| &*it.topology);
         Some(inspect(ProviderQuery { local_node, plan: &plan }, topology))
     }

@@ -57,7 +57,7 @@ pub struct WithKey(Option<(Headers, StickyKey)>);
 impl WithKey {
     #[doc(hidden)]
     pub fn new(key: &dyn fmt::Display) -> Self {
-        let mut text = KeyText { bytes: [0; MAX_KEY_BYTES], len: 0 };
+        let mut text = KeyBuffer { bytes: [0; MAX_KEY_BYTES], len: 0 };
         let key =
             write!(text, "{key}").ok().and_then(|()| str::from_utf8(&text.bytes[..text.len]).ok());
         Self(check_key(key).ok().and_then(|key| {
@@ -71,19 +71,19 @@ impl WithKey {
         let mut options = Options::default();
         match &self.0 {
             Some((headers, hash)) => options.set_key(headers.clone(), *hash),
-            None => options.refuse(bad_key(true)),
+            None => options.reject(bad_key(true)),
         }
         options
     }
 }
 
 /// A buffer for formatting a key without allocating.
-struct KeyText {
+struct KeyBuffer {
     bytes: [u8; MAX_KEY_BYTES],
     len: usize,
 }
 
-impl fmt::Write for KeyText {
+impl fmt::Write for KeyBuffer {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let target = self.bytes.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
         target.copy_from_slice(text.as_bytes());
@@ -106,7 +106,7 @@ pub trait HasKey {
 impl HasKey for WithKey {
     fn address<'a, M: Method>(&self, mut call: Call<'a, M>) -> Call<'a, M, OneObject> {
         call.spec.options = self.options();
-        call.retyped()
+        call.into_typestate()
     }
 }
 

@@ -14,24 +14,24 @@ const MAX_MARGIN: Duration = Duration::from_millis(500);
 
 /// The time that a call leaves to the calling handler.
 pub(crate) struct DeadlineMargin {
-    within: Option<Context>,
+    handler_context: Option<Context>,
     margin: Duration,
 }
 
 impl DeadlineMargin {
     /// Returns `None` if the call inherits no deadline.
     pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Box<Self>> {
-        let within = spec.shared.within.clone();
-        let remaining = inherited(within.as_ref())?.saturating_duration_since(Instant::now());
+        let handler_context = spec.client_state.handler_context.clone();
+        let remaining = inherited_deadline(handler_context.as_ref())?.saturating_duration_since(Instant::now());
         let default = MAX_MARGIN.min(remaining / MARGIN_DIVISOR);
-        let margin = spec.shared.options.deadline_margin_option().unwrap_or(default);
-        Some(Box::new(Self { within, margin: margin.min(remaining) }))
+        let margin = spec.client_state.options.deadline_margin_option().unwrap_or(default);
+        Some(Box::new(Self { handler_context, margin: margin.min(remaining) }))
     }
 
     /// Caps a deadline and its extensions. The handler may have extended its own deadline by now.
     pub(crate) fn apply(&self, time_budget: DeadlineBudget) -> DeadlineBudget {
-        let outer = inherited(self.within.as_ref());
-        let Some(limit) = outer.and_then(|it| it.checked_sub(self.margin)) else {
+        let inherited = inherited_deadline(self.handler_context.as_ref());
+        let Some(limit) = inherited.and_then(|it| it.checked_sub(self.margin)) else {
             return time_budget;
         };
         let deadline = time_budget.deadline().min(limit);
@@ -43,7 +43,7 @@ impl DeadlineMargin {
     }
 }
 
-fn inherited(within: Option<&Context>) -> Option<Instant> {
-    let outer = OuterCall::now().map(|outer| outer.deadline);
-    outer.into_iter().chain(within.map(Context::deadline)).min()
+fn inherited_deadline(handler_context: Option<&Context>) -> Option<Instant> {
+    let inherited = OuterCall::now().map(|inherited| inherited.deadline);
+    inherited.into_iter().chain(handler_context.map(Context::deadline)).min()
 }

@@ -43,15 +43,15 @@ impl CallObservers {
         payload: &mut dyn CallPayload,
         kind: &'static str,
     ) -> Option<Self> {
-        let CallSpec { shared, method, options, .. } = call;
+        let CallSpec { client_state, method, options, .. } = call;
         let names = method.names();
-        let client_options = &shared.options;
-        let intercepted = shared.home.node().and_then(|local_node| {
+        let client_options = &client_state.options;
+        let intercepted = client_state.backend.node().and_then(|local_node| {
             let outgoing = Outgoing { names, kind, options, client_options, args: payload.args() };
             local_node.interceptors.intercept(outgoing)
         });
         let span = if span_enabled!(target: TARGET, Level::DEBUG) {
-            begin_span(kind, names, options, shared)
+            begin_span(kind, names, options, client_state)
         } else {
             Span::none()
         };
@@ -61,15 +61,15 @@ impl CallObservers {
 
     /// Polls the call inside its span.
     pub(crate) fn poll<T>(&mut self, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
-        struct Restore<'a>(&'a mut u32, u32);
-        impl Drop for Restore<'_> {
+        struct AttemptCountGuard<'a>(&'a mut u32, u32);
+        impl Drop for AttemptCountGuard<'_> {
             fn drop(&mut self) {
                 *self.0 = ATTEMPTS.replace(self.1);
             }
         }
         let _entered = self.span.enter();
-        let outer = ATTEMPTS.replace(self.attempts);
-        let _restore = Restore(&mut self.attempts, outer);
+        let previous = ATTEMPTS.replace(self.attempts);
+        let _restore = AttemptCountGuard(&mut self.attempts, previous);
         poll()
     }
 
@@ -119,7 +119,7 @@ pub(crate) fn observe_call(
 }
 
 /// Polls `future` to completion, inside the span if there is one.
-pub(crate) async fn within<T>(
+pub(crate) async fn in_span<T>(
     span: Option<&mut CallObservers>,
     future: impl Future<Output = T>,
 ) -> T {
@@ -180,9 +180,9 @@ fn begin_span(
     kind: &str,
     names: (&str, &str),
     options: &mut Options,
-    shared: &ClientState,
+    client_state: &ClientState,
 ) -> Span {
-    let parent = match (options.header_or(&shared.options, trace::PARENT), &shared.within) {
+    let parent = match (options.header_or(&client_state.options, trace::PARENT), &client_state.handler_context) {
         (Some(client), _) if options.continues_trace() => client.parse().ok(),
         (Some(call_span), _) => return span(kind, names, call_span.parse().ok(), None),
         (None, Some(within)) => within.trace(),

@@ -35,7 +35,7 @@ pub struct Options {
 #[derive(Clone, Debug, Default)]
 struct RareOptions {
     version: Option<VersionRequirement>,
-    on: Option<Selector>,
+    selector: Option<Selector>,
     policy: Option<Policy>,
     routing: Routing,
     share_key: Option<StickyKey>,
@@ -43,16 +43,16 @@ struct RareOptions {
     straggler_budget: Option<usize>,
     deadline_margin: Option<Duration>,
     failover_if: Option<Arc<FailoverPredicate>>,
-    wait: Option<ProviderWaitLimit>,
+    provider_wait: Option<ProviderWaitLimit>,
     waits_for_capacity: bool,
     headers: CallHeaders,
     /// An interceptor's rejection.
-    refusal: Option<Refusal>,
+    rejection: Option<Refusal>,
     metadata: Option<ReplyMetadataSlot>,
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// The header `traceparent` is the parent of the call's own span.
     continues_trace: bool,
-    is_near_only: bool,
+    is_local_cluster_only: bool,
 }
 
 impl Options {
@@ -69,7 +69,7 @@ impl Options {
     /// By default a stream may stay idle indefinitely, because the call timeout only limits the
     /// time until the method starts sending.
     pub fn idle(mut self, time: Duration) -> Self {
-        self.extra().idle = Some(time);
+        self.extra().idle_timeout = Some(time);
         self
     }
 
@@ -143,7 +143,7 @@ impl Options {
     /// # }
     /// ```
     pub fn wait_for_provider(mut self) -> Self {
-        self.extra().wait = Some(ProviderWaitLimit::ToDeadline);
+        self.extra().provider_wait = Some(ProviderWaitLimit::UntilDeadline);
         self
     }
 
@@ -169,7 +169,7 @@ impl Options {
     /// Makes calls fail immediately if no provider is known, even while the node is still joining
     /// its cluster.
     pub fn no_wait(mut self) -> Self {
-        self.extra().wait = Some(ProviderWaitLimit::No);
+        self.extra().provider_wait = Some(ProviderWaitLimit::NoWait);
         self
     }
 
@@ -186,14 +186,14 @@ impl Options {
 
     /// Restricts calls to nodes that match the selector.
     pub fn on(mut self, selector: impl IntoSelector) -> Self {
-        self.extra().on = Some(selector.into_selector());
+        self.extra().selector = Some(selector.into_selector());
         self
     }
 
     /// Keeps calls in this cluster, even if no node here serves the method and a
     /// [bridge](crate::guide::bridges) leads to a cluster that does.
     pub fn near_only(mut self) -> Self {
-        self.extra().is_near_only = true;
+        self.extra().is_local_cluster_only = true;
         self
     }
 
@@ -270,11 +270,11 @@ impl Options {
 
     #[inline]
     pub(crate) fn selector(&self) -> Option<&Selector> {
-        self.extra.as_ref()?.on.as_ref()
+        self.extra.as_ref()?.selector.as_ref()
     }
 
     #[inline]
-    pub(crate) fn requirement(&self) -> Option<&VersionRequirement> {
+    pub(crate) fn version_requirement(&self) -> Option<&VersionRequirement> {
         self.extra.as_ref()?.version.as_ref()
     }
 
@@ -289,16 +289,16 @@ impl Options {
     }
 
     #[inline]
-    pub(crate) fn is_near_only(&self) -> bool {
-        self.extra.as_ref().is_some_and(|extra| extra.is_near_only)
+    pub(crate) fn is_local_cluster_only(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.is_local_cluster_only)
     }
 
     pub(crate) fn idle_timeout(&self) -> Option<Duration> {
-        self.extra.as_ref()?.idle
+        self.extra.as_ref()?.idle_timeout
     }
 
     pub(crate) fn provider_wait(&self) -> Option<ProviderWaitLimit> {
-        self.extra.as_ref()?.wait
+        self.extra.as_ref()?.provider_wait
     }
 
     pub(crate) fn straggler_budget_option(&self) -> Option<usize> {
@@ -351,12 +351,12 @@ impl Options {
         extra.policy = Some(Policy::Keyed(hash));
     }
 
-    pub(crate) fn refuse(&mut self, refusal: Refusal) {
-        self.extra().refusal = Some(refusal);
+    pub(crate) fn reject(&mut self, rejection: Refusal) {
+        self.extra().rejection = Some(rejection);
     }
 
-    pub(crate) fn refusal(&self) -> Option<&Refusal> {
-        self.extra.as_ref()?.refusal.as_ref()
+    pub(crate) fn rejection(&self) -> Option<&Refusal> {
+        self.extra.as_ref()?.rejection.as_ref()
     }
 
     /// Sets the call's span. It is sent in the headers unless they already name another span.

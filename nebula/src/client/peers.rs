@@ -73,7 +73,7 @@ pub(crate) fn race_dial(
 /// an attempt on another dead node would count as lost although the node never got the request.
 ///
 /// Returns false if no untried candidate answers. They may just be slow, so they stay in the route.
-pub(crate) async fn confirm(
+pub(crate) async fn ping_candidates(
     mesh: &Mesh,
     route: &mut Route,
     providers: &impl Providers,

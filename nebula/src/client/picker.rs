@@ -20,11 +20,11 @@ pub(crate) struct RepeatedPick {
     /// The nodes that the closure has picked in this round.
     pub(crate) tried: Vec<NodeId>,
     /// Whether untried candidates remain after the last pick.
-    pub(crate) has_others: bool,
+    pub(crate) has_untried: bool,
 }
 
 impl RepeatedPick {
     pub(crate) fn new(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Box<Self> {
-        Box::new(Self { choose: Box::new(choose), tried: Vec::new(), has_others: false })
+        Box::new(Self { choose: Box::new(choose), tried: Vec::new(), has_untried: false })
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct CallPlan {
     /// The load-balancing policy.
     pub(crate) policy: Policy,
     /// Whether the order of the replica set replaces the policy.
-    pub(crate) is_ordered: bool,
+    pub(crate) uses_replica_order: bool,
     pub(crate) failover_if: Option<Arc<FailoverPredicate>>,
     /// The preference, share and score, if the call has any.
     pub(crate) routing: Option<Arc<CallRouting>>,
@@ -70,7 +70,7 @@ pub(crate) struct CallPlan {
     /// State cached from earlier calls of the method: latency estimates and negotiated encodings.
     pub(crate) history: Option<Arc<MethodHistory>>,
     /// The fingerprint of the method's types.
-    pub(crate) types: TypesKey,
+    pub(crate) types_key: TypesKey,
     /// The headers that are sent with the arguments.
     pub(crate) headers: Headers,
     /// The slot for the reply headers, if they were requested.
@@ -78,7 +78,7 @@ pub(crate) struct CallPlan {
     /// Set if the method takes or returns a stream.
     pub(crate) streams: Option<StreamOptions>,
     /// Whether the call stays in this cluster.
-    pub(crate) is_near_only: bool,
+    pub(crate) is_local_cluster_only: bool,
     /// The wire id of the method on bridges, while the candidates are bridges.
     pub(crate) bridged_id: Option<u64>,
     /// The service whose handler makes the call.
@@ -92,7 +92,7 @@ pub(crate) struct CallPlan {
 pub(crate) struct StreamOptions {
     /// The idle timeout between items. It applies to input items until the method replies or opens
     /// its stream.
-    pub(crate) idle: Option<Duration>,
+    pub(crate) idle_timeout: Option<Duration>,
     /// The reply timeout once the method has read its whole input.
     pub(crate) reply_timeout: Duration,
 }
@@ -113,8 +113,8 @@ pub(crate) enum TargetFilter {
 
 impl CallPlan {
     /// Merges the options of a call, given its start time, deadline and headers.
-    pub(crate) fn new(spec: &CallSpec<'_>, start: CallStart, types: TypesKey) -> Self {
-        let CallSpec { shared, method, options, .. } = spec;
+    pub(crate) fn new(spec: &CallSpec<'_>, start: CallStart, types_key: TypesKey) -> Self {
+        let CallSpec { client_state, method, options, .. } = spec;
         let targets = match &spec.target {
             CallTarget::Node(id) => TargetFilter::Node(*id),
             CallTarget::Among(replicas) => TargetFilter::Among(Arc::clone(replicas)),
@@ -125,7 +125,7 @@ impl CallPlan {
         };
         let has_replicas = matches!(targets, TargetFilter::Among(_));
         let has_selector = matches!(targets, TargetFilter::Selector(_));
-        let topology = shared.home.node().filter(|_| has_selector).and_then(|node| node.declared());
+        let topology = client_state.backend.node().filter(|_| has_selector).and_then(|node| node.current_topology());
         let info = method.contract().map(|(_, info)| info);
         let policy = spec.policy();
         // A keyed call stays in the local cluster unless it names a remote cluster (`Cart@hq`).
@@ -145,34 +145,34 @@ impl CallPlan {
                 .map_or_else(|| method.is_declared_idempotent(), MethodInfo::is_idempotent),
             targets,
             policy,
-            is_ordered: has_replicas && options.policy_option().is_none(),
+            uses_replica_order: has_replicas && options.policy_option().is_none(),
             failover_if: options.failover_if().cloned(),
             routing: CallRouting::new(spec),
-            version: shared.options.requirement().cloned(),
+            version: client_state.options.version_requirement().cloned(),
             started: start.started,
             time_budget: start.time_budget,
-            cancellation: shared.within.as_ref().map(Context::token),
+            cancellation: client_state.handler_context.as_ref().map(Context::token),
             wait: options.provider_wait().unwrap_or(spec.defaults().wait),
-            waits_for_capacity: options.waits_for_capacity() || shared.options.waits_for_capacity(),
+            waits_for_capacity: options.waits_for_capacity() || client_state.options.waits_for_capacity(),
             hedge: spec.hedge,
             local: None,
             topology,
             history: spec.defaults().history.clone(),
-            types,
+            types_key,
             headers: start.headers,
             metadata: options.metadata().cloned(),
-            is_near_only: is_local_actor
+            is_local_cluster_only: is_local_actor
                 || has_replicas
-                || options.is_near_only()
-                || shared.options.is_near_only(),
+                || options.is_local_cluster_only()
+                || client_state.options.is_local_cluster_only(),
             bridged_id: None,
             origin,
-            is_nested: origin.is_some() || shared.within.is_some() || AdmittedWork::is_current(),
+            is_nested: origin.is_some() || client_state.handler_context.is_some() || AdmittedWork::is_current(),
             streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
-                let idle = options.idle_timeout().or(shared.options.idle_timeout());
-                let idle = idle.or(info.and_then(MethodInfo::idle_timeout));
+                let idle_timeout = options.idle_timeout().or(client_state.options.idle_timeout());
+                let idle_timeout = idle_timeout.or(info.and_then(MethodInfo::idle_timeout));
                 StreamOptions {
-                    idle,
+                    idle_timeout,
                     reply_timeout: start
                         .time_budget
                         .deadline()
@@ -204,7 +204,7 @@ impl CallPlan {
 
     /// Whether the call is not pinned to a node, so that its result can be compared across nodes.
     #[inline]
-    pub(crate) fn is_comparable(&self) -> bool {
+    pub(crate) fn counts_for_error_rate(&self) -> bool {
         !matches!(self.targets, TargetFilter::Node(_) | TargetFilter::Among(_))
             && self.failover_if.is_none()
             && !matches!(self.policy, Policy::Sticky(_) | Policy::Keyed(_))
@@ -217,20 +217,20 @@ impl CallPlan {
     }
 
     /// The local service, if it accepts calls.
-    pub(crate) fn open_local(&self) -> Option<&Arc<ServedService>> {
+    pub(crate) fn accepting_local(&self) -> Option<&Arc<ServedService>> {
         self.local.as_ref().filter(|served| served.accepts_local(self.is_nested))
     }
 
     /// Starts a report of why no node is eligible.
-    pub(crate) fn why(&self) -> CandidateReport {
+    pub(crate) fn empty_report(&self) -> CandidateReport {
         let (service, method) = self.method.names();
         CandidateReport::new(service, method)
     }
 
     /// Creates the log of a call whose arguments cannot be sent.
-    pub(crate) fn unsent(&self, local_node: Option<&CallingNode>, reason: String) -> AttemptLog {
+    pub(crate) fn unsent_log(&self, local_node: Option<&CallingNode>, reason: String) -> AttemptLog {
         let outcome = Outcome::Unwritable(reason.into());
-        Attempt::unsent(Some(&NodeRef::own(local_node)), self.started.elapsed(), outcome).into()
+        Attempt::unsent(Some(&NodeRef::local(local_node)), self.started.elapsed(), outcome).into()
     }
 
     /// Whether a node that serves the method under this signature key is eligible.
@@ -258,16 +258,16 @@ impl CallPlan {
 
     /// Returns the signature key to send to `node`.
     #[inline]
-    pub(crate) fn key_on(&self, local_node: &CallingNode, node: &NodeId) -> [u8; 8] {
+    pub(crate) fn signature_key_for(&self, local_node: &CallingNode, node: &NodeId) -> [u8; 8] {
         match self.key {
             Some(key) if self.shorter_keys().next().is_none() => key,
-            ours => self.find_key(local_node, node, ours),
+            ours => self.find_signature_key(local_node, node, ours),
         }
     }
 
     /// Returns the caller's signature key if `node` serves the method under that key, otherwise the
     /// node's first compatible signature key.
-    fn find_key(&self, local_node: &CallingNode, node: &NodeId, ours: Option<[u8; 8]>) -> [u8; 8] {
+    fn find_signature_key(&self, local_node: &CallingNode, node: &NodeId, ours: Option<[u8; 8]>) -> [u8; 8] {
         let view = local_node.mesh.view();
         let keys = || served_keys(&view, self.wire_id(), node);
         let served = ours.filter(|ours| keys().any(|key| key == *ours));
@@ -283,12 +283,12 @@ impl CallPlan {
             return;
         }
         if self.method.is_declared_idempotent() {
-            let mut keys = nodes.iter().map(|node| self.key_on(local_node, &node.id));
+            let mut keys = nodes.iter().map(|node| self.signature_key_for(local_node, &node.id));
             let is_uniform = keys.next().is_none_or(|first| keys.all(|key| key == first));
             self.idempotent &= is_uniform;
         } else {
             let known = self.method.key().filter(|_| self.idempotent);
-            let serves = |node: &NodeRef| Some(self.key_on(local_node, &node.id)) == known;
+            let serves = |node: &NodeRef| Some(self.signature_key_for(local_node, &node.id)) == known;
             self.key = known.filter(|_| nodes.iter().all(serves));
             self.idempotent = self.key.is_some();
         }
@@ -296,8 +296,8 @@ impl CallPlan {
 
     /// Whether the call waits until a node accepts it. A keyed call does, because all nodes reject
     /// it while its actor is moving.
-    pub(crate) fn waits(&self) -> bool {
-        self.wait == ProviderWaitLimit::ToDeadline || self.policy.is_keyed()
+    pub(crate) fn waits_until_accepted(&self) -> bool {
+        self.wait == ProviderWaitLimit::UntilDeadline || self.policy.is_keyed()
     }
 
     /// The time until the deadline.
@@ -335,25 +335,25 @@ impl CallStart {
     // benchmarks.
     #[inline(always)]
     pub(crate) fn now(spec: &CallSpec<'_>) -> (Self, Result<(), CallError>) {
-        let CallSpec { shared, options, .. } = spec;
+        let CallSpec { client_state, options, .. } = spec;
         let limits = &spec.defaults().limits;
-        let within = shared.within.as_ref();
+        let handler_context = client_state.handler_context.as_ref();
         let inherited = OuterCall::now();
         let started = Instant::now();
-        let outer = inherited.as_ref().map(|inherited| inherited.deadline);
-        let outer = [outer, within.map(Context::deadline)];
-        let outer = outer.into_iter().flatten().min();
+        let inherited_deadline = inherited.as_ref().map(|inherited| inherited.deadline);
+        let inherited_deadline = [inherited_deadline, handler_context.map(Context::deadline)];
+        let inherited_deadline = inherited_deadline.into_iter().flatten().min();
         let time_budget = match limits.with(options.timeout, options.max_extensions) {
-            None => limits.budget(started, outer),
-            Some(overridden) => overridden.budget(started, outer),
+            None => limits.budget(started, inherited_deadline),
+            Some(overridden) => overridden.budget(started, inherited_deadline),
         };
         let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
-            || within.is_some_and(|within| within.token().is_cancelled());
-        let trace = match within {
-            Some(within) => within.inherited_headers(),
+            || handler_context.is_some_and(|handler_context| handler_context.token().is_cancelled());
+        let trace = match handler_context {
+            Some(handler_context) => handler_context.inherited_headers(),
             None => inherited.map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
-        let is_plain = shared.options.is_plain() && options.is_plain() && trace.is_empty();
+        let is_plain = client_state.options.is_plain() && options.is_plain() && trace.is_empty();
         if is_plain && !is_cancelled && time_budget.deadline() > started {
             return (Self { started, time_budget, headers: trace }, Ok(()));
         }
@@ -375,7 +375,7 @@ impl CallStart {
 #[inline(never)]
 fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), CallError>) {
     let (mut headers, error) =
-        headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
+        headers::merge(spec.client_state.options.headers(), spec.options.headers(), trace);
     let is_nested = !trace.is_empty() && !spec.is_cast;
     let cycle = is_nested
         .then(|| headers::propagate_call_chain(&mut headers, spec.method.names().0).err())
@@ -383,7 +383,7 @@ fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), C
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
     };
-    let precheck = match (spec.options.refusal().or(cycle.as_ref()), error) {
+    let precheck = match (spec.options.rejection().or(cycle.as_ref()), error) {
         (Some(refusal), _) => {
             let (service, method) = spec.method.names();
             let no_provider =

@@ -53,7 +53,7 @@ impl CallSpec<'_> {
         let candidates = self.inspect(|query, _| {
             let local_node = query.local_node;
             let plan = query.plan;
-            let found = Candidates::now(local_node, plan).ok()?;
+            let found = Candidates::find_now(local_node, plan).ok()?;
             let nodes = local_node.live.nodes();
             let router = plan.router()?;
             let describe = |NodeRef { id, name }: &NodeRef| {

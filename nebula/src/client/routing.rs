@@ -20,7 +20,7 @@ use crate::routing::candidate::Candidate;
 pub(crate) struct RoutingTable {
     rules: ArcSwap<Vec<(String, Routing)>>,
     /// Whether there has ever been a rule. Cheaper to read than `rules`.
-    is_used: AtomicBool,
+    has_had_rules: AtomicBool,
 }
 
 impl RoutingTable {
@@ -31,7 +31,7 @@ impl RoutingTable {
     }
 
     pub(crate) fn set(&self, service: &str, routing: &Routing) {
-        self.is_used.store(true, Relaxed);
+        self.has_had_rules.store(true, Relaxed);
         self.rules.rcu(|rules| {
             let others = rules.iter().filter(|(known, _)| !known.eq_ignore_ascii_case(service));
             let new = (!routing.is_empty()).then(|| (service.to_owned(), routing.clone()));
@@ -40,12 +40,12 @@ impl RoutingTable {
     }
 
     #[inline]
-    pub(crate) fn is_used(&self) -> bool {
-        self.is_used.load(Relaxed)
+    pub(crate) fn has_had_rules(&self) -> bool {
+        self.has_had_rules.load(Relaxed)
     }
 
     fn get(&self, service: &str) -> Option<Routing> {
-        let rules = self.is_used().then(|| self.rules.load())?;
+        let rules = self.has_had_rules().then(|| self.rules.load())?;
         let found = rules.iter().find(|(known, _)| known.eq_ignore_ascii_case(service));
         found.map(|(_, routing)| routing.clone())
     }
@@ -57,7 +57,7 @@ pub(crate) struct CallRouting {
     service: Box<str>,
     rules: Routing,
     /// A key hash or a random number that decides whether the call belongs to the share.
-    number: u64,
+    share_hash: u64,
 }
 
 impl CallRouting {
@@ -65,33 +65,33 @@ impl CallRouting {
     #[inline]
     pub(crate) fn may_apply(spec: &CallSpec<'_>, local_node: &CallingNode) -> bool {
         spec.options.routing().is_some()
-            || spec.shared.options.routing().is_some()
-            || local_node.routing.is_used()
+            || spec.client_state.options.routing().is_some()
+            || local_node.routing.has_had_rules()
     }
 
     /// Merges the rules of the call, its client and its node. `None` if there is none.
     #[cold]
     pub(crate) fn rules(spec: &CallSpec<'_>, local_node: &CallingNode) -> Option<Routing> {
         let node_rules = local_node.routing.get(spec.method.names().0);
-        let levels = [spec.options.routing(), spec.shared.options.routing(), node_rules.as_ref()];
+        let levels = [spec.options.routing(), spec.client_state.options.routing(), node_rules.as_ref()];
         Some(levels.into_iter().flatten().fold(Routing::new(), Routing::or))
             .filter(|rules| !rules.is_empty())
     }
 
     #[inline]
     pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Arc<Self>> {
-        let local_node = spec.shared.home.node().filter(|node| Self::may_apply(spec, node))?;
+        let local_node = spec.client_state.backend.node().filter(|node| Self::may_apply(spec, node))?;
         let rules = Self::rules(spec, local_node)?;
         let sticky = match spec.policy() {
             Policy::Sticky(key) | Policy::StickyBounded(key) => Some(key),
             _ => None,
         };
-        let key = spec.options.share_key_option().or(spec.shared.options.share_key_option());
+        let key = spec.options.share_key_option().or(spec.client_state.options.share_key_option());
         // Mixed again, so that a key's share does not correlate with its sticky node.
-        let number = key.or(sticky).map(StickyKey::number).map(mix);
-        let number =
-            number.unwrap_or_else(|| local_node.histories.routers.random.draw(None).rng.next_u64());
-        Some(Arc::new(Self { service: spec.method.names().0.into(), rules, number }))
+        let share_hash = key.or(sticky).map(StickyKey::as_u64).map(mix);
+        let share_hash =
+            share_hash.unwrap_or_else(|| local_node.histories.routers.random.draw(None).rng.next_u64());
+        Some(Arc::new(Self { service: spec.method.names().0.into(), rules, share_hash }))
     }
 
     /// The policy among equally preferred candidates. A score overrides the call's own policy.
@@ -111,7 +111,7 @@ impl CallRouting {
                 return;
             };
             let is_preferred = prefer.as_ref().is_none_or(|it| it.matches(&node.name, &node.tags));
-            let is_in_share = share.as_ref().is_some_and(|share| share.includes(self.number));
+            let is_in_share = share.as_ref().is_some_and(|share| share.includes(self.share_hash));
             let is_in_group = share.as_ref().is_some_and(|share| match &share.group {
                 ShareGroup::Nodes(selector) => selector.matches(&node.name, &node.tags),
                 ShareGroup::Version(requirement) => (node.services.iter())

@@ -67,14 +67,14 @@ where
         if let Some(spec) = call.spec()
             && let Some(margin) = margin.get_or_insert_with(|| DeadlineMargin::new(spec))
         {
-            end_early(spec, margin);
+            apply_deadline_margin(spec, margin);
         }
         call.map(|result| (item, result))
     });
     calls.buffer_unordered(max_in_flight.max(1)).boxed()
 }
 
-fn end_early(spec: &mut CallSpec<'_>, margin: &DeadlineMargin) {
+fn apply_deadline_margin(spec: &mut CallSpec<'_>, margin: &DeadlineMargin) {
     let CallStart { started, time_budget, .. } = CallStart::now(spec).0;
     let deadline = margin.apply(time_budget).deadline();
     if deadline < time_budget.deadline() {

@@ -18,26 +18,26 @@ use crate::service::slot::ServiceSlot;
 /// The state that all calls of a handle share.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientState {
-    pub(crate) home: ClientHome,
+    pub(crate) backend: ClientBackend,
     pub(crate) options: Options,
     /// The renamed contract, if the called service's name differs from the contract's own name.
     pub(crate) renamed: Option<&'static ServiceInfo>,
     /// The context of the handler that makes the calls, if it makes them from a separate task.
-    pub(crate) within: Option<Context>,
+    pub(crate) handler_context: Option<Context>,
     /// The defaults of each method, by [`CalledMethod::index`].
     methods: Arc<[MethodDefaults]>,
 }
 
 /// The node or the service to which a handle belongs.
 #[derive(Clone, Debug)]
-pub(crate) enum ClientHome {
+pub(crate) enum ClientBackend {
     /// A service in this process, without a node.
     InProcess(Arc<ServedService>),
     /// A node, and the service's slot on that node, which is filled if the node serves it locally.
     Node { local_node: Arc<CallingNode>, local: Arc<ServiceSlot> },
 }
 
-impl ClientHome {
+impl ClientBackend {
     /// The node, if there is one.
     pub(crate) fn node(&self) -> Option<&Arc<CallingNode>> {
         match self {
@@ -52,33 +52,33 @@ impl ClientState {
     /// different name than the contract `info`.
     pub(crate) fn new(
         info: &'static ServiceInfo,
-        home: ClientHome,
+        backend: ClientBackend,
         renamed: Option<&'static ServiceInfo>,
     ) -> Self {
         let options = Options::default();
-        let methods = methods(renamed.unwrap_or(info), &home, &options);
-        Self { home, options, renamed, within: None, methods }
+        let methods = method_defaults(renamed.unwrap_or(info), &backend, &options);
+        Self { backend, options, renamed, handler_context: None, methods }
     }
 
     /// Returns a copy with different options.
     pub(crate) fn with_options(&self, info: &'static ServiceInfo, options: Options) -> Self {
-        let methods = methods(self.renamed.unwrap_or(info), &self.home, &options);
+        let methods = method_defaults(self.renamed.unwrap_or(info), &self.backend, &options);
         Self { options, methods, ..self.clone() }
     }
 
     /// Returns a copy for calls on behalf of the handler with this context.
     pub(crate) fn within(&self, cx: Context) -> Self {
-        Self { within: Some(cx), ..self.clone() }
+        Self { handler_context: Some(cx), ..self.clone() }
     }
 
     /// Creates the state for calling one method by name through `local_node`.
     pub(crate) fn by_name(local_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
         let local = local_node.slots.known(method.names().0).unwrap_or_default();
-        let home = ClientHome::Node { local_node: Arc::clone(local_node), local };
+        let backend = ClientBackend::Node { local_node: Arc::clone(local_node), local };
         let options = Options::default();
-        let mut defaults = MethodDefaults::new(&home, &options, method.contract());
+        let mut defaults = MethodDefaults::new(&backend, &options, method.contract());
         defaults.history.get_or_insert_with(|| local_node.histories.unregistered(method.names()));
-        Self { home, options, renamed: None, within: None, methods: [defaults].into() }
+        Self { backend, options, renamed: None, handler_context: None, methods: [defaults].into() }
     }
 
     /// The defaults of the method, for options that a call does not set.
@@ -92,13 +92,13 @@ impl ClientState {
 }
 
 /// Returns the defaults of each method of the service.
-fn methods(
+fn method_defaults(
     info: &'static ServiceInfo,
-    home: &ClientHome,
+    backend: &ClientBackend,
     options: &Options,
 ) -> Arc<[MethodDefaults]> {
     let methods =
-        info.by_index(|method| Some(MethodDefaults::new(home, options, Some((info, method)))));
+        info.by_index(|method| Some(MethodDefaults::new(backend, options, Some((info, method)))));
     methods
         .into_iter()
         .map(|known| known.unwrap_or_else(|| MethodDefaults::unset().clone()))
@@ -120,7 +120,7 @@ pub(crate) struct MethodDefaults {
     /// `None` without a node.
     pub(crate) history: Option<Arc<MethodHistory>>,
     /// The method's types key, if it has one. Computed when the first call leaves this process.
-    pub(crate) types: OnceLock<TypesKey>,
+    pub(crate) types_key: OnceLock<TypesKey>,
 }
 
 impl MethodDefaults {
@@ -130,21 +130,21 @@ impl MethodDefaults {
             limits: CallTimeLimits::DEFAULT,
             policy: Policy::LocalFirst,
             selector: None,
-            wait: ProviderWaitLimit::Briefly,
+            wait: ProviderWaitLimit::WhileLikely,
             prefers_local: true,
             history: None,
-            types: OnceLock::new(),
+            types_key: OnceLock::new(),
         };
         &UNSET
     }
 
     /// Merges the options for a method with this contract, if one is known.
     pub(crate) fn new(
-        home: &ClientHome,
+        backend: &ClientBackend,
         options: &Options,
         contract: Option<MethodContract>,
     ) -> Self {
-        let node = home.node();
+        let node = backend.node();
         let (service, method) = contract.unzip();
         let defaults = node.map(|node| node.defaults).unwrap_or_default();
         let timeout = options
@@ -170,7 +170,7 @@ impl MethodDefaults {
         let selector = options.selector().cloned().or_else(attributes);
         let policy = policy.unwrap_or_default();
         let is_restricted =
-            selector.is_some() || options.requirement().is_some() || options.routing().is_some();
+            selector.is_some() || options.version_requirement().is_some() || options.routing().is_some();
         let history = node.zip(method).map(|(node, method)| node.histories.get(method));
         Self {
             limits: CallTimeLimits::new(
@@ -182,7 +182,7 @@ impl MethodDefaults {
             wait: wait.unwrap_or_default(),
             prefers_local: policy.prefers_local() && !is_restricted,
             history,
-            types: OnceLock::new(),
+            types_key: OnceLock::new(),
         }
     }
 }

@@ -120,7 +120,7 @@ fn call_status<E>(error: &CallError<E>) -> Status {
         CallError::Deadline(_) => Status::timeout(""),
         CallError::Cancelled(_) => Status::cancelled(""),
         CallError::Overloaded { retry_after, .. } => {
-            Status::too_many_requests("").with("retry_after", seconds(*retry_after))
+            Status::too_many_requests("").with("retry_after", ceil_seconds(*retry_after))
         }
         CallError::Denied(_) => error.denial().cloned().unwrap_or_else(|| Status::forbidden("")),
         CallError::TooLarge { limit, .. } if error.reply_is_too_large() => {
@@ -168,7 +168,7 @@ fn with_executed(status: Status, executed: Executed) -> Status {
 }
 
 /// Returns whole seconds, as HTTP requires: rounded up, and at least 1.
-fn seconds(time: Duration) -> u64 {
+fn ceil_seconds(time: Duration) -> u64 {
     let round_up = u64::from(time.subsec_nanos() > 0);
     time.as_secs().saturating_add(round_up).max(1)
 }
@@ -182,13 +182,13 @@ fn executed<T, E>(replies: &Replies<T, E>) -> Executed {
 fn unanimous_of_first<T, E: IntoStatus>(error: &FirstError<T, E>) -> Option<&E> {
     match error {
         FirstError::NoTarget(_) => None,
-        FirstError::NoSuccess(replies) => unanimous(replies),
+        FirstError::NoSuccess(replies) => unanimous_app_error(replies),
     }
 }
 
 fn unanimous_of_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Option<&E> {
     match error {
-        QuorumError::NotReached(replies) => unanimous(replies),
+        QuorumError::NotReached(replies) => unanimous_app_error(replies),
         _ => None,
     }
 }
@@ -196,7 +196,7 @@ fn unanimous_of_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Option<&E
 /// Returns the first application error if there are no other errors and no successes, and all have
 /// the same code. Any success yields `None`, since the status would hide its side effects.
 /// Cancelled stragglers are ignored.
-fn unanimous<T, E: IntoStatus>(replies: &Replies<T, E>) -> Option<&E> {
+fn unanimous_app_error<T, E: IntoStatus>(replies: &Replies<T, E>) -> Option<&E> {
     let mut first: Option<(&E, Status)> = None;
     for entry in replies {
         match (&entry.result, &first) {

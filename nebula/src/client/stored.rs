@@ -175,25 +175,25 @@ impl StoredCall {
         values: &mut dyn TypedPayload,
         fallible: bool,
     ) -> Result<Self, String> {
-        let CallSpec { shared, options, .. } = spec;
+        let CallSpec { client_state, options, .. } = spec;
         if matches!(spec.target, CallTarget::Among(_)) || options.failover_if().is_some() {
             return Err(
                 "`among` and `failover_if` are not supported; select nodes with `on`".into()
             );
         }
-        if !matches!(spec.target, CallTarget::Unset) || shared.options.requirement().is_some() {
+        if !matches!(spec.target, CallTarget::Unset) || client_state.options.version_requirement().is_some() {
             return Err(
                 "`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned()
             );
         }
-        if let Some(refusal) = options.refusal() {
+        if let Some(refusal) = options.rejection() {
             return Err(refusal.to_string());
         }
         let (codec, args) = CallCodec::Cbor.write_args(values)?;
         codec.read_args(&args, values)?;
-        let mut trace = match &shared.within {
+        let mut trace = match &client_state.handler_context {
             Some(within) => within.inherited_headers(),
-            None => OuterCall::now().map_or_else(Headers::new, |outer| outer.inherited_headers),
+            None => OuterCall::now().map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
@@ -201,7 +201,7 @@ impl StoredCall {
         // A stored call runs in the background, so it does not inherit the enclosing call's
         // priority.
         trace.remove(PRIORITY_HEADER);
-        let (headers, error) = headers::merge(shared.options.headers(), options.headers(), &trace);
+        let (headers, error) = headers::merge(client_state.options.headers(), options.headers(), &trace);
         error.map_or(Ok(()), Err)?;
         let defaults = spec.defaults().limits;
         let now = Instant::now();
@@ -210,7 +210,7 @@ impl StoredCall {
         let (service, method) = spec.method.names();
         let keys = [info.key()].into_iter().chain(info.shorter_keys());
         let contract = spec.method.contract();
-        let inherits_timeout = options.timeout.or(shared.options.timeout).is_none();
+        let inherits_timeout = options.timeout.or(client_state.options.timeout).is_none();
         Ok(Self {
             service: service.to_owned(),
             method: method.to_owned(),
@@ -308,7 +308,7 @@ impl StoredCall {
     }
 
     /// Boxed, so that the future is compiled once and not in each calling crate.
-    pub(crate) fn make_through<'a>(
+    pub(crate) fn call_via<'a>(
         &'a self,
         node: &'a Arc<CallingNode>,
         timeout: Duration,
@@ -321,9 +321,9 @@ impl StoredCall {
             };
             let metadata = options.request_metadata();
             let method = CalledMethod::stored(&self.service, &self.method, self.signature.clone());
-            let shared = ClientState::by_name(node, &method);
+            let client_state = ClientState::by_name(node, &method);
             let mut call =
-                UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
+                UnicastState::New(CallSpec { options, ..CallSpec::new(&client_state, method) });
             let mut payload =
                 StoredPayload { args: self.args.clone(), fallible: self.fallible, error: None };
             let outcome = poll_fn(|task| call.poll(&mut payload, task)).await;
@@ -398,7 +398,7 @@ impl CallPayload for StoredPayload {
         Ok(())
     }
 
-    fn types(&self) -> TypesKey {
+    fn types_key(&self) -> TypesKey {
         TypesKey::NeedNames
     }
 

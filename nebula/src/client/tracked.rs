@@ -26,7 +26,7 @@ pub(crate) struct TrackedAttempt {
     pub(crate) deadline: Option<Instant>,
     pub(crate) outcome: Outcome,
     /// The deadline of the handler that is waiting for the stream's next item.
-    pub(crate) awaited_until: Option<Instant>,
+    pub(crate) reader_deadline: Option<Instant>,
 }
 
 impl TrackedAttempt {
@@ -39,7 +39,7 @@ impl TrackedAttempt {
             ticket,
             deadline: None,
             outcome: Outcome::Inconclusive,
-            awaited_until: None,
+            reader_deadline: None,
         }
     }
 
@@ -61,14 +61,14 @@ impl TrackedAttempt {
     pub(crate) fn set(&mut self, outcome: Outcome, deadline: Option<Instant>) {
         self.outcome = outcome;
         self.deadline = deadline;
-        self.awaited_until = None;
+        self.reader_deadline = None;
     }
 }
 
 impl Drop for TrackedAttempt {
     fn drop(&mut self) {
-        if self.awaited_until.is_some_and(|at| has_timed_out(at, at - self.ticket.began)) {
-            self.set(Outcome::TimedOut, self.awaited_until);
+        if self.reader_deadline.is_some_and(|at| has_timed_out(at, at - self.ticket.began)) {
+            self.set(Outcome::TimedOut, self.reader_deadline);
         }
         let deadline = self.deadline.unwrap_or_else(Instant::now);
         report(&self.router, &self.node, self.ticket, deadline, self.outcome);

@@ -43,7 +43,7 @@ pub const HINTS_HEADER: &str = "nebula-bridge";
 #[doc(hidden)]
 pub const IMPORTS_PREFIX: &str = "nebula.imports.";
 
-const ANY_CLUSTER: &str = "nebula.bridged.";
+const ANY_CLUSTER_PREFIX: &str = "nebula.bridged.";
 
 /// The name under which bridges offer a specific cluster's service.
 pub fn in_cluster(service: &str, cluster: &str) -> String {
@@ -52,7 +52,7 @@ pub fn in_cluster(service: &str, cluster: &str) -> String {
 
 /// The name under which bridges offer a service to calls that do not specify a cluster.
 pub fn any_cluster(service: &str) -> String {
-    format!("{ANY_CLUSTER}{service}")
+    format!("{ANY_CLUSTER_PREFIX}{service}")
 }
 
 /// The wire id of a method.
@@ -74,7 +74,7 @@ pub(crate) fn without_wildcard(service: &str) -> &str {
 /// The wire id of a method in requests to a bridge. A name with `@` already includes its cluster.
 pub(crate) fn bridged_method_id(service: &str, method: &str) -> u64 {
     let service = without_wildcard(service);
-    let prefix = if service.contains('@') { "" } else { ANY_CLUSTER };
+    let prefix = if service.contains('@') { "" } else { ANY_CLUSTER_PREFIX };
     let parts = [prefix, service, "/", method];
     parts.iter().fold(fnv::FNV_OFFSET, |hash, part| fnv::fnv1a(hash, part.as_bytes()))
 }
@@ -85,7 +85,7 @@ pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
     if service.contains('@') {
         offered == service
     } else {
-        offered.strip_prefix(ANY_CLUSTER) == Some(service)
+        offered.strip_prefix(ANY_CLUSTER_PREFIX) == Some(service)
     }
 }
 
@@ -117,7 +117,7 @@ impl CallHints {
     }
 
     /// The value of the header.
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn to_header_value(self) -> String {
         let flags = [
             ('i', self.is_idempotent),
             ('l', self.is_idempotent && self.leaves_if_silent),
@@ -141,8 +141,8 @@ mod tests {
     #[test]
     fn hints_are_read_as_they_were_written() {
         for text in ["", "s", "i", "is", "il", "ils", "n", "ilsn"] {
-            assert_eq!(CallHints::read(Some(text)).text(), text);
+            assert_eq!(CallHints::read(Some(text)).to_header_value(), text);
         }
-        assert_eq!(CallHints::read(None).text(), "s");
+        assert_eq!(CallHints::read(None).to_header_value(), "s");
     }
 }

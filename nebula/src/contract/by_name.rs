@@ -77,7 +77,7 @@ impl ContractRegistry {
 }
 
 /// The maximum length, in bytes, of an invalid name in an error.
-const MAX_QUOTED_NAME: usize = 64;
+const MAX_QUOTED_NAME_BYTES: usize = 64;
 
 /// The error of an invalid service name.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -96,7 +96,7 @@ enum BadServiceNameReason {
     #[error("must not contain whitespace")]
     Whitespace,
     #[error("contains the invisible character {}; remove it", .0.escape_default())]
-    Hidden(char),
+    InvisibleCharacter(char),
     #[error("must not contain `/`, which separates service and method on the wire")]
     Slash,
     #[error("two methods would have the same wire id; choose another name")]
@@ -124,7 +124,7 @@ impl ServiceInfo {
         }
         let invalid = |fault| {
             let truncated =
-                name.get(..name.floor_char_boundary(MAX_QUOTED_NAME)).unwrap_or_default();
+                name.get(..name.floor_char_boundary(MAX_QUOTED_NAME_BYTES)).unwrap_or_default();
             BadServiceName { name: truncated.to_owned(), fault }
         };
         check(name).map_err(invalid)?;
@@ -165,7 +165,7 @@ fn check(name: &str) -> Result<(), BadServiceNameReason> {
         return Err(BadServiceNameReason::TooLong(name.len()));
     }
     if let Some(hidden) = name.chars().find(|character| is_hidden(*character)) {
-        return Err(BadServiceNameReason::Hidden(hidden));
+        return Err(BadServiceNameReason::InvisibleCharacter(hidden));
     }
     if name.contains(char::is_whitespace) {
         return Err(BadServiceNameReason::Whitespace);

@@ -52,16 +52,16 @@ impl CallTimeLimits {
     }
 
     /// The deadline budget of a call that starts at `started`, nested in a call with the deadline
-    /// `outer`.
+    /// `inherited_deadline`.
     #[inline]
-    pub(crate) fn budget(&self, started: Instant, outer: Option<Instant>) -> DeadlineBudget {
+    pub(crate) fn budget(&self, started: Instant, inherited_deadline: Option<Instant>) -> DeadlineBudget {
         let Self { timeout, extensions, max_extension_time } = *self;
         let deadline = started + timeout;
-        match outer {
+        match inherited_deadline {
             None => DeadlineBudget::new(deadline, max_extension_time, extensions),
-            Some(outer) => {
-                let latest = outer.min(deadline + max_extension_time);
-                let deadline = outer.min(deadline);
+            Some(inherited_deadline) => {
+                let latest = inherited_deadline.min(deadline + max_extension_time);
+                let deadline = inherited_deadline.min(deadline);
                 DeadlineBudget::new(
                     deadline,
                     latest.saturating_duration_since(deadline),
@@ -84,11 +84,11 @@ mod tests {
     #[test]
     fn extensions_add_one_timeout_each_up_to_the_outer_deadline_and_24_hours() {
         let now = Instant::now();
-        let budget = |now, timeout, extensions, outer| {
-            CallTimeLimits::new(timeout, extensions).budget(now, outer)
+        let budget = |now, timeout, extensions, inherited_deadline| {
+            CallTimeLimits::new(timeout, extensions).budget(now, inherited_deadline)
         };
-        let latest = |timeout, extensions, outer| {
-            let budget = budget(now, timeout, extensions, outer);
+        let latest = |timeout, extensions, inherited_deadline| {
+            let budget = budget(now, timeout, extensions, inherited_deadline);
             (budget.deadline() - now, budget.deadline() + budget.room() - now)
         };
         assert_eq!(latest(SECOND, 10, None), (SECOND, 11 * SECOND));
@@ -107,15 +107,15 @@ mod tests {
         fn deadline_and_its_latest_extension_equal_the_lowest_limit(
             timeout in 0..200_000_000_000_u64,
             extensions in 0..1100_u32,
-            outer in prop::option::of(0..200_000_000_000_u64),
+            inherited_deadline in prop::option::of(0..200_000_000_000_u64),
         ) {
             let (now, timeout) = (Instant::now(), Duration::from_micros(timeout));
-            let outer = outer.map(|outer| now + Duration::from_micros(outer));
-            let budget = CallTimeLimits::new(timeout, extensions).budget(now, outer);
+            let inherited_deadline = inherited_deadline.map(|inherited_deadline| now + Duration::from_micros(inherited_deadline));
+            let budget = CallTimeLimits::new(timeout, extensions).budget(now, inherited_deadline);
             let cut = timeout.min(TIMEOUT_MAX);
             let bound = |time: Duration| {
                 let end = now + time.min(TIMEOUT_MAX);
-                outer.map_or(end, |outer| outer.min(end))
+                inherited_deadline.map_or(end, |inherited_deadline| inherited_deadline.min(end))
             };
             let steps = extensions.min(MAX_EXTENSIONS) + 1;
             prop_assert_eq!(budget.deadline(), bound(cut));

@@ -283,7 +283,7 @@ impl MethodInfo {
     }
 
     /// Whether handlers start inline, in the caller's task.
-    pub(crate) const fn runs_in_place(&self) -> bool {
+    pub(crate) const fn starts_inline(&self) -> bool {
         !self.spawn && !self.takes_stream && !self.returns_stream
     }
 

@@ -66,13 +66,13 @@ macro_rules! shared_attributes {
 
         /// Makes calls wait until their deadline while no provider is known.
         pub const fn wait_for_provider(mut self) -> Self {
-            self.wait = Some(ProviderWaitLimit::ToDeadline);
+            self.wait = Some(ProviderWaitLimit::UntilDeadline);
             self
         }
 
         /// Makes calls fail immediately while no provider is known.
         pub const fn no_wait(mut self) -> Self {
-            self.wait = Some(ProviderWaitLimit::No);
+            self.wait = Some(ProviderWaitLimit::NoWait);
             self
         }
 
@@ -153,11 +153,11 @@ pub enum Stragglers {
 pub(crate) enum ProviderWaitLimit {
     /// As long as a provider is likely to appear.
     #[default]
-    Briefly,
+    WhileLikely,
     /// Until the deadline of the call.
-    ToDeadline,
+    UntilDeadline,
     /// The call does not wait.
-    No,
+    NoWait,
 }
 
 /// Parses a selector in the short form that the macro has already validated.

@@ -30,7 +30,7 @@ impl StickyKey {
     }
 
     /// The hash.
-    pub(crate) fn number(self) -> u64 {
+    pub(crate) fn as_u64(self) -> u64 {
         self.0
     }
 

@@ -267,7 +267,7 @@ pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
 }
 
 /// `None` in the positional encoding.
-const NONE: u8 = 0;
+const POSTCARD_NONE: u8 = 0;
 
 /// Fills in the arguments that a call with this signature key lacks.
 ///
@@ -285,7 +285,7 @@ pub(crate) fn complete_args(
     };
     let missing = shorter + 1;
     match codec {
-        CallCodec::Postcard => Ok([&body[..], &vec![NONE; missing]].concat().into()),
+        CallCodec::Postcard => Ok([&body[..], &vec![POSTCARD_NONE; missing]].concat().into()),
         CallCodec::Cbor => {
             let common = method.arguments().len().saturating_sub(missing);
             let declared = method.arguments();

@@ -53,7 +53,7 @@ pub(crate) const JSON: &str = "json";
 pub(crate) const CBOR: &str = "cbor";
 
 /// The maximum length, in bytes, of an unknown encoding name in an error.
-const MAX_QUOTED_NAME: usize = 64;
+const MAX_QUOTED_NAME_BYTES: usize = 64;
 
 /// The encoding of a call.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -85,7 +85,7 @@ impl CallCodec {
             Some(JSON) if headers.get(ERRORS_HEADER) == Some(PUBLIC) => Ok(Self::PublicJson),
             #[cfg(feature = "json")]
             Some(JSON) => Ok(Self::Json),
-            Some(name) => Err(HandlerError::Malformed(unsupported(name))),
+            Some(name) => Err(HandlerError::Malformed(unsupported_message(name))),
         }
     }
 
@@ -190,7 +190,7 @@ impl CallCodec {
 
 /// Returns the error message for an unsupported encoding. Do not reword it: gateways match on the
 /// message for JSON, and clients on the message for `cbor`, across releases.
-fn unsupported(name: &str) -> String {
+fn unsupported_message(name: &str) -> String {
     match name {
         JSON => {
             "they are JSON, and the program of this node is built without the feature `json` of \
@@ -198,7 +198,7 @@ fn unsupported(name: &str) -> String {
                 .to_owned()
         }
         name => {
-            let name = name.get(..name.floor_char_boundary(MAX_QUOTED_NAME)).unwrap_or_default();
+            let name = name.get(..name.floor_char_boundary(MAX_QUOTED_NAME_BYTES)).unwrap_or_default();
             format!("they are in the form `{}`, which this node does not know", Safe(name))
         }
     }
@@ -222,6 +222,6 @@ mod tests {
         let error = codec_named(&"x\u{7}".repeat(100)).unwrap_err();
         let HandlerError::Malformed(text) = error else { panic!("{error:?}") };
         assert!(text.starts_with("they are in the form `x\\u{7}") && text.len() < 700, "{text}");
-        assert!(unsupported("json").contains("without the feature `json`"));
+        assert!(unsupported_message("json").contains("without the feature `json`"));
     }
 }

@@ -21,18 +21,18 @@ pub(crate) struct DroppedFieldLog(Mutex<BTreeMap<(String, String), Option<String
 
 impl DroppedFieldLog {
     /// Runs `decode`, which must not panic. A dropped field is logged once, and is an error if
-    /// `denies`.
+    /// `denies_dropped_fields`.
     pub(crate) fn check<T>(
         &self,
         subject: &[&str],
-        denies: bool,
+        denies_dropped_fields: bool,
         decode: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
         match watch(decode) {
             (Ok(value), Some(field)) => {
-                let reason = if denies { rejection(&field) } else { field.to_string() };
+                let reason = if denies_dropped_fields { rejection(&field) } else { field.to_string() };
                 self.add((subject.join("."), field.dropped), &reason);
-                if denies { Err(reason) } else { Ok(value) }
+                if denies_dropped_fields { Err(reason) } else { Ok(value) }
             }
             (decoded, _) => decoded,
         }

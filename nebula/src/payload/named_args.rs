@@ -50,8 +50,8 @@ impl<'j> JsonArgs<'j> {
     pub(crate) fn next<T: DeserializeOwned>(&mut self) -> Result<T, String> {
         let json = self.json().map_or("null", RawValue::get);
         let value = serde_json::from_str(json).or_else(|error| match as_integers(json) {
-            Some(json) => serde_json::from_str(&json).map_err(|error| self.explain(&json, &error)),
-            None => Err(self.explain(json, &error)),
+            Some(json) => serde_json::from_str(&json).map_err(|error| self.error_message(&json, &error)),
+            None => Err(self.error_message(json, &error)),
         });
         self.at += 1;
         value
@@ -62,7 +62,7 @@ impl<'j> JsonArgs<'j> {
     }
 
     #[cold]
-    fn explain(&self, json: &str, error: &serde_json::Error) -> String {
+    fn error_message(&self, json: &str, error: &serde_json::Error) -> String {
         let name = self.names.get(self.at).filter(|name| !name.is_empty());
         let name = name.map_or_else(|| (self.at + 1).to_string(), |name| (*name).to_owned());
         match self.json().map(|_| locate(json, error)) {

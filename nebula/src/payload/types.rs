@@ -33,7 +33,7 @@ pub(crate) enum TypesKey {
 
 impl TypesKey {
     /// Whether the values use the method's Rust types rather than JSON.
-    pub(crate) fn are_typed(self) -> bool {
+    pub(crate) fn is_typed(self) -> bool {
         match self {
             #[cfg(feature = "json")]
             Self::Json => false,
@@ -69,13 +69,13 @@ static TYPES_KEY_CACHE: RwLock<BTreeMap<TypeId, TypesKey>> = RwLock::new(BTreeMa
 
 /// Returns the key of the types of `M`. The first call takes some microseconds for each type, and
 /// runs the application's `Deserialize` and `Serialize` with samples.
-pub(super) fn types_of<M: Method>() -> TypesKey {
-    look_up(TypeId::of::<M>(), M::INFO, [M::Args::shape, M::Shape::shape], M::Input::shape)
+pub(super) fn types_key_of<M: Method>() -> TypesKey {
+    get_or_compute(TypeId::of::<M>(), M::INFO, [M::Args::shape, M::Shape::shape], M::Input::shape)
 }
 
 /// Returns the cached result for the method with this marker type. If there is none, the key is
 /// computed from the shapes of the arguments and of the reply.
-fn look_up(
+fn get_or_compute(
     method: TypeId,
     info: &'static MethodInfo,
     shapes: [fn() -> Result<u64, ShapeError>; 2],

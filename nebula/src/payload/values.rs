@@ -25,7 +25,7 @@ use nebula_util::panics::catch_panic;
 use super::method::{Method, Value};
 #[cfg(feature = "json")]
 use super::schemas::MethodTypes;
-use super::types::{TypesKey, types_of};
+use super::types::{TypesKey, types_key_of};
 use crate::context::Context;
 #[cfg(any(feature = "json", feature = "testing"))]
 use crate::contract::is_internal_service;
@@ -57,7 +57,7 @@ pub(crate) trait CallPayload: Any + Send {
     /// Decodes a reply, and stores it.
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
     /// Returns the hash of the method's types, if known: see [`types`](super::types).
-    fn types(&self) -> TypesKey;
+    fn types_key(&self) -> TypesKey;
     /// Whether the reply is an application error.
     fn is_error(&mut self) -> bool;
     /// Returns the typed values, or `None` if the values are JSON.
@@ -115,7 +115,7 @@ pub struct CallValues<M: Method> {
     input: <M::Input as MethodInput>::Slot,
     reply: Option<M::Reply>,
     /// Whether the values are nested so deeply that dropping them needs a larger stack.
-    is_deep: Cell<bool>,
+    is_deeply_nested: Cell<bool>,
 }
 
 impl<M: Method> CallValues<M> {
@@ -123,7 +123,7 @@ impl<M: Method> CallValues<M> {
     #[inline]
     pub(crate) fn new(args: M::Args, input: M::Input) -> Self {
         let input = input.into_slot();
-        Self { args: Some(args), input, reply: None, is_deep: Cell::new(false) }
+        Self { args: Some(args), input, reply: None, is_deeply_nested: Cell::new(false) }
     }
 
     pub(crate) fn boxed() -> Box<dyn TypedPayload> {
@@ -131,7 +131,7 @@ impl<M: Method> CallValues<M> {
             args: None,
             input: Default::default(),
             reply: None,
-            is_deep: Cell::new(false),
+            is_deeply_nested: Cell::new(false),
         })
     }
 
@@ -150,10 +150,10 @@ impl<M: Method> CallValues<M> {
         self.reply = Some(reply);
     }
 
-    fn note_depth(&self, written: Result<(), Unencodable>) -> Result<(), Unencodable> {
+    fn record_depth_error(&self, written: Result<(), Unencodable>) -> Result<(), Unencodable> {
         written.inspect_err(|error| {
             if error.is_too_deep() {
-                self.is_deep.set(true);
+                self.is_deeply_nested.set(true);
             }
         })
     }
@@ -168,7 +168,7 @@ impl<M: Method> CallValues<M> {
 impl<M: Method> Drop for CallValues<M> {
     #[inline]
     fn drop(&mut self) {
-        if self.is_deep.get() {
+        if self.is_deeply_nested.get() {
             drop_deep(Box::new((self.args.take(), self.reply.take())));
         }
     }
@@ -184,7 +184,7 @@ impl<M: Method> CallPayload for CallValues<M> {
 
     fn write_args(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable> {
         let Some(args) = &self.args else { return Err(Unencodable::taken()) };
-        self.note_depth(args.encode(codec.format(), M::INFO.arguments(), out))
+        self.record_depth_error(args.encode(codec.format(), M::INFO.arguments(), out))
     }
 
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
@@ -192,8 +192,8 @@ impl<M: Method> CallPayload for CallValues<M> {
         Ok(())
     }
 
-    fn types(&self) -> TypesKey {
-        types_of::<M>()
+    fn types_key(&self) -> TypesKey {
+        types_key_of::<M>()
     }
 
     fn is_error(&mut self) -> bool {
@@ -236,7 +236,7 @@ impl<M: Method> TypedPayload for CallValues<M> {
 
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable> {
         let Some(reply) = &self.reply else { return Err(Unencodable::taken()) };
-        self.note_depth(match codec {
+        self.record_depth_error(match codec {
             #[cfg(feature = "json")]
             CallCodec::Json => M::Shape::encode_json(reply, out),
             #[cfg(feature = "json")]

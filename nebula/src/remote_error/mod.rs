@@ -65,11 +65,11 @@ const MAX_CAUSES: usize = 64;
 /// assert_eq!(std::io::Error::from(error).kind(), ErrorKind::StorageFull);
 /// ```
 #[derive(Clone)]
-pub struct RemoteError(Box<Link>);
+pub struct RemoteError(Box<ChainEntry>);
 
 /// One error of a chain.
 #[derive(Clone, Default)]
-struct Link {
+struct ChainEntry {
     message: String,
     io_kind: Option<io::ErrorKind>,
     status: Option<Status>,
@@ -90,7 +90,7 @@ impl RemoteError {
     }
 
     pub(crate) fn from_message(message: impl fmt::Display) -> Self {
-        Self(Box::new(Link { message: message.to_string(), ..Link::default() }))
+        Self(Box::new(ChainEntry { message: message.to_string(), ..ChainEntry::default() }))
     }
 
     /// Copies an error together with its status.
@@ -104,22 +104,22 @@ impl RemoteError {
         if let Some(remote) = error.downcast_ref::<Self>() {
             return remote.clone();
         }
-        let link = |error: &(dyn Error + 'static)| Link {
+        let entry = |error: &(dyn Error + 'static)| ChainEntry {
             message: error.to_string(),
             io_kind: match error.downcast_ref::<io::Error>() {
                 Some(error) => Some(error.kind()),
                 None => error.downcast_ref().and_then(Self::io_kind),
             },
-            ..Link::default()
+            ..ChainEntry::default()
         };
         let causes = iter::successors(error.source(), |&cause| cause.source());
-        Self::from_chain(link(error), causes.map(link))
+        Self::from_chain(entry(error), causes.map(entry))
     }
 
-    fn from_chain(first: Link, causes: impl Iterator<Item = Link>) -> Self {
+    fn from_chain(first: ChainEntry, causes: impl Iterator<Item = ChainEntry>) -> Self {
         let causes: Vec<_> = causes.take(MAX_CAUSES).collect();
-        let wrap = |source, link| Self(Box::new(Link { source, ..link }));
-        let source = causes.into_iter().rfold(None, |source, link| Some(wrap(source, link)));
+        let wrap = |source, entry| Self(Box::new(ChainEntry { source, ..entry }));
+        let source = causes.into_iter().rfold(None, |source, entry| Some(wrap(source, entry)));
         wrap(source, first)
     }
 
@@ -140,7 +140,7 @@ impl fmt::Display for RemoteError {
 
 impl fmt::Debug for RemoteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Link { message, io_kind, source, .. } = &*self.0;
+        let ChainEntry { message, io_kind, source, .. } = &*self.0;
         f.debug_struct("RemoteError")
             .field("message", message)
             .field("io_kind", io_kind)

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Link, RemoteError};
+use super::{ChainEntry, RemoteError};
 use crate::status::withheld::is_public_reply;
 use crate::status::{IntoStatus as _, Status};
 
@@ -34,9 +34,9 @@ impl<'e> Cause<'e> {
         Self { message: error.0.message.as_str().into(), io_kind }
     }
 
-    fn into_link(self) -> Link {
+    fn into_entry(self) -> ChainEntry {
         let io_kind = self.io_kind.as_deref().map(parse_kind);
-        Link { message: self.message.into_owned(), io_kind, ..Link::default() }
+        ChainEntry { message: self.message.into_owned(), io_kind, ..ChainEntry::default() }
     }
 }
 
@@ -61,8 +61,8 @@ impl<'de> Deserialize<'de> for RemoteError {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Serialized { message, io_kind, status, causes } =
             Serialized::deserialize(deserializer)?;
-        let first = Link { status, ..Cause { message, io_kind }.into_link() };
-        Ok(Self::from_chain(first, causes.into_iter().map(Cause::into_link)))
+        let first = ChainEntry { status, ..Cause { message, io_kind }.into_entry() };
+        Ok(Self::from_chain(first, causes.into_iter().map(Cause::into_entry)))
     }
 }
 

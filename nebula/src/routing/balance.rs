@@ -24,8 +24,8 @@ pub(super) fn sort(candidates: &mut [Candidate], policy: Policy, counter: u64, r
     candidates.sort_by_key(Candidate::level);
     for level in candidates.chunk_by_mut(|a, b| a.level() == b.level()) {
         match policy {
-            Policy::LocalFirst => two_choices(after_local(level), rng),
-            Policy::LeastLoaded => two_choices(level, rng),
+            Policy::LocalFirst => power_of_two_choices(move_local_to_front(level), rng),
+            Policy::LeastLoaded => power_of_two_choices(level, rng),
             Policy::RoundRobin => level.rotate_left((counter % level.len() as u64) as usize),
             Policy::Random => level.shuffle(rng),
             Policy::Closest => closest(level, rng),
@@ -42,7 +42,7 @@ pub(super) fn rendezvous(key: StickyKey, node: NodeId) -> impl Ord {
 }
 
 /// Moves the local node to the front, and returns the others.
-fn after_local(level: &mut [Candidate]) -> &mut [Candidate] {
+fn move_local_to_front(level: &mut [Candidate]) -> &mut [Candidate] {
     let Some(at) = level.iter().position(|candidate| candidate.is_local) else { return level };
     level[..=at].rotate_right(1);
     &mut level[1..]
@@ -50,7 +50,7 @@ fn after_local(level: &mut [Candidate]) -> &mut [Candidate] {
 
 /// Repeatedly takes the better of two random nodes, which keeps callers with the same stale metrics
 /// from herding: M. Mitzenmacher, "The power of two choices in randomized load balancing" (2001).
-fn two_choices(level: &mut [Candidate], rng: &mut impl Rng) {
+fn power_of_two_choices(level: &mut [Candidate], rng: &mut impl Rng) {
     for unsorted in (2..=level.len()).rev() {
         let first = rng.random_range(0..unsorted);
         let other = (first + rng.random_range(1..unsorted)) % unsorted;
@@ -72,15 +72,15 @@ fn beats(a: &Candidate, b: &Candidate) -> bool {
 
 fn closest(level: &mut [Candidate], rng: &mut impl Rng) {
     let count = level.len();
-    let remote = after_local(level);
+    let remote = move_local_to_front(level);
     remote.sort_by_key(|candidate| candidate.round_trip.unwrap_or(Duration::MAX));
     let measured = remote.partition_point(|candidate| candidate.round_trip.is_some());
-    two_choices(&mut remote[measured..], rng);
+    power_of_two_choices(&mut remote[measured..], rng);
     let mut rest = &mut remote[..measured];
     while let Some(nearest) = rest.first().and_then(|candidate| candidate.round_trip) {
         let tie_limit = nearest + nearest / 10 + Duration::from_micros(500);
         let ties = rest.partition_point(|candidate| candidate.round_trip <= Some(tie_limit));
-        two_choices(&mut rest[..ties], rng);
+        power_of_two_choices(&mut rest[..ties], rng);
         rest = &mut rest[ties..];
     }
     // If this node serves the method, no calls are diverted to measure the others.

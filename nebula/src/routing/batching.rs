@@ -33,7 +33,7 @@ pub(crate) struct CallBatcher {
     run_time: AtomicU32,
     /// The number of calls eligible for run time sampling. Concurrent calls may lose increments.
     calls: AtomicU32,
-    open: Mutex<Option<CallBatch>>,
+    current: Mutex<Option<CallBatch>>,
 }
 
 /// The latest batch: its node, and the node's index among the first call's candidates.
@@ -41,7 +41,7 @@ pub(crate) struct CallBatcher {
 struct CallBatch {
     node: NodeId,
     index: usize,
-    since: Instant,
+    started_at: Instant,
     calls: u32,
 }
 
@@ -50,14 +50,14 @@ impl Default for CallBatcher {
         Self {
             run_time: AtomicU32::new(u32::MAX),
             calls: AtomicU32::new(0),
-            open: Mutex::default(),
+            current: Mutex::default(),
         }
     }
 }
 
 impl CallBatcher {
     /// Counts a call, and returns whether it must ask for the run time.
-    pub(crate) fn asks_for_run_time(&self) -> bool {
+    pub(crate) fn requests_run_time(&self) -> bool {
         let calls = self.calls.load(Relaxed);
         self.calls.store(calls.wrapping_add(1), Relaxed);
         calls.is_multiple_of(RUN_TIME_INTERVAL)
@@ -77,11 +77,11 @@ impl CallBatcher {
     /// Adds a call that started at `began` to the current batch. Returns the batch's node and its
     /// index among the first call's candidates, or `None` if the call cannot join a batch.
     pub(crate) fn join(&self, began: Instant) -> Option<(NodeId, usize)> {
-        let mut batch = self.open.lock();
+        let mut batch = self.current.lock();
         let open = batch.as_mut()?;
         // The call may predate the batch, if it had to wait for candidate nodes.
-        let gap = began.saturating_duration_since(open.since)
-            + open.since.saturating_duration_since(began);
+        let gap = began.saturating_duration_since(open.started_at)
+            + open.started_at.saturating_duration_since(began);
         let is_open = open.calls < MAX_CALLS && gap <= BATCH_WINDOW;
         open.calls += u32::from(is_open);
         is_open.then_some((open.node, open.index))
@@ -89,8 +89,8 @@ impl CallBatcher {
 
     /// Starts a batch with a call that began at this time and has chosen this node.
     pub(crate) fn start(&self, node: NodeId, index: usize, began: Instant) {
-        let mut batch = self.open.lock();
-        *batch = Some(CallBatch { node, index, since: began, calls: 1 });
+        let mut batch = self.current.lock();
+        *batch = Some(CallBatch { node, index, started_at: began, calls: 1 });
     }
 }
 
@@ -126,7 +126,7 @@ mod tests {
     fn method_is_quick_when_its_last_known_run_time_is_short() {
         let batcher = CallBatcher::default();
         assert!(!batcher.is_fast(), "the run time is not known yet");
-        let asks = (0..128).filter(|_| batcher.asks_for_run_time()).count();
+        let asks = (0..128).filter(|_| batcher.requests_run_time()).count();
         assert_eq!(asks, 2);
         for (micros, is_fast) in
             [(Some(1), true), (Some(500), false), (Some(20), true), (None, false)]

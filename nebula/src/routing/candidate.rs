@@ -28,7 +28,7 @@ pub(crate) trait Providers {
     }
 
     /// Whether the node is responsive and has calls in flight, with which a call can be batched.
-    fn shares_packets(&self, _index: usize) -> bool {
+    fn can_batch(&self, _index: usize) -> bool {
         false
     }
 
@@ -93,13 +93,13 @@ impl Candidate {
     }
 
     /// Whether the stages before health leave the node in front.
-    pub(super) fn is_contender(&self) -> bool {
+    pub(super) fn is_reachable_within_share(&self) -> bool {
         !self.is_unreachable && !self.exceeds_share
     }
 
     /// Whether the stages before preference leave the node in front.
     pub(crate) fn is_available(&self) -> bool {
-        self.is_contender() && self.health == Health::Good
+        self.is_reachable_within_share() && self.health == Health::Good
     }
 
     pub(super) fn is_failing(&self) -> bool {

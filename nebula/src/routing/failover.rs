@@ -31,7 +31,7 @@ use rand::{Rng, RngExt};
 pub(crate) const MAX_ATTEMPTS: u32 = 32;
 
 /// The number of nodes that may be lost while they run one call.
-const MAX_LOST: u32 = 2;
+const MAX_LOST_NODES: u32 = 2;
 
 /// The maximum backoff before the first new round. It doubles with each round.
 const BACKOFF_BASE: Duration = Duration::from_millis(10);
@@ -40,7 +40,7 @@ const BACKOFF_CAP: Duration = Duration::from_millis(500);
 
 /// The properties of a failed attempt that decide whether the call is retried.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct RetryFacts {
+pub(crate) struct RetryInfo {
     /// Whether the method ran in this attempt.
     pub(crate) executed: Executed,
     /// Whether the same node is worth another attempt. False if the node denies the caller, serves
@@ -54,26 +54,26 @@ pub(crate) struct RetryFacts {
     pub(crate) is_rejected: bool,
     /// The call waits until a node accepts it, so a new round after a rejection is not a retry and
     /// is not charged to the budget either.
-    pub(crate) waits: bool,
+    pub(crate) waits_until_accepted: bool,
     /// The node was lost while the method may have run there. The call may be the cause.
     pub(crate) lost: bool,
 }
 
-impl RetryFacts {
+impl RetryInfo {
     /// A failure after which only another node is worth an attempt.
-    pub(crate) fn new(executed: Executed, waits: bool) -> Self {
+    pub(crate) fn new(executed: Executed, waits_until_accepted: bool) -> Self {
         Self {
             executed,
             may_retry_node: false,
             overload_delay: None,
             is_rejected: false,
-            waits,
+            waits_until_accepted,
             lost: false,
         }
     }
 
-    pub(crate) fn from_error(error: &RpcError, executed: Executed, waits: bool) -> Self {
-        let other_node = Self::new(executed, waits);
+    pub(crate) fn from_error(error: &RpcError, executed: Executed, waits_until_accepted: bool) -> Self {
+        let other_node = Self::new(executed, waits_until_accepted);
         let any_node = Self { may_retry_node: true, ..other_node };
         match error {
             RpcError::Unreachable(_) | RpcError::Parted { .. } => any_node,
@@ -83,7 +83,7 @@ impl RetryFacts {
             // Treated like a node crash. The node is no longer processing the call, so a call that
             // waits for a provider keeps waiting.
             RpcError::Aborted => {
-                Self { executed: Executed::Unknown, is_rejected: waits, ..any_node }
+                Self { executed: Executed::Unknown, is_rejected: waits_until_accepted, ..any_node }
             }
             RpcError::UnknownMethod | RpcError::Draining => Self { is_rejected: true, ..any_node },
             RpcError::Overloaded { retry_after } => {
@@ -125,7 +125,7 @@ pub(crate) struct FailoverMachine {
     /// The shortest delay that an overloaded node requested in this round.
     overload_delay: Option<Duration>,
     /// The call failed because the retry budget was exhausted.
-    lacks_budget: bool,
+    is_budget_exhausted: bool,
     /// The number of nodes that were lost while they may have run the call.
     lost: u32,
     /// The retries charged to the budget, excluding hedges.
@@ -138,8 +138,8 @@ impl FailoverMachine {
     }
 
     /// Whether the call failed only because the retry budget was exhausted.
-    pub(crate) fn lacks_budget(&self) -> bool {
-        self.lacks_budget
+    pub(crate) fn is_budget_exhausted(&self) -> bool {
+        self.is_budget_exhausted
     }
 
     /// The number of retries charged to the budget, excluding hedges.
@@ -148,31 +148,31 @@ impl FailoverMachine {
     }
 
     /// Whether the call stops retrying because it may be crashing the nodes that run it.
-    pub(crate) fn has_lost_too_many(&self) -> bool {
-        self.lost >= MAX_LOST
+    pub(crate) fn has_lost_too_many_nodes(&self) -> bool {
+        self.lost >= MAX_LOST_NODES
     }
 
     /// Whether the call would continue if the node of its current attempt were lost now.
-    pub(crate) fn may_lose_another(&self, budget: &RetryBudget) -> bool {
+    pub(crate) fn can_survive_node_loss(&self, budget: &RetryBudget) -> bool {
         let has_retry = budget.tokens.load(Ordering::Relaxed) >= TOKEN;
-        !self.is_on_last_node() && self.attempts < MAX_ATTEMPTS && has_retry
+        !self.is_next_loss_fatal() && self.attempts < MAX_ATTEMPTS && has_retry
     }
 
     /// Whether losing one more node would fail the call.
-    pub(crate) fn is_on_last_node(&self) -> bool {
-        self.lost + 1 >= MAX_LOST
+    pub(crate) fn is_next_loss_fatal(&self) -> bool {
+        self.lost + 1 >= MAX_LOST_NODES
     }
 
     /// Charges a hedged attempt to the budget. Returns false if a limit is reached.
     pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
-        let may_start = !self.has_lost_too_many() && self.attempts < MAX_ATTEMPTS;
+        let may_start = !self.has_lost_too_many_nodes() && self.attempts < MAX_ATTEMPTS;
         let is_granted = may_start && budget.withdraw();
         self.attempts += u32::from(is_granted);
         is_granted
     }
 
     /// Records a failed attempt, without deciding the next step.
-    pub(crate) fn note(&mut self, failed: RetryFacts) {
+    pub(crate) fn record_failure(&mut self, failed: RetryInfo) {
         self.may_retry_node |= failed.may_retry_node;
         self.lost += u32::from(failed.lost);
         self.overload_delay = match (self.overload_delay, failed.overload_delay) {
@@ -186,16 +186,16 @@ impl FailoverMachine {
     /// call.
     pub(crate) fn on_failure(
         &mut self,
-        failed: RetryFacts,
+        failed: RetryInfo,
         has_next: bool,
         remaining: Duration,
         budget: &RetryBudget,
         rng: &mut impl Rng,
     ) -> RetryDecision {
-        self.note(failed);
+        self.record_failure(failed);
         if !may_retry(failed.executed, self.idempotent)
             || self.attempts >= MAX_ATTEMPTS
-            || self.has_lost_too_many()
+            || self.has_lost_too_many_nodes()
             || remaining.is_zero()
         {
             return RetryDecision::GiveUp;
@@ -223,9 +223,9 @@ impl FailoverMachine {
         };
         let is_wait = awaits_capacity && failed.executed == Executed::No;
         let is_free =
-            is_wait || failed.is_rejected && (failed.waits || decision == RetryDecision::TryNext);
+            is_wait || failed.is_rejected && (failed.waits_until_accepted || decision == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
-            self.lacks_budget = true;
+            self.is_budget_exhausted = true;
             return RetryDecision::GiveUp;
         }
         self.attempts += u32::from(!is_wait);

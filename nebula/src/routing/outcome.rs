@@ -10,7 +10,7 @@ pub(crate) enum Outcome {
     /// The method returned `Err`, or its stream ended with one.
     MethodError,
     /// The method ran, and the call failed for a reason that is not the node's.
-    Answered,
+    Completed,
     Panicked,
     /// The node was unreachable, unresponsive or lost.
     Lost,
@@ -37,7 +37,7 @@ impl Outcome {
             | RpcError::Input(_)
             | RpcError::Idle
             | RpcError::ReplyTooLarge { .. }
-            | RpcError::ReplyUnwritable(_) => Self::Answered,
+            | RpcError::ReplyUnwritable(_) => Self::Completed,
             RpcError::Unreachable(_) | RpcError::Disconnected | RpcError::Silent => Self::Lost,
             // In the queue, the node is responsive, just busy.
             RpcError::Deadline { phase } if *phase != Phase::Queue => Self::TimedOut,

@@ -9,33 +9,33 @@ use tokio::time::Instant;
 /// The longest regular gap between ticks. Peers declare a node dead soon after.
 const MAX_GAP: Duration = Duration::from_secs(3);
 /// For how long after a pause the node may hold connections that its peers have closed.
-const RECOVERY: Duration = Duration::from_secs(2);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 
 /// The latest period in which the process has run without a pause, in milliseconds since `origin`.
 #[derive(Debug)]
 pub(super) struct PauseDetector {
     origin: Instant,
-    from: AtomicU64,
+    running_since_ms: AtomicU64,
     /// This lies in the future, so that calls which resume before the next tick see the pause too.
-    until: AtomicU64,
+    running_until_ms: AtomicU64,
 }
 
 impl PauseDetector {
     pub(super) fn new(origin: Instant) -> Self {
-        Self { origin, from: AtomicU64::new(0), until: AtomicU64::new(u64::MAX) }
+        Self { origin, running_since_ms: AtomicU64::new(0), running_until_ms: AtomicU64::new(u64::MAX) }
     }
 
     pub(super) fn tick(&self, now: Instant) {
-        if self.millis(now) > self.until.load(Relaxed) {
-            self.from.store(self.millis(now + RECOVERY), Relaxed);
+        if self.millis(now) > self.running_until_ms.load(Relaxed) {
+            self.running_since_ms.store(self.millis(now + RECOVERY_PERIOD), Relaxed);
         }
-        self.until.store(self.millis(now + MAX_GAP), Release);
+        self.running_until_ms.store(self.millis(now + MAX_GAP), Release);
     }
 
     /// Whether `time` is outside that period.
     pub(super) fn affects(&self, time: Instant) -> bool {
         let time = self.millis(time);
-        time > self.until.load(Acquire) || time < self.from.load(Relaxed)
+        time > self.running_until_ms.load(Acquire) || time < self.running_since_ms.load(Relaxed)
     }
 
     fn millis(&self, time: Instant) -> u64 {

@@ -47,7 +47,7 @@ impl RoundRobinKey {
 
     /// The counter for calls with this selector.
     pub(crate) fn for_selector(method: u64, selector: &impl Hash) -> Self {
-        Self { method, selector_hash: StickyKey::of(selector).number() }
+        Self { method, selector_hash: StickyKey::of(selector).as_u64() }
     }
 }
 
@@ -71,8 +71,8 @@ impl CallRandomSource {
 
     /// Returns the random numbers for a call, and advances its counter if it has one.
     pub(crate) fn draw(&self, key: Option<RoundRobinKey>) -> CallRandom {
-        let number = self.calls.fetch_add(1, Relaxed);
-        CallRandom { rng: self.stream(0, number), counter: key.map_or(0, |key| self.counter(key)) }
+        let sequence = self.calls.fetch_add(1, Relaxed);
+        CallRandom { rng: self.stream(0, sequence), counter: key.map_or(0, |key| self.counter(key)) }
     }
 
     /// Returns the generator for the jitter of an ejection time.
@@ -80,8 +80,8 @@ impl CallRandomSource {
         self.stream(1, self.ejections.fetch_add(1, Relaxed))
     }
 
-    fn stream(&self, kind: u64, number: u64) -> SmallRng {
-        SmallRng::seed_from_u64(mix(mix(self.seed ^ kind).wrapping_add(number)))
+    fn stream(&self, kind: u64, sequence: u64) -> SmallRng {
+        SmallRng::seed_from_u64(mix(mix(self.seed ^ kind).wrapping_add(sequence)))
     }
 
     /// Counters start at a random value, so that the nodes of a cluster do not choose the same
@@ -119,7 +119,7 @@ mod tests {
         };
         assert_eq!(drawn(7), drawn(7));
         assert_ne!(drawn(7), drawn(8));
-        let mut numbers: Vec<_> = drawn(7).into_iter().map(|(number, ..)| number).collect();
+        let mut numbers: Vec<_> = drawn(7).into_iter().map(|(sequence, ..)| sequence).collect();
         numbers.sort_unstable();
         numbers.dedup();
         assert_eq!(numbers.len(), 20, "each call must get different random numbers");
@@ -146,14 +146,14 @@ mod tests {
     fn selectors_beyond_the_counter_limit_share_the_turns_of_their_method() {
         let choices = CallRandomSource::new(7);
         let counter = |key| choices.draw(Some(key)).counter;
-        let selector = |number: usize| RoundRobinKey::for_selector(1, &tag(number.to_string()));
+        let selector = |sequence: usize| RoundRobinKey::for_selector(1, &tag(sequence.to_string()));
         let first = counter(selector(0));
-        for number in 1..MAX_COUNTERS {
-            counter(selector(number));
+        for sequence in 1..MAX_COUNTERS {
+            counter(selector(sequence));
         }
         let method = counter(RoundRobinKey::for_method(1));
-        for (more, number) in (MAX_COUNTERS..MAX_COUNTERS + 10).zip(1..) {
-            assert_eq!(counter(selector(more)), method.wrapping_add(number));
+        for (more, sequence) in (MAX_COUNTERS..MAX_COUNTERS + 10).zip(1..) {
+            assert_eq!(counter(selector(more)), method.wrapping_add(sequence));
         }
         assert_eq!(counter(selector(0)), first.wrapping_add(1), "an existing counter must be kept");
         assert_eq!(choices.counters.lock().len(), MAX_COUNTERS + 1);

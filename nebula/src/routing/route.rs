@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::balance;
 use super::candidate::{Candidate, Providers};
-use super::failover::{FailoverMachine, RetryDecision, RetryFacts};
+use super::failover::{FailoverMachine, RetryDecision, RetryInfo};
 use super::random::CallRandom;
 use super::router::Router;
 use crate::contract::policy::Policy;
@@ -15,7 +15,7 @@ use crate::contract::sticky_key::StickyKey;
 
 /// Of more candidates than this, only a random sample is ranked until the whole sample has failed:
 /// comparing a thousand nodes reveals no more about which of two is less loaded.
-const SAMPLE_ABOVE: usize = 16;
+const SAMPLING_THRESHOLD: usize = 16;
 const SAMPLE_SIZE: usize = 8;
 /// The number of reachable nodes that a keyed call tries in one round.
 const KEY_CANDIDATES: usize = 3;
@@ -23,7 +23,7 @@ const KEY_CANDIDATES: usize = 3;
 /// Yields each candidate of a round once. All calls within a round must pass the same providers.
 pub(crate) struct Route {
     /// The first candidate, if it was chosen without a ranking. That allocates nothing.
-    shortcut: Option<usize>,
+    unranked_first: Option<usize>,
     /// The start of the order, which is extended on demand.
     ranked: Vec<Candidate>,
     /// The number of candidates in this round, and how many of them were taken.
@@ -38,7 +38,7 @@ pub(crate) struct Route {
 impl Route {
     pub(crate) fn new(is_idempotent: bool) -> Self {
         Self {
-            shortcut: None,
+            unranked_first: None,
             ranked: Vec::new(),
             count: 0,
             taken: 0,
@@ -70,7 +70,7 @@ impl Route {
         self.ranked.clear();
         self.count = providers.count();
         self.taken = 0;
-        self.shortcut = (self.count == 1).then_some(0);
+        self.unranked_first = (self.count == 1).then_some(0);
         if self.count < 2 {
             return;
         }
@@ -83,10 +83,10 @@ impl Route {
             && let Some((node, index)) = router.batcher.join(started)
             && index < self.count
             && providers.id(index) == node
-            && providers.shares_packets(index)
+            && providers.can_batch(index)
             && !router.has_failed(&node, started)
         {
-            self.shortcut = Some(index);
+            self.unranked_first = Some(index);
             return;
         }
         self.rank_first(providers);
@@ -101,11 +101,11 @@ impl Route {
         self.count = providers.count();
         match providers.policy() {
             Policy::Keyed(key) => {
-                self.ranked = owners(providers, key);
+                self.ranked = rank_by_key(providers, key);
                 self.count = self.ranked.len();
             }
             policy @ (Policy::LocalFirst | Policy::LeastLoaded | Policy::Random)
-                if self.count > SAMPLE_ABOVE && !providers.has_rules() =>
+                if self.count > SAMPLING_THRESHOLD && !providers.has_rules() =>
             {
                 let rng = &mut draw(&mut self.random, providers).rng;
                 let sampled = sample(rng, self.count, SAMPLE_SIZE);
@@ -119,7 +119,7 @@ impl Route {
 
     #[cold]
     fn rank_rest(&mut self, providers: &impl Providers) {
-        self.ranked.extend(self.shortcut.take().map(|index| providers.describe(index)));
+        self.ranked.extend(self.unranked_first.take().map(|index| providers.describe(index)));
         if self.ranked.len() < self.count {
             let known = Vec::from_iter(self.ranked.iter().map(|candidate| candidate.index));
             self.rank(providers, (0..self.count).filter(|index| !known.contains(index)));
@@ -147,7 +147,7 @@ impl Route {
 
     /// Takes the index of the provider for the next attempt.
     pub(crate) fn next(&mut self, providers: &impl Providers) -> Option<usize> {
-        let index = match (self.shortcut, self.ranked.get(self.taken)) {
+        let index = match (self.unranked_first, self.ranked.get(self.taken)) {
             (Some(index), _) if self.taken == 0 => index,
             (_, Some(candidate)) => candidate.index,
             _ => self.untried(providers).first()?.index,
@@ -191,7 +191,7 @@ impl Route {
 
     /// Whether the driver must find a candidate that answers before the first attempt, because a
     /// request on a stale connection would count as possibly executed.
-    pub(crate) fn must_confirm_first(router: &Router, started: Instant) -> bool {
+    pub(crate) fn must_ping_first(router: &Router, started: Instant) -> bool {
         router.is_adaptive && router.was_paused(started)
     }
 
@@ -201,32 +201,32 @@ impl Route {
     }
 
     /// Whether the call would continue if the node of its current attempt were lost now.
-    pub(crate) fn may_lose_another(&self, router: &Router) -> bool {
-        self.failover.may_lose_another(router.retries())
+    pub(crate) fn can_survive_node_loss(&self, router: &Router) -> bool {
+        self.failover.can_survive_node_loss(router.retries())
     }
 
     /// Decides what follows an attempt that has failed after `elapsed`. Returns `None` if the call
-    /// `is_waiting` for another attempt, which may still reply.
+    /// `has_other_attempt` for another attempt, which may still reply.
     pub(crate) fn after_failure(
         &mut self,
         providers: &impl Providers,
-        mut failed: RetryFacts,
+        mut failed: RetryInfo,
         elapsed: Duration,
         deadline: Instant,
-        is_waiting: bool,
+        has_other_attempt: bool,
     ) -> Option<RetryDecision> {
         let router = providers.router();
         let now = providers.now();
         failed.lost &= !router.was_paused(now - elapsed) && !router.was_paused(now);
         let has_next = self.has_next();
-        if is_waiting && !has_next {
-            self.failover.note(failed);
+        if has_other_attempt && !has_next {
+            self.failover.record_failure(failed);
             return None;
         }
         let remaining = deadline.saturating_duration_since(now);
         let rng = &mut draw(&mut self.random, providers).rng;
         let decision = self.failover.on_failure(failed, has_next, remaining, router.retries(), rng);
-        (decision != RetryDecision::GiveUp || !is_waiting).then_some(decision)
+        (decision != RetryDecision::GiveUp || !has_other_attempt).then_some(decision)
     }
 
     /// Refunds the retries of a call that has succeeded. A method error is no success: it may come
@@ -244,7 +244,7 @@ fn draw<'a>(random: &'a mut Option<CallRandom>, providers: &impl Providers) -> &
 
 /// The order of a keyed call: the key's top-ranked reachable nodes, then the unreachable nodes that
 /// rank above them. There is no health stage, because only one node hosts the actor.
-fn owners(providers: &impl Providers, key: StickyKey) -> Vec<Candidate> {
+fn rank_by_key(providers: &impl Providers, key: StickyKey) -> Vec<Candidate> {
     let has_rules = providers.has_rules();
     let preference = |at| has_rules.then(|| providers.describe(at).preference);
     let mut indices = Vec::from_iter(0..providers.count());

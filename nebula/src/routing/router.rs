@@ -28,7 +28,7 @@ const RETRY_RESERVE: u32 = 1000;
 /// A timeout shorter than this does not count against the node.
 const MIN_TIMEOUT: Duration = Duration::from_millis(10);
 /// A timeout that is noticed this late is the fault of the local process.
-const MAX_DELAY: Duration = Duration::from_millis(500);
+const MAX_TIMER_LAG: Duration = Duration::from_millis(500);
 /// Caps the stored service name, because a call by name may use any string.
 const MAX_NAME_BYTES: usize = 256;
 
@@ -146,7 +146,7 @@ impl Router {
     /// Records the start of an attempt, whose ticket must be passed to [`end`](Self::end).
     #[inline]
     pub(crate) fn begin(&self, node: &NodeId, mut ticket: Ticket) -> Ticket {
-        ticket.asks_for_load &= self.is_adaptive;
+        ticket.requests_load &= self.is_adaptive;
         if self.needs_table() {
             let mut health = self.service.health.lock();
             let instance = health.instance(node, ticket.began);
@@ -171,18 +171,18 @@ impl Router {
         use Outcome::*;
 
         let began = ticket.began;
-        let is_reply = matches!(outcome, Succeeded | MethodError | Answered);
+        let is_reply = matches!(outcome, Succeeded | MethodError | Completed);
         let (now, clock) = if is_reply { (began, Some(clock)) } else { (clock(), None) };
         let is_callers_fault = || {
-            let is_unfair = deadline < began + MIN_TIMEOUT || now >= deadline + MAX_DELAY;
+            let is_unfair = deadline < began + MIN_TIMEOUT || now >= deadline + MAX_TIMER_LAG;
             (now >= deadline && is_unfair) || self.was_paused(began) || self.was_paused(now)
         };
         let outcome = match outcome {
             Dropped if now < deadline => Inconclusive,
             Dropped | TimedOut | Lost if is_callers_fault() => Inconclusive,
             Dropped => TimedOut,
-            Succeeded | MethodError if !ticket.is_comparable => Answered,
-            Succeeded | MethodError | Panicked if !self.is_adaptive => Answered,
+            Succeeded | MethodError if !ticket.counts_for_error_rate => Completed,
+            Succeeded | MethodError | Panicked if !self.is_adaptive => Completed,
             Rejected(_) if !self.is_adaptive => Inconclusive,
             outcome => outcome,
         };

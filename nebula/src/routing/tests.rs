@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use super::candidate::{Candidate, Health, Providers};
-use super::failover::{RetryDecision, RetryFacts};
+use super::failover::{RetryDecision, RetryInfo};
 use super::health::{HealthChange, LoadReport, Ticket};
 use super::outcome::Outcome::{self, *};
 use super::route::Route;
@@ -281,7 +281,7 @@ fn deadline_counts_unless_it_is_too_short_or_noticed_late() {
 #[test]
 fn frozen_caller_blames_neither_its_providers_nor_the_call() {
     let blames = |caller: &Caller| {
-        let lost = RetryFacts::from_error(&RpcError::Disconnected, Executed::Unknown, false);
+        let lost = RetryInfo::from_error(&RpcError::Disconnected, Executed::Unknown, false);
         let mut route = caller.route();
         let [_, step] = [(); 2].map(|()| {
             route.next(caller);
@@ -305,7 +305,7 @@ fn load_is_own_calls_plus_the_last_report_until_it_expires() {
     let mut caller = Caller::new(2);
     caller.nodes.iter_mut().for_each(|node| node.load = 300);
     let ticket = caller.begin(0);
-    assert!(ticket.asks_for_load && !caller.begin(0).asks_for_load);
+    assert!(ticket.requests_load && !caller.begin(0).requests_load);
     let report = LoadReport { calls: 12, is_congested: false };
     caller.router.set_report(&caller.id(0), caller.now, Some(report));
     caller.end(0, ticket, Succeeded);

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 
-use super::value::{MAX_CODE_BYTES, Reference, Status, StatusFields, is_code, is_http};
+use super::value::{MAX_CODE_BYTES, Reference, Status, StatusFields, is_valid_code, is_valid_http_status};
 
 /// The maximum size of an encoded status, in bytes.
 pub const MAX_BYTES: usize = 4096;
@@ -180,10 +180,10 @@ impl<'de> Deserialize<'de> for Status {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Read { code, http, message, data, reference, internal } =
             Read::deserialize(deserializer)?;
-        if !is_code(&code) {
+        if !is_valid_code(&code) {
             return Err(D::Error::custom(MalformedStatus::Code));
         }
-        if !is_http(http) {
+        if !is_valid_http_status(http) {
             return Err(D::Error::custom(MalformedStatus::Http(http)));
         }
         let code = Cow::Owned(code);

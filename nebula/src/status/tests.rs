@@ -177,7 +177,7 @@ mod calls {
             let shown = error.public_as(Reference::from_bits(1));
             if public {
                 assert_eq!((shown.code(), shown.http()), (code, http));
-                assert_eq!(Some(shown.message()), value::text(code));
+                assert_eq!(Some(shown.message()), value::default_message(code));
                 // A data entry marks the message as internal.
                 let data = status.data().filter(|pair| *pair != ("nebula.sentence", "internal"));
                 assert!(shown.data().eq(data), "{code}");

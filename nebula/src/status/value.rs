@@ -78,9 +78,9 @@ impl Status {
         let code = normalize_code(code.into());
         let mut message = message.into();
         if message.is_empty() {
-            message = text(&code).map_or_else(|| code.clone(), Cow::Borrowed);
+            message = default_message(&code).map_or_else(|| code.clone(), Cow::Borrowed);
         }
-        let http = if is_http(http) { http } else { 500 };
+        let http = if is_valid_http_status(http) { http } else { 500 };
         let data = BTreeMap::new();
         Self(Box::new(StatusFields { code, http, message, data, reference: None, internal: false }))
     }
@@ -119,7 +119,7 @@ impl Status {
     pub(super) fn with_public_message(mut self) -> Self {
         if self.get(MESSAGE_VISIBILITY_KEY) == Some(INTERNAL_MESSAGE_MARKER) {
             self.0.data.remove(MESSAGE_VISIBILITY_KEY);
-            let default = text(&self.0.code);
+            let default = default_message(&self.0.code);
             self.0.message = default.map_or_else(|| self.0.code.clone(), Cow::Borrowed);
         }
         self
@@ -197,12 +197,12 @@ impl fmt::Debug for Status {
 impl std::error::Error for Status {}
 
 /// Whether the text is a valid code.
-pub(super) fn is_code(text: &str) -> bool {
+pub(super) fn is_valid_code(text: &str) -> bool {
     (1..=MAX_CODE_BYTES).contains(&text.len()) && text.chars().all(is_code_char)
 }
 
 /// Whether the number is a valid HTTP status code.
-pub(super) fn is_http(number: u16) -> bool {
+pub(super) fn is_valid_http_status(number: u16) -> bool {
     (100..=599).contains(&number)
 }
 
@@ -211,7 +211,7 @@ fn is_code_char(c: char) -> bool {
 }
 
 fn normalize_code(text: Cow<'static, str>) -> Cow<'static, str> {
-    if is_code(&text) {
+    if is_valid_code(&text) {
         return text;
     }
     let letters = text.chars().map(|c| c.to_ascii_lowercase()).take(MAX_CODE_BYTES);
@@ -313,17 +313,17 @@ impl Status {
     /// assert_eq!(status.to_string(), "conflict (409): Conflict");
     /// ```
     pub fn builtin(code: &str) -> Option<Self> {
-        let (code, http, text) = row(code)?;
+        let (code, http, text) = find_builtin(code)?;
         Some(Self::new(*code, *http, *text))
     }
 }
 
 /// The default message of a code.
-pub(super) fn text(code: &str) -> Option<&'static str> {
-    row(code).map(|(_, _, text)| *text)
+pub(super) fn default_message(code: &str) -> Option<&'static str> {
+    find_builtin(code).map(|(_, _, text)| *text)
 }
 
-fn row(code: &str) -> Option<&'static BuiltinStatus> {
+fn find_builtin(code: &str) -> Option<&'static BuiltinStatus> {
     BUILTIN_STATUSES.iter().find(|(known, _, _)| *known == code)
 }
 

@@ -7,14 +7,14 @@ use crate::context::current_service;
 
 thread_local! {
     /// The service whose reply this thread is converting to its public form.
-    static REPLYING: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static PUBLIC_REPLY_SERVICE: Cell<Option<&'static str>> = const { Cell::new(None) };
     /// Whether the errors on this thread are samples, which must not be logged.
     static IS_SAMPLE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether this thread is writing a reply for a client outside the cluster.
 pub(crate) fn is_public_reply() -> bool {
-    REPLYING.get().is_some()
+    PUBLIC_REPLY_SERVICE.get().is_some()
 }
 
 /// Runs code that writes a reply of this service for a client outside the cluster. Withheld details
@@ -23,10 +23,10 @@ pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> 
     struct OuterServiceGuard(Option<&'static str>);
     impl Drop for OuterServiceGuard {
         fn drop(&mut self) {
-            REPLYING.set(self.0);
+            PUBLIC_REPLY_SERVICE.set(self.0);
         }
     }
-    let _outer = OuterServiceGuard(REPLYING.replace(Some(service)));
+    let _outer = OuterServiceGuard(PUBLIC_REPLY_SERVICE.replace(Some(service)));
     run()
 }
 
@@ -52,7 +52,7 @@ pub(super) fn withhold(status: &Status, error: &str) -> Status {
     tracing::warn!(
         target: "nebula::status::withheld",
         %reference,
-        service = REPLYING.get().or_else(current_service),
+        service = PUBLIC_REPLY_SERVICE.get().or_else(current_service),
         error,
         code = status.code(),
         http = status.http(),

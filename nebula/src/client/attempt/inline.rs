@@ -15,8 +15,8 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep_until};
 
 use super::local::LocalStart;
-use super::local_handler::NODE_WATCH_DELAY;
-use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
+use super::local_handler::SHUTDOWN_WATCH_DELAY;
+use super::round_trip::{needs_round_trip, round_trip_args, round_trip_reply};
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::plan::CallStart;
@@ -59,8 +59,8 @@ pub(crate) fn run_inline(
         // The service may have been closed as idle after the lookup, before this permit was taken.
         return Err(LocalStart::New(None));
     }
-    let is_encoded = is_encoded(local_node.map(|node| &**node), served);
-    if is_encoded {
+    let needs_round_trip = needs_round_trip(local_node.map(|node| &**node), served);
+    if needs_round_trip {
         round_trip_args(values).map_err(LocalStart::Failed)?;
     }
     let CallStart { time_budget, headers, .. } = start;
@@ -68,7 +68,7 @@ pub(crate) fn run_inline(
     let caller = || local_node.map(|node| Arc::clone(&node.caller));
     let cx = || Context::new(caller(), *time_budget, None, headers.clone());
     let polled = poll_in_place((served, position, true), cx, scope, values, task);
-    if is_encoded && polled.is_ok() {
+    if needs_round_trip && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
     polled.map_err(|unfinished| match unfinished {
@@ -77,7 +77,7 @@ pub(crate) fn run_inline(
     })
 }
 
-/// A local call whose handler is pending, during its first [`NODE_WATCH_DELAY`].
+/// A local call whose handler is pending, during its first [`SHUTDOWN_WATCH_DELAY`].
 pub(crate) struct InlineCall<'a> {
     pub(crate) spec: CallSpec<'a>,
     pub(crate) start: CallStart,
@@ -90,7 +90,7 @@ pub(crate) struct InlineCall<'a> {
 impl<'a> InlineCall<'a> {
     /// Whether a call needs neither a cancellation token nor reports to its router.
     pub(crate) fn is_eligible(spec: &CallSpec<'_>, served: &ServedService, position: u16) -> bool {
-        spec.shared.within.is_none() && !is_local_suspect(spec) && !served.is_congested(position)
+        spec.client_state.handler_context.is_none() && !is_local_suspect(spec) && !served.is_congested(position)
     }
 
     pub(crate) fn new(
@@ -99,7 +99,7 @@ impl<'a> InlineCall<'a> {
         served: Arc<ServedService>,
         running: (Box<RunningCall>, Permit),
     ) -> Box<Self> {
-        let due = start.time_budget.deadline().min(start.started + NODE_WATCH_DELAY);
+        let due = start.time_budget.deadline().min(start.started + SHUTDOWN_WATCH_DELAY);
         let timer = Box::pin(sleep_until(due));
         Box::new(Self { spec, start, served, running: Some(running), timer })
     }
@@ -110,7 +110,7 @@ impl<'a> InlineCall<'a> {
         payload: &mut dyn CallPayload,
         task: &mut Task<'_>,
     ) -> Poll<Result<Headers, LocalStart>> {
-        let local_node = self.spec.shared.home.node().map(Arc::as_ref);
+        let local_node = self.spec.client_state.backend.node().map(Arc::as_ref);
         let _entered = enter(local_node);
         let Some(((mut call, mut permit), values)) = self.running.take().zip(payload.values())
         else {
@@ -128,7 +128,7 @@ impl<'a> InlineCall<'a> {
             permit.complete();
         }
         drop((call, permit));
-        if result.is_ok() && is_encoded(local_node, &self.served) {
+        if result.is_ok() && needs_round_trip(local_node, &self.served) {
             round_trip_reply(values).map_err(LocalStart::Failed)?;
         }
         Poll::Ready(result.map_err(LocalStart::Failed))
@@ -141,7 +141,7 @@ impl Drop for InlineCall<'_> {
             && let Some(recorder) =
                 self.spec.recorder(self.start.started, self.start.time_budget.deadline())
         {
-            let node = NodeRef::own(self.spec.shared.home.node().map(Arc::as_ref));
+            let node = NodeRef::local(self.spec.client_state.backend.node().map(Arc::as_ref));
             recorder.cancelled(Some((node.id, &node.name)));
         }
     }
@@ -163,7 +163,7 @@ pub(crate) fn report_reply(
         }
     }
     if let Some(metadata) = spec.options.metadata() {
-        metadata.put(NodeRef::own(spec.shared.home.node().map(Arc::as_ref)), headers);
+        metadata.put(NodeRef::local(spec.client_state.backend.node().map(Arc::as_ref)), headers);
     }
 }
 
@@ -174,7 +174,7 @@ fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPa
     if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
         recorder.failed_locally(payload);
     }
-    let (Some(local_node), Some(history)) = (spec.shared.home.node(), &spec.defaults().history)
+    let (Some(local_node), Some(history)) = (spec.client_state.backend.node(), &spec.defaults().history)
     else {
         return;
     };

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::AttemptResult;
 use super::local_admission::{UnadmittedCall, executed_while_pending};
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome};
-use super::round_trip::{is_encoded, round_trip_reply};
+use super::round_trip::{needs_round_trip, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::failed::{FailedAttempt, FailureContext};
 use crate::client::plan::CallPlan;
@@ -76,7 +76,7 @@ impl LocalAttempt {
         let control = control.unwrap_or_else(|| CallControl::new(plan.time_budget));
         let deadline = DeadlineWatch {
             control: control.clone(),
-            caller: plan.cancellation.clone(),
+            caller_cancellation: plan.cancellation.clone(),
             local_node: local_node.clone(),
             began,
         };
@@ -124,7 +124,7 @@ impl LocalAttempt {
 
     #[cold]
     fn track(&self, plan: &CallPlan) -> Option<TrackedAttempt> {
-        let ticket = Ticket::local(self.began, plan.is_comparable());
+        let ticket = Ticket::local(self.began, plan.counts_for_error_rate());
         TrackedAttempt::local(
             self.local_node.as_ref()?,
             plan.router()?,
@@ -135,7 +135,7 @@ impl LocalAttempt {
 
     /// The node that runs the attempt.
     pub(super) fn node(&self) -> NodeRef {
-        NodeRef::own(self.local_node.as_deref())
+        NodeRef::local(self.local_node.as_deref())
     }
 
     pub(super) fn poll(
@@ -157,8 +157,8 @@ impl LocalAttempt {
                 let began = self.began;
                 let tracked = self.tracked.take().map(|it| *it).or_else(|| self.track(plan));
                 let origin = StreamOrigin { local_node, method, node, path, began, tracked };
-                let idle = plan.streams.and_then(|streams| streams.idle);
-                payload.open(&mut Some(OpenedStream { items: *items, origin, idle }));
+                let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
+                payload.open(&mut Some(OpenedStream { items: *items, origin, idle_timeout }));
                 plan.recorder().inspect(|recorder| recorder.succeeded_locally());
                 return Poll::Ready(Ok(headers));
             }
@@ -186,7 +186,7 @@ impl LocalAttempt {
         {
             tracked.set(outcome, Some(self.control.deadline()));
         }
-        Poll::Ready(result.map_err(|failure| self.failed(*failure, plan)))
+        Poll::Ready(result.map_err(|failure| self.failed_attempt(*failure, plan)))
     }
 
     /// Moves the reply into the payload, encoding it if the caller does not have its type.
@@ -207,7 +207,7 @@ impl LocalAttempt {
             return Ok(codec.read_reply(&reply, payload).map_err(RpcError::ReplyUnwritable)?);
         };
         caller_values.swap(&mut *values);
-        if is_encoded(self.local_node.as_deref(), &self.served) {
+        if needs_round_trip(self.local_node.as_deref(), &self.served) {
             round_trip_reply(caller_values)
         } else {
             Ok(())
@@ -215,7 +215,7 @@ impl LocalAttempt {
     }
 
     #[cold]
-    fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
+    fn failed_attempt(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
         let unavailable = || {
             let is_draining =
                 self.local_node.as_ref().is_some_and(|local_node| local_node.mesh.is_draining());
@@ -240,7 +240,7 @@ impl LocalAttempt {
             elapsed: self.began.elapsed(),
             time_budget: plan.time_budget,
             key: plan.method.key().unwrap_or_default(),
-            waits: plan.waits(),
+            waits_until_accepted: plan.waits_until_accepted(),
             executed: None,
         };
         FailedAttempt::new(failure, &context)

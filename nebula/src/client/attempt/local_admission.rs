@@ -12,7 +12,7 @@ use macula::rpc::{DeadlineBudget, Executed, Headers, Phase, RpcError};
 use tokio::time::Instant;
 
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, LocalStreams};
-use super::round_trip::{is_encoded, round_trip_args};
+use super::round_trip::{needs_round_trip, round_trip_args};
 use crate::client::calling_node::CallingNode;
 use crate::client::method::CalledMethod;
 use crate::client::observe::record_attempt;
@@ -99,7 +99,7 @@ impl UnadmittedCall {
             Some(values) => match encoded.filter(|_| values.args().is_none()) {
                 Some(encoded) => encoded,
                 None => {
-                    if is_encoded(self.local_node.as_deref(), &self.served) {
+                    if needs_round_trip(self.local_node.as_deref(), &self.served) {
                         round_trip_args(values)?;
                     }
                     return Ok(values.take());
@@ -197,7 +197,7 @@ impl UnadmittedCall {
         })?;
         // The plugins of the service may have changed during the wait.
         let current =
-            self.local_node.as_ref().and_then(|local_node| local_node.serving(&self.method));
+            self.local_node.as_ref().and_then(|local_node| local_node.local_service_for(&self.method));
         if let Some(current) = current.filter(|current| current.is_same_service(&self.served)) {
             self.served = current;
         }

@@ -34,7 +34,7 @@ use crate::service::stream_stop::{IdleTimer, StopRule};
 
 /// Calls shorter than this do not watch for node shutdown, because they would all contend for one
 /// lock.
-pub(super) const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
+pub(super) const SHUTDOWN_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a local attempt.
 pub(super) enum LocalOutcome {
@@ -51,7 +51,7 @@ pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
     /// The cancellation token of the handler that makes this call. Fires when that handler's own
     /// caller is gone.
-    pub(super) caller: Option<CancellationToken>,
+    pub(super) caller_cancellation: Option<CancellationToken>,
     pub(super) local_node: Option<Arc<CallingNode>>,
     pub(super) began: Instant,
 }
@@ -65,7 +65,7 @@ impl DeadlineWatch {
     /// Resolves when the deadline has passed, the call was cancelled, or its node has stopped.
     pub(super) async fn aborted(&self) -> fn(Phase, Executed) -> Failure {
         let expired = async {
-            sleep_until(self.control.deadline().min(self.began + NODE_WATCH_DELAY)).await;
+            sleep_until(self.control.deadline().min(self.began + SHUTDOWN_WATCH_DELAY)).await;
             tokio::select! {
                 biased;
                 () = self.control.expired() => Failure::Late,
@@ -74,7 +74,7 @@ impl DeadlineWatch {
         };
         tokio::select! {
             biased;
-            () = cancelled(self.caller.as_ref()) => Failure::Cancelled,
+            () = cancelled(self.caller_cancellation.as_ref()) => Failure::Cancelled,
             failure = expired => failure,
         }
     }
@@ -164,26 +164,26 @@ pub(super) struct LocalStreams {
     /// The number of items that the handler has sent.
     sent: Arc<AtomicU64>,
     stop: StopRule,
-    upload: Option<UploadLimits>,
+    upload: Option<UploadTimeouts>,
 }
 
 /// Timeouts for a client-streaming call, until the method replies or opens its reply stream.
-struct UploadLimits {
+struct UploadTimeouts {
     input: Arc<dyn InputSlot>,
-    idle: IdleTimer,
+    idle_timer: IdleTimer,
     reply_timeout: Duration,
     /// The reply timer, started once the handler has read all of its input.
-    reply: Option<Pin<Box<Sleep>>>,
+    reply_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl UploadLimits {
+impl UploadTimeouts {
     fn poll(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
         let progress = self.input.progress();
-        let Some(read_at) = progress.read_at() else {
-            return self.idle.poll(progress.items(), task).map(|()| RpcError::Idle.into());
+        let Some(finished_at) = progress.finished_at() else {
+            return self.idle_timer.poll(progress.items(), task).map(|()| RpcError::Idle.into());
         };
-        let deadline = || Box::pin(sleep_until(read_at + self.reply_timeout));
-        ready!(unconstrained(self.reply.get_or_insert_with(deadline)).poll_unpin(task));
+        let deadline = || Box::pin(sleep_until(finished_at + self.reply_timeout));
+        ready!(unconstrained(self.reply_timer.get_or_insert_with(deadline)).poll_unpin(task));
         Poll::Ready(Box::new(Failure::Late(Phase::Run, Executed::Yes)))
     }
 }
@@ -199,9 +199,9 @@ impl LocalStreams {
     ) -> Self {
         let (sent, opened) = HandlerOutput::for_caller(cx, errors);
         let stop = StopRule::new(served, position, input.clone());
-        let StreamOptions { idle, reply_timeout } = options;
+        let StreamOptions { idle_timeout, reply_timeout } = options;
         let limits =
-            |input| UploadLimits { input, idle: IdleTimer::new(idle), reply_timeout, reply: None };
+            |input| UploadTimeouts { input, idle_timer: IdleTimer::new(idle_timeout), reply_timeout, reply_timer: None };
         Self { opened, sent, stop, upload: input.map(limits) }
     }
 

@@ -53,12 +53,12 @@ impl RunningAttempt {
     ) -> Result<Self, String> {
         let local = plan.local.as_ref();
         if let Some(served) = local.filter(|_| local_node.is_none_or(|it| node.id == it.id())) {
-            if options.keeps_args {
+            if options.retains_args {
                 // Arguments that cannot be encoded fail only an attempt on another node.
-                let _ = args.encode(payload, NegotiatedEncoding::first(plan.types).codec(), true);
+                let _ = args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true);
             }
             let served = Arc::clone(served);
-            let start = LocalStart::New(args.kept_if_consumed(payload));
+            let start = LocalStart::New(args.retained_if_consumed(payload));
             let attempt =
                 LocalAttempt::new(local_node.cloned(), served, plan, options.began, start, payload);
             return Ok(Self::Local(attempt));

@@ -46,7 +46,7 @@ pub(crate) struct RemoteAttempt {
     /// Delays a keyed request that is not on the lane until the earlier requests have arrived.
     barrier: Option<BoxFuture<'static, ()>>,
     /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
-    is_registered: bool,
+    is_waker_registered: bool,
     cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct RemoteAttempt {
 pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) began: Instant,
     /// The arguments are needed again, because other attempts may run alongside this attempt.
-    pub(crate) keeps_args: bool,
+    pub(crate) retains_args: bool,
     /// Whether other candidates remain. If so, and the method may run twice, the call does not wait
     /// for an unresponsive node.
     pub(crate) can_fail_over: bool,
@@ -82,33 +82,33 @@ impl RemoteAttempt {
         options: AttemptOptions<'_, '_>,
     ) -> Result<Box<Self>, String> {
         record_attempt(&target.name);
-        let AttemptOptions { began, keeps_args, can_fail_over, is_raced, extension, task } =
+        let AttemptOptions { began, retains_args, can_fail_over, is_raced, extension, task } =
             options;
-        let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
+        let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
         let known =
-            history.and_then(|known| known.encoding(&local_node.mesh, &target.id, plan.types));
+            history.and_then(|known| known.encoding(&local_node.mesh, &target.id, plan.types_key));
         let may_request_load = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
-        let ticket = Ticket::remote(began, plan.is_comparable(), may_request_load);
+        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
         let ticket = plan.router().map(|router| router.begin(&target.id, ticket));
-        let asks_for_load = ticket.is_some_and(|ticket| ticket.asks_for_load);
+        let requests_load = ticket.is_some_and(|ticket| ticket.requests_load);
         let mut request = RemoteRequest {
             local_node: Arc::clone(local_node),
             target: target.clone(),
             time_budget: plan.time_budget,
-            key: plan.key_on(local_node, &target.id),
-            encoding: known.unwrap_or(NegotiatedEncoding::first(plan.types)),
+            key: plan.signature_key_for(local_node, &target.id),
+            encoding: known.unwrap_or(NegotiatedEncoding::initial(plan.types_key)),
             aborts_if_unresponsive: can_fail_over && plan.idempotent,
             needs_same_types: false,
-            asks_for_run_time: asks_for_load
+            requests_run_time: requests_load
                 || (can_fail_over
-                    && history.is_some_and(|known| known.router.batcher.asks_for_run_time())),
-            asks_for_load,
+                    && history.is_some_and(|known| known.router.batcher.requests_run_time())),
+            requests_load,
             extension,
             sent: (is_raced || plan.cancellation.is_some()).then(SentFlag::default),
         };
         let now = task.map(|task| (began, task.waker()));
         let response_future =
-            request.send(plan, (args, payload), keeps_args, now).inspect_err(|_| {
+            request.send(plan, (args, payload), retains_args, now).inspect_err(|_| {
                 if let Some((router, ticket)) = plan.router().zip(ticket) {
                     tracked::report(
                         router,
@@ -125,10 +125,10 @@ impl RemoteAttempt {
             request,
             began,
             resends: 0,
-            args: keeps_args.then(|| Box::new(args.clone())),
+            args: retains_args.then(|| Box::new(args.clone())),
             history: plan.history.clone(),
             ticket,
-            is_registered: response_future.is_sent(),
+            is_waker_registered: response_future.is_sent(),
             response_future,
             cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
         }))
@@ -143,7 +143,7 @@ impl RemoteAttempt {
         // Opening a stream needs timers.
         let local_node = plan.streams.map(|_| Arc::clone(&self.request.local_node));
         let _entered = local_node.as_deref().and_then(|node| enter(Some(node)));
-        while !std::mem::take(&mut self.is_registered) {
+        while !std::mem::take(&mut self.is_waker_registered) {
             if self.barrier.as_mut().is_some_and(|it| it.poll_unpin(task).is_pending()) {
                 break;
             }
@@ -159,7 +159,7 @@ impl RemoteAttempt {
             self.request.encoding = next;
             self.request.time_budget = response.term;
             if let Err(reason) = self.resend(plan, payload, task) {
-                return Poll::Ready(Err(self.failed(Failure::Unwritable(reason), plan)));
+                return Poll::Ready(Err(self.failed_attempt(Failure::Unwritable(reason), plan)));
             }
         }
         let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
@@ -169,7 +169,7 @@ impl RemoteAttempt {
         } else {
             Failure::Cancelled(Phase::Dial, rpc::Executed::No)
         };
-        Poll::Ready(Err(self.failed(failure, plan)))
+        Poll::Ready(Err(self.failed_attempt(failure, plan)))
     }
 
     /// Whether the node may have received a request. Known only if the attempt is raced or can be
@@ -205,8 +205,8 @@ impl RemoteAttempt {
         }
         self.request.time_budget = time_budget;
         self.report_outcome(Outcome::Lost);
-        self.measure_unanswered();
-        Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
+        self.record_unanswered_latency();
+        Some(self.failed_attempt(Failure::Rpc(RpcError::Silent), plan))
     }
 
     /// The path of the current connection to the node.
@@ -215,20 +215,20 @@ impl RemoteAttempt {
     }
 
     #[cold]
-    fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
+    fn failed_attempt(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
         let context = FailureContext {
             node: self.request.target.clone(),
             path: self.path(),
             elapsed: self.began.elapsed(),
             time_budget: self.request.time_budget,
             key: self.request.key,
-            waits: plan.waits(),
+            waits_until_accepted: plan.waits_until_accepted(),
             // A request for samples runs no method.
             executed: matches!(self.request.encoding, NegotiatedEncoding::Samples(_))
                 .then_some(rpc::Executed::No),
         };
         let failed = FailedAttempt::new(failure, &context);
-        counters::failed(&self.request.local_node.name, &failed.attempt.outcome);
+        counters::count_failed_attempt(&self.request.local_node.name, &failed.attempt.outcome);
         failed
     }
 
@@ -244,7 +244,7 @@ impl RemoteAttempt {
 
     /// Adds an attempt without a reply to the latency estimate if it was slow. Otherwise the
     /// estimate would see only the fast attempts.
-    fn measure_unanswered(&self) {
+    fn record_unanswered_latency(&self) {
         let Some(history) = &self.history else { return };
         let now = self.response_future.replied().unwrap_or_else(Instant::now);
         let elapsed = now.saturating_duration_since(self.began);
@@ -261,7 +261,7 @@ impl Drop for RemoteAttempt {
             let deadline =
                 self.response_future.deadline().unwrap_or(self.request.time_budget.deadline());
             self.report(Outcome::Dropped, deadline);
-            self.measure_unanswered();
+            self.record_unanswered_latency();
         }
     }
 }

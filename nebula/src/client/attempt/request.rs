@@ -31,9 +31,9 @@ pub(super) struct RemoteRequest {
     /// Set once the replies of a node behind the target bridge have proved unreadable.
     pub(super) needs_same_types: bool,
     /// Asks the node to report the method's run time in the reply, if the method did not wait.
-    pub(super) asks_for_run_time: bool,
+    pub(super) requests_run_time: bool,
     /// Asks for the load of the method as well.
-    pub(super) asks_for_load: bool,
+    pub(super) requests_load: bool,
     /// Shares the deadline extension with other tasks.
     pub(super) extension: Option<DeadlineExtension>,
     /// Records whether the request was sent. Set for a call that can be cancelled or raced.
@@ -52,11 +52,11 @@ impl RemoteRequest {
         &mut self,
         plan: &CallPlan,
         (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
-        keeps_args: bool,
+        retains_args: bool,
         now: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
         let missing = plan.missing_args(self.key);
-        let (encoding, body) = self.encoding.encode((args, payload), missing, keeps_args)?;
+        let (encoding, body) = self.encoding.encode((args, payload), missing, retains_args)?;
         self.encoding = encoding;
         let mut request = Request {
             method: plan.wire_id(),
@@ -72,9 +72,9 @@ impl RemoteRequest {
             self.add_bridge_headers(plan, &mut request.headers)?;
         }
         // The run time is not requested if the call's headers are full.
-        let value = if self.asks_for_load { WITH_LOAD } else { "" };
-        self.asks_for_run_time =
-            self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
+        let value = if self.requests_load { WITH_LOAD } else { "" };
+        self.requests_run_time =
+            self.requests_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
         let mesh = &self.local_node.mesh;
         let node = self.target.id;
         Ok(match plan.streams {
@@ -105,10 +105,10 @@ impl RemoteRequest {
             has_streams: plan.streams.is_some(),
             can_use_names: is_positional && !self.needs_same_types,
         };
-        headers.insert_optional(HINTS_HEADER, &hints.text());
-        let readable = match (self.encoding, plan.types) {
+        headers.insert_optional(HINTS_HEADER, &hints.to_header_value());
+        let readable = match (self.encoding, plan.types_key) {
             (NegotiatedEncoding::Samples(Some(theirs)), _) => key_text(theirs),
-            (NegotiatedEncoding::Names(Some(theirs)), TypesKey::Known(ours)) => {
+            (NegotiatedEncoding::FieldNames(Some(theirs)), TypesKey::Known(ours)) => {
                 format!("{},{}", key_text(theirs), key_text(ours))
             }
             _ => return Ok(()),

@@ -18,7 +18,7 @@ use crate::service::served::ServedService;
 
 /// Whether local calls to this service are encoded and decoded. Never for a client without a node.
 #[inline]
-pub(super) fn is_encoded(local_node: Option<&CallingNode>, served: &ServedService) -> bool {
+pub(super) fn needs_round_trip(local_node: Option<&CallingNode>, served: &ServedService) -> bool {
     local_node.is_some_and(|local_node| local_node.encodes_local_calls) && served.info().is_global()
 }
 
@@ -33,7 +33,7 @@ pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<F
     if values.args().is_none() {
         return Ok(());
     }
-    let written = CallCodec::for_types(values.types()).write_args(values);
+    let written = CallCodec::for_types(values.types_key()).write_args(values);
     let read = written.and_then(|(codec, args)| codec.read_args(&args, values));
     read.map_err(|why| {
         RpcError::Malformed(format!("a remote node could not decode them: {why}")).into()
@@ -51,7 +51,7 @@ pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<
     if values.reply().is_none() {
         return Ok(());
     }
-    let written = CallCodec::for_types(values.types()).write_reply(values);
+    let written = CallCodec::for_types(values.types_key()).write_reply(values);
     let read = written.and_then(|(codec, reply)| codec.read_reply(&reply, values));
     read.map_err(|why| {
         RpcError::ReplyUnwritable(format!("a remote node could not decode it: {why}")).into()

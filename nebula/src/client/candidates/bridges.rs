@@ -73,7 +73,7 @@ pub(super) fn missing_import(record: &NodeRecord, service: &str) -> Option<Strin
 impl Candidates {
     /// Finds the bridges that accept the call. `None` if there are none.
     pub(crate) fn bridges(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Option<Self> {
-        if !has_bridges(view) || plan.is_near_only {
+        if !has_bridges(view) || plan.is_local_cluster_only {
             return None;
         }
         let query = ProviderQuery { local_node, plan };
@@ -195,7 +195,7 @@ impl ProviderQuery<'_> {
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let selects_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
-        let exclusion = if plan.is_near_only || selects_nodes || picks || !plan.method.is_global() {
+        let exclusion = if plan.is_local_cluster_only || selects_nodes || picks || !plan.method.is_global() {
             Some(
                 "is a bridge to a remote cluster, but this call stays in the local cluster"
                     .to_owned(),

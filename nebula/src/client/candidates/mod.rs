@@ -59,11 +59,11 @@ impl NoCandidates {
         match self {
             Self::Transient(why) | Self::Final(why) => why,
             Self::Cancelled => {
-                plan.why().with_fatal_error("the call was cancelled before it was sent")
+                plan.empty_report().with_fatal_error("the call was cancelled before it was sent")
             }
             Self::Incompatible(_, theirs) => {
                 let reason = format!("serves only signature {theirs} of the method");
-                plan.why().node("every node", &reason)
+                plan.empty_report().node("every node", &reason)
             }
         }
     }
@@ -96,7 +96,7 @@ impl Candidates {
         local_node: &CallingNode,
         plan: &mut CallPlan,
     ) -> Result<Self, NoCandidates> {
-        match Self::known(local_node, plan) {
+        match Self::try_find(local_node, plan) {
             Some(found) => found,
             // The future is large, and hardly any call needs it.
             None => Box::pin(Self::wait_for(local_node, plan)).await,
@@ -105,26 +105,26 @@ impl Candidates {
 
     /// Finds the candidates if there is nothing to wait for: all nodes are known, and either a
     /// candidate was found or none is likely to appear.
-    pub(crate) fn known(
+    pub(crate) fn try_find(
         local_node: &CallingNode,
         plan: &CallPlan,
     ) -> Option<Result<Self, NoCandidates>> {
         if local_node.has_stopped() {
             let why = "the calling node has been shut down; call through a running node";
-            return Some(Err(NoCandidates::Final(plan.why().with_fatal_error(why))));
+            return Some(Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why))));
         }
         if let (TargetFilter::Selector(selector), Some(declared)) = (&plan.targets, &plan.topology)
             && let Err(unknown) = declared.topology.check(selector)
         {
             return Some(Err(NoCandidates::Final(
-                plan.why().with_fatal_error(&unknown.to_string()),
+                plan.empty_report().with_fatal_error(&unknown.to_string()),
             )));
         }
         if let TargetFilter::Among(replicas) = &plan.targets
             && replicas.sets.iter().any(Vec::is_empty)
         {
             let why = "the replica set is empty; pass at least one node name to `among`";
-            return Some(Err(NoCandidates::Final(plan.why().with_fatal_error(why))));
+            return Some(Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why))));
         }
         if !local_node.mesh.has_joined() {
             return None;
@@ -141,8 +141,8 @@ impl Candidates {
     }
 
     /// Finds the candidates among the currently known nodes, even if others may still appear.
-    pub(crate) fn now(local_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
-        let known = Self::known(local_node, plan);
+    pub(crate) fn find_now(local_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
+        let known = Self::try_find(local_node, plan);
         known.unwrap_or_else(|| Self::search(local_node, plan, &local_node.mesh.view()))
     }
 
@@ -176,7 +176,7 @@ impl Candidates {
         if nodes.is_empty() {
             // A node whose record has not arrived may serve the method.
             let is_view_complete = view.is_complete() && local_node.mesh.has_joined();
-            if (is_view_complete || plan.wait == ProviderWaitLimit::No)
+            if (is_view_complete || plan.wait == ProviderWaitLimit::NoWait)
                 && let Some(bridges) = Self::bridges(local_node, plan, view)
             {
                 return Ok(bridges);
@@ -185,7 +185,7 @@ impl Candidates {
                 Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending) => {
                     NoCandidates::Incompatible(node, theirs)
                 }
-                _ => NoCandidates::Transient(add_join_attempts(local_node, plan, query.why(view))),
+                _ => NoCandidates::Transient(add_join_attempts(local_node, plan, query.report(view))),
             });
         }
         Ok(Self::from_nodes(local_node, nodes).or_bridges_if_unresponsive(local_node, plan, view))
@@ -217,7 +217,7 @@ pub(crate) fn add_join_attempts(
     if joining.joined {
         // The mesh may have met a node just now.
         let has_no_peers = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
-        let why = if has_no_peers { why.alone() } else { why };
+        let why = if has_no_peers { why.with_no_peers() } else { why };
         joining
             .tried
             .iter()

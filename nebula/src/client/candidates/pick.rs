@@ -19,24 +19,24 @@ use crate::routing::candidate::{Candidate, Health};
 
 impl RepeatedPick {
     /// Offers the untried healthy nodes, and then all untried nodes.
-    fn pick(&mut self, mut offers: Vec<Offer>) -> Vec<NodeInfo> {
-        offers.retain(|offer| !self.tried.contains(&offer.info.id()));
-        let infos = |keep: fn(&&Offer) -> bool| {
-            Vec::from_iter(offers.iter().filter(keep).map(|offer| offer.info.clone()))
+    fn pick(&mut self, mut choices: Vec<PickCandidate>) -> Vec<NodeInfo> {
+        choices.retain(|choice| !self.tried.contains(&choice.info.id()));
+        let infos = |keep: fn(&&PickCandidate) -> bool| {
+            Vec::from_iter(choices.iter().filter(keep).map(|choice| choice.info.clone()))
         };
-        let healthy = infos(|offer| offer.candidate.is_available());
+        let healthy = infos(|choice| choice.candidate.is_available());
         let all = infos(|_| true);
         let fallback = (healthy.len() < all.len()).then_some(all);
         let sets = [healthy].into_iter().chain(fallback).filter(|set| !set.is_empty());
         let chosen = sets.map(Nodes::new).find_map(&mut self.choose);
         self.tried.extend(chosen.as_ref().map(NodeInfo::id));
-        self.has_others = offers.len() > 1;
+        self.has_untried = choices.len() > 1;
         Vec::from_iter(chosen)
     }
 }
 
 /// A candidate as the closure sees it.
-struct Offer {
+struct PickCandidate {
     info: NodeInfo,
     candidate: Candidate,
 }
@@ -44,10 +44,10 @@ struct Offer {
 /// Builds the snapshot for a one-shot closure, which cannot be offered the healthy nodes first.
 /// Ejected nodes stay in the snapshot, because the closure may need one of them, but lose every
 /// comparison of load, CPU or memory. Unresponsive nodes are found only by lookups.
-fn single_snapshot(offers: Vec<Offer>) -> Nodes {
+fn one_shot_snapshot(choices: Vec<PickCandidate>) -> Nodes {
     let mut listed = Vec::new();
     let mut unresponsive = Vec::new();
-    for Offer { info, candidate } in offers {
+    for PickCandidate { info, candidate } in choices {
         match candidate.health {
             _ if candidate.is_unreachable => unresponsive.push(info),
             Health::Good => listed.push(info),
@@ -67,8 +67,8 @@ impl Candidates {
         pick: Option<NodePicker<'_>>,
     ) -> Result<Self, NoCandidates> {
         let Some(pick) = pick else { return found };
-        found?.pick_with(local_node, plan, |offers| {
-            let nodes = Nodes::new(offers.into_iter().map(|offer| offer.info).collect());
+        found?.pick_with(local_node, plan, |choices| {
+            let nodes = Nodes::new(choices.into_iter().map(|choice| choice.info).collect());
             match pick {
                 NodePicker::Once(choose) => choose(nodes),
                 NodePicker::Repeated(mut pick) => Vec::from_iter((pick.choose)(nodes)),
@@ -84,10 +84,10 @@ impl Candidates {
         pick: NodePicker<'_>,
         repick: &mut Option<Box<RepeatedPick>>,
     ) -> Result<Self, NoCandidates> {
-        self.pick_with(local_node, plan, |offers| match pick {
-            NodePicker::Once(choose) => choose(single_snapshot(offers)),
+        self.pick_with(local_node, plan, |choices| match pick {
+            NodePicker::Once(choose) => choose(one_shot_snapshot(choices)),
             NodePicker::Repeated(mut pick) => {
-                let chosen = pick.pick(offers);
+                let chosen = pick.pick(choices);
                 *repick = Some(pick);
                 chosen
             }
@@ -98,10 +98,10 @@ impl Candidates {
         self,
         local_node: &CallingNode,
         plan: &mut CallPlan,
-        choose: impl FnOnce(Vec<Offer>) -> Vec<NodeInfo>,
+        choose: impl FnOnce(Vec<PickCandidate>) -> Vec<NodeInfo>,
     ) -> Result<Self, NoCandidates> {
-        let offers = self.offers(local_node, plan);
-        let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| choose(offers))) {
+        let choices = self.choices(local_node, plan);
+        let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| choose(choices))) {
             Ok(chosen) => (chosen, "was not picked".to_owned()),
             Err(panic) => {
                 let message = panic_message(panic);
@@ -115,13 +115,13 @@ impl Candidates {
         plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
         if chosen.is_empty() {
             let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
-            return Err(NoCandidates::Final(self.nodes.iter().fold(plan.why(), why)));
+            return Err(NoCandidates::Final(self.nodes.iter().fold(plan.empty_report(), why)));
         }
         Ok(Self::from_nodes(local_node, chosen))
     }
 
     /// Returns the candidates with their live load and their health.
-    fn offers(&self, local_node: &CallingNode, plan: &CallPlan) -> Vec<Offer> {
+    fn choices(&self, local_node: &CallingNode, plan: &CallPlan) -> Vec<PickCandidate> {
         let mesh = &local_node.mesh;
         let snapshot = local_node.live.nodes();
         let view = mesh.view();
@@ -152,7 +152,7 @@ impl Candidates {
         infos
             .into_iter()
             .zip(candidates)
-            .map(|(info, candidate)| Offer { info, candidate })
+            .map(|(info, candidate)| PickCandidate { info, candidate })
             .collect()
     }
 }

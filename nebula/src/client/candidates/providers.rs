@@ -79,7 +79,7 @@ impl Providers for CallProviders<'_> {
                 key,
             )),
             // Round robin without a counter keeps the order of the candidates.
-            _ if plan.is_ordered => Policy::RoundRobin,
+            _ if plan.uses_replica_order => Policy::RoundRobin,
             (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
         }
     }
@@ -121,7 +121,7 @@ impl Providers for CallProviders<'_> {
         self.candidates.local_index
     }
 
-    fn shares_packets(&self, index: usize) -> bool {
+    fn can_batch(&self, index: usize) -> bool {
         let peer = self.local_node.mesh.peer(&self.id(index));
         peer.in_flight > 0 && !peer.suspect
     }
@@ -131,7 +131,7 @@ impl Providers for CallProviders<'_> {
         let method = self.plan.method.wire_id();
         match &self.plan.targets {
             _ if self.plan.policy != Policy::RoundRobin || self.count() < 2 => None,
-            _ if self.plan.is_ordered => None,
+            _ if self.plan.uses_replica_order => None,
             TargetFilter::AnyNode | TargetFilter::Among(_) => {
                 Some(RoundRobinKey::for_method(method))
             }

@@ -64,7 +64,7 @@ impl TargetFilter {
     }
 
     /// Returns the nodes that are targeted by their id.
-    pub(crate) fn named(&self) -> &[NodeId] {
+    pub(crate) fn node_ids(&self) -> &[NodeId] {
         match self {
             Self::Node(id) => std::slice::from_ref(id),
             Self::Picked(ids) => ids,
@@ -83,7 +83,7 @@ impl ProviderQuery<'_> {
     #[inline]
     pub(super) fn all_providers(&self, view: &View) -> Arc<[NodeRef]> {
         let Self { local_node, plan } = self;
-        let cache = plan.open_local().map_or(&local_node.routes, |_| &local_node.local_routes);
+        let cache = plan.accepting_local().map_or(&local_node.routes, |_| &local_node.local_routes);
         let key = plan.key.filter(|_| plan.version.is_none()).map(|it| (plan.method.wire_id(), it));
         key.and_then(|key| cache.get(view, &key)).unwrap_or_else(|| {
             let nodes = self.find_among(&TargetFilter::AnyNode, view).nodes.into();
@@ -101,7 +101,7 @@ impl ProviderQuery<'_> {
             let is_match = targets.matches(record) && self.accepts_version(record);
             is_match.then(|| (record.name.clone(), *id))
         };
-        if plan.open_local().is_some() {
+        if plan.accepting_local().is_some() {
             named.extend(matching(&local_node.id()));
         }
         if plan.method.names().0 == DIAGNOSTICS_SERVICE {
@@ -128,7 +128,7 @@ impl ProviderQuery<'_> {
 
     /// Lists each known node as eligible, or with the reason for its exclusion. Eligible nodes come
     /// first, and both groups are sorted by name.
-    pub(crate) fn why(&self, view: &View) -> CandidateReport {
+    pub(crate) fn report(&self, view: &View) -> CandidateReport {
         let (service, _) = self.plan.method.names();
         let others =
             SameContractServices::new(self.plan.method.client(), service, view, self.local_node);
@@ -142,11 +142,11 @@ impl ProviderQuery<'_> {
         reasons.sort_by(|(a, a_reason), (b, b_reason)| {
             a_reason.is_some().cmp(&b_reason.is_some()).then_with(|| a.cmp(b))
         });
-        let why = reasons.into_iter().fold(self.plan.why(), |why, (name, reason)| match reason {
+        let why = reasons.into_iter().fold(self.plan.empty_report(), |why, (name, reason)| match reason {
             Some(reason) => why.node(&name, &reason),
             None => why.available(&name),
         });
-        let absent = self.plan.targets.named().iter().filter(|id| view.node(id).is_none());
+        let absent = self.plan.targets.node_ids().iter().filter(|id| view.node(id).is_none());
         let mut absent = Vec::from_iter(absent.map(NodeId::short));
         if let TargetFilter::Among(replicas) = &self.plan.targets {
             let live = view.nodes().iter().filter_map(|it| Some(&*it.record.as_ref()?.name));
@@ -170,7 +170,7 @@ impl ProviderQuery<'_> {
         if let Some(clause) = plan.targets.exclusion_reason(record) {
             return Some(clause);
         }
-        if is_local && plan.open_local().is_some() {
+        if is_local && plan.accepting_local().is_some() {
             return self.version_mismatch(record);
         }
         if record.status != NodeStatus::Serving {
@@ -197,7 +197,7 @@ impl ProviderQuery<'_> {
             if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {
                 return Some("is drained".into());
             }
-            let import = missing_import(record, service).filter(|_| !plan.is_near_only);
+            let import = missing_import(record, service).filter(|_| !plan.is_local_cluster_only);
             return import.or_else(|| Some(others.describe_remote(record, plan.method.wire_id())));
         }
         signature_mismatch(|key| plan.accepts_signature(key), signatures)

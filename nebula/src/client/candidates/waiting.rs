@@ -34,20 +34,20 @@ fn wait_deadline(
     began: Instant,
 ) -> Instant {
     match plan.wait {
-        ProviderWaitLimit::No => began,
-        ProviderWaitLimit::ToDeadline => plan.time_budget.deadline(),
+        ProviderWaitLimit::NoWait => began,
+        ProviderWaitLimit::UntilDeadline => plan.time_budget.deadline(),
         // Only the local node can serve a non-global service.
-        ProviderWaitLimit::Briefly if !plan.method.is_global() => began,
+        ProviderWaitLimit::WhileLikely if !plan.method.is_global() => began,
         // A node that is targeted by its id was alive once; if it is not in the view, it is gone.
-        ProviderWaitLimit::Briefly
-            if plan.targets.named().iter().any(|id| view.node(id).is_none()) =>
+        ProviderWaitLimit::WhileLikely
+            if plan.targets.node_ids().iter().any(|id| view.node(id).is_none()) =>
         {
             began
         }
-        ProviderWaitLimit::Briefly => {
+        ProviderWaitLimit::WhileLikely => {
             let changed = local_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
             let started = local_node.started + STARTUP_WINDOW;
-            if started > began && lacks_nodes(local_node, plan, view) {
+            if started > began && has_missing_nodes(local_node, plan, view) {
                 started.max(changed)
             } else {
                 changed
@@ -57,15 +57,15 @@ fn wait_deadline(
 }
 
 /// Whether nodes are missing: all other nodes, or a node that the topology declares.
-fn lacks_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
-    !local_node.mesh.joining().borrow().met || !missing(local_node, plan, view).is_empty()
+fn has_missing_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
+    !local_node.mesh.joining().borrow().met || !missing_nodes(local_node, plan, view).is_empty()
 }
 
 /// Returns the nodes that the topology declares, that match the call, and that are not up.
-fn missing(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
+fn missing_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
     let live: BTreeSet<_> = records.map(|record| &*record.name).collect();
-    let declared = local_node.declared();
+    let declared = local_node.current_topology();
     let names = declared.iter().flat_map(|declared| match &plan.targets {
         TargetFilter::Selector(selector) => declared.topology.configured(selector),
         TargetFilter::AnyNode | TargetFilter::PickPending => declared.topology.names().collect(),
@@ -82,14 +82,14 @@ impl NoCandidates {
     /// known.
     pub(crate) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
         match self {
-            Self::Transient(_) => wait != ProviderWaitLimit::No,
-            Self::Incompatible(..) => wait == ProviderWaitLimit::ToDeadline,
+            Self::Transient(_) => wait != ProviderWaitLimit::NoWait,
+            Self::Incompatible(..) => wait == ProviderWaitLimit::UntilDeadline,
             Self::Final(_) | Self::Cancelled => false,
         }
     }
 
     /// Adds how long the call waited, and the missing nodes.
-    fn after_wait(
+    fn with_wait_details(
         self,
         local_node: &CallingNode,
         plan: &CallPlan,
@@ -103,7 +103,7 @@ impl NoCandidates {
             return Self::Transient(why);
         }
         let mut text = format!("waited {}.{} s for a provider", tenths / 10, tenths % 10);
-        let missing = missing(local_node, plan, view);
+        let missing = missing_nodes(local_node, plan, view);
         for (at, name) in missing.iter().take(MAX_NAMES_IN_MESSAGE).enumerate() {
             let separator = if at == 0 { "; topology nodes that are not up: " } else { ", " };
             let _ = write!(text, "{separator}{}", Safe(name));
@@ -144,7 +144,7 @@ impl Candidates {
         let picks = matches!(plan.targets, TargetFilter::PickPending);
         let mut accepts_partial_view = !picks
             || local_node.live.has_synced(&local_node.mesh)
-            || plan.wait == ProviderWaitLimit::No;
+            || plan.wait == ProviderWaitLimit::NoWait;
         loop {
             view_changes.mark_unchanged();
             service_changes.mark_unchanged();
@@ -152,7 +152,7 @@ impl Candidates {
             let joined = joining.borrow_and_update().joined;
             let complete = joined && view.is_complete();
             let mut no_candidates = None;
-            plan.local = local_node.serving(&plan.method);
+            plan.local = local_node.local_service_for(&plan.method);
             if complete || accepts_partial_view {
                 no_candidates = match Self::search(local_node, plan, &view) {
                     Ok(found) => return Ok(found),
@@ -161,7 +161,7 @@ impl Candidates {
                     }
                     // The node with a different signature may not be the only provider.
                     Err(no_candidates @ NoCandidates::Incompatible(..))
-                        if !complete && plan.wait != ProviderWaitLimit::No =>
+                        if !complete && plan.wait != ProviderWaitLimit::NoWait =>
                     {
                         Some(no_candidates)
                     }
@@ -188,7 +188,7 @@ impl Candidates {
                 () = sleep_until(until.min(plan.time_budget.deadline())) => match no_candidates {
                     Some(no_candidates) => {
                         let bridges = Self::bridges(local_node, plan, &view);
-                        return bridges.ok_or_else(|| no_candidates.after_wait(local_node, plan, &view, began));
+                        return bridges.ok_or_else(|| no_candidates.with_wait_details(local_node, plan, &view, began));
                     }
                     None => accepts_partial_view = true,
                 },

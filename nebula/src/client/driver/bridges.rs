@@ -4,14 +4,14 @@ use super::CallDriver;
 use crate::client::candidates::Candidates;
 use crate::client::candidates::bridges::has_bridges;
 use crate::routing::candidate::Candidate;
-use crate::routing::failover::RetryFacts;
+use crate::routing::failover::RetryInfo;
 
 impl CallDriver {
     /// Fails over to bridges if this attempt's node is gone, overloaded or rejects the call, and
     /// the other nodes are unresponsive or were tried. A denial is the service's answer, so a
     /// denied call stays in the cluster. The retry rule then decides whether the call continues at
     /// all.
-    pub(super) fn fail_over_to_bridges_after(&mut self, failed: RetryFacts) {
+    pub(super) fn fail_over_to_bridges_after(&mut self, failed: RetryInfo) {
         if (failed.may_retry_node || failed.is_rejected || failed.overload_delay.is_some())
             && self.is_local_cluster_exhausted()
         {

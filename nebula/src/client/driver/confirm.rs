@@ -13,15 +13,15 @@ use crate::client::peers;
 
 impl CallDriver {
     /// Continues with the next candidate that answers a ping, or else with bridges.
-    pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
+    pub(crate) fn ping_candidates<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         let node = self.local_node.clone();
-        let confirm = async move {
+        let ping_candidates = async move {
             let Self { local_node, plan, candidates, route, log, .. } = &mut *self;
             let local_node = local_node.as_deref();
             if let Some((local_node, providers)) =
                 local_node.zip(candidates.providers(local_node, plan))
             {
-                let race = peers::confirm(
+                let race = peers::ping_candidates(
                     &local_node.mesh,
                     route,
                     &providers,
@@ -39,10 +39,10 @@ impl CallDriver {
                     self.switch_to_bridges();
                 }
             }
-            self.starts_next = true;
+            self.should_start_next = true;
             Ok(self)
         };
-        in_runtime(node, confirm).boxed()
+        in_runtime(node, ping_candidates).boxed()
     }
 
     /// Drops the attempt if it still waits for its dial while another candidate has answered.
@@ -55,10 +55,10 @@ impl CallDriver {
             if let Some(index) = winner {
                 self.running = None;
                 self.route.switch_to(index);
-                self.starts_next = true;
+                self.should_start_next = true;
             }
         }
         self.dial_race = None;
-        self.starts_next
+        self.should_start_next
     }
 }

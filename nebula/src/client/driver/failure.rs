@@ -13,7 +13,7 @@ use crate::client::picker::RepeatedPick;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::payload::values::CallPayload;
-use crate::routing::failover::{MAX_ATTEMPTS, RetryDecision, RetryFacts};
+use crate::routing::failover::{MAX_ATTEMPTS, RetryDecision, RetryInfo};
 
 impl CallDriver {
     /// Abandons the attempt on the only candidate if that node has become unresponsive, another
@@ -32,11 +32,11 @@ impl CallDriver {
         if !may_abandon || !attempt.is_node_unresponsive() || is_input_taken(payload) {
             return None;
         }
-        if !route.may_lose_another(plan.router()?) {
+        if !route.can_survive_node_loss(plan.router()?) {
             return None;
         }
-        plan.local = local_node.serving(&plan.method);
-        let current = Candidates::now(local_node, plan).ok()?;
+        plan.local = local_node.local_service_for(&plan.method);
+        let current = Candidates::find_now(local_node, plan).ok()?;
         current.nodes.iter().find(|node| !local_node.mesh.peer(&node.id).suspect)?;
         let failed = attempt.abandon(plan)?;
         *running = None;
@@ -46,57 +46,57 @@ impl CallDriver {
     /// Handles a failed attempt. Returns `None` if the call continues with another attempt. That is
     /// impossible once a node has read from the caller's stream, or a local handler has consumed
     /// the only copy of the arguments.
-    pub(super) fn failed(
+    pub(super) fn handle_failure(
         &mut self,
         mut error: FailedAttempt,
         is_input_taken: bool,
         can_resend: bool,
     ) -> Option<NextStep> {
-        error.explain(&self.plan.method);
+        error.reclassify_decode_error(&self.plan.method);
         if is_input_taken {
             // Only the handler reads the input, so the method must have run.
             error.attempt.executed = Executed::Yes;
         }
-        let is_waiting = self.running.is_some() || self.hedged.is_some();
-        if !is_waiting || error.time_budget.deadline() > self.plan.time_budget.deadline() {
+        let has_other_attempt = self.running.is_some() || self.hedged.is_some();
+        if !has_other_attempt || error.time_budget.deadline() > self.plan.time_budget.deadline() {
             // The next attempt inherits the extended deadline and the count of extensions used.
             self.plan.time_budget = error.time_budget;
         }
         // The decision of the actor's node is final, because no other node would run the call.
         let is_retryable =
-            |retry: &RetryFacts| retry.may_retry_node || !self.plan.policy.is_keyed();
+            |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_keyed();
         let retry = error.retry.filter(is_retryable);
         let Some(failed) = retry.filter(|_| can_resend && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
             running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
-            return Some(self.end(error));
+            return Some(self.fail_call(error));
         };
         if !self.route.has_begun() {
             self.find_other_candidates();
         }
-        if !is_waiting {
+        if !has_other_attempt {
             self.pick_again_after(failed);
             self.fail_over_to_bridges_after(failed);
         }
         let Self { local_node: Some(local_node), plan, candidates, route, .. } = self else {
-            return Some(self.end(error));
+            return Some(self.fail_call(error));
         };
         let Some(providers) = candidates.providers(Some(local_node), plan) else {
-            return Some(self.end(error));
+            return Some(self.fail_call(error));
         };
         route.failover.waits_for_capacity = plan.waits_for_capacity;
         let deadline = plan.time_budget.deadline();
         let decision =
-            route.after_failure(&providers, failed, error.attempt.elapsed, deadline, is_waiting);
+            route.after_failure(&providers, failed, error.attempt.elapsed, deadline, has_other_attempt);
         if let Some(RetryDecision::TryNext | RetryDecision::NewRound { .. }) = decision {
-            counters::count(counters::RETRIES, &local_node.name);
+            counters::increment(counters::RETRIES, &local_node.name);
         }
         let next = match decision {
             Some(RetryDecision::GiveUp) => {
-                if route.failover.lacks_budget() {
-                    self.log.set_lacks_budget();
+                if route.failover.is_budget_exhausted() {
+                    self.log.set_budget_exhausted();
                 }
-                if route.failover.has_lost_too_many() {
+                if route.failover.has_lost_too_many_nodes() {
                     let (service, method) = plan.method.names();
                     let node = &*error.attempt.name;
                     tracing::warn!(
@@ -108,12 +108,12 @@ impl CallDriver {
                          not retrying on a third node"
                     );
                 }
-                return Some(self.end(error));
+                return Some(self.fail_call(error));
             }
             None => None,
-            Some(RetryDecision::TryNext) if failed.lost && !is_waiting => Some(NextStep::Confirm),
+            Some(RetryDecision::TryNext) if failed.lost && !has_other_attempt => Some(NextStep::PingCandidates),
             Some(RetryDecision::TryNext) => {
-                self.starts_next = true;
+                self.should_start_next = true;
                 None
             }
             Some(RetryDecision::NewRound { after }) => Some(NextStep::NewRound(after)),
@@ -134,20 +134,20 @@ impl CallDriver {
         if let (Some(local_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
             (&self.local_node, &self.plan.targets)
         {
-            self.begin_round(Candidates::now(local_node, &self.plan).unwrap_or_default());
+            self.begin_round(Candidates::find_now(local_node, &self.plan).unwrap_or_default());
         }
     }
 
     /// Records a failure in the node's failed-call log, for operators.
-    pub(crate) fn note_failure(&self, result: &Result<(), CallError>) {
+    pub(crate) fn record_failure(&self, result: &Result<(), CallError>) {
         if let (Err(error), Some(local_node)) = (result, &self.local_node) {
-            local_node.failed_calls.note(self.plan.method.names(), error);
+            local_node.failed_calls.record(self.plan.method.names(), error);
             self.plan.recorder().inspect(|recorder| recorder.failed(error));
         }
     }
 
     /// Fails the call with this attempt's error.
-    fn end(&mut self, error: FailedAttempt) -> NextStep {
+    fn fail_call(&mut self, error: FailedAttempt) -> NextStep {
         let log = self.log.take(&self.plan.method);
         self.running = None;
         self.hedged = None;
@@ -168,9 +168,9 @@ pub(super) fn have_others_declined(
         let is_reply = |it: &Attempt| it.node == Some(node) && it.outcome == Outcome::Declined;
         node == last.id || log.attempts().iter().any(is_reply)
     };
-    let has_others = match &plan.targets {
+    let has_untried = match &plan.targets {
         TargetFilter::Among(set) => (1..set.names.len()).contains(&candidates.nodes.len()),
-        _ => repick.is_some_and(|it| it.has_others || !it.tried.iter().copied().all(has_declined)),
+        _ => repick.is_some_and(|it| it.has_untried || !it.tried.iter().copied().all(has_declined)),
     };
-    !has_others && candidates.nodes.iter().all(|node| has_declined(node.id))
+    !has_untried && candidates.nodes.iter().all(|node| has_declined(node.id))
 }

@@ -20,7 +20,7 @@ impl CallDriver {
     /// Identifies the actor of a keyed call.
     fn actor(&self) -> Option<u64> {
         let Policy::Keyed(key) = self.plan.policy else { return None };
-        Some(key.number() ^ StickyKey::of(self.plan.method.names().0).number())
+        Some(key.as_u64() ^ StickyKey::of(self.plan.method.names().0).as_u64())
     }
 
     /// Whether an earlier call to the same actor may not have been delivered yet.
@@ -49,12 +49,12 @@ impl CallDriver {
                 let first = poll_fn(|task| ticket.poll_first(task));
                 if timeout_at(self.plan.time_budget.deadline(), first).await.is_err() {
                     let result = Err(CallError::Deadline(self.log.take(&self.plan.method)));
-                    self.note_failure(&result);
+                    self.record_failure(&result);
                     return result.map(|()| self);
                 }
             }
             if let Some(local_node) = &self.local_node {
-                self.plan.local = local_node.serving(&self.plan.method);
+                self.plan.local = local_node.local_service_for(&self.plan.method);
             }
             self.search(None, None).await
         };

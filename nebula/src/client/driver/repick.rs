@@ -4,7 +4,7 @@ use super::CallDriver;
 use crate::client::candidates::{Candidates, NoCandidates};
 use crate::client::picker::NodePicker;
 use crate::client::plan::TargetFilter;
-use crate::routing::failover::{RetryFacts, may_retry};
+use crate::routing::failover::{RetryInfo, may_retry};
 
 impl CallDriver {
     /// Narrows the candidates to those that the closure picks. A no-op without a closure.
@@ -29,7 +29,7 @@ impl CallDriver {
     }
 
     /// Makes the closure's next choice the next candidate, if the call may be retried.
-    pub(super) fn pick_again_after(&mut self, failed: RetryFacts) {
+    pub(super) fn pick_again_after(&mut self, failed: RetryInfo) {
         let may_continue = may_retry(failed.executed, self.plan.idempotent);
         let (Some(local_node), Some(pick)) =
             (&self.local_node, self.repick.take_if(|_| may_continue))
@@ -37,7 +37,7 @@ impl CallDriver {
             return;
         };
         let picked = std::mem::replace(&mut self.plan.targets, TargetFilter::PickPending);
-        let found = Candidates::now(local_node, &self.plan);
+        let found = Candidates::find_now(local_node, &self.plan);
         match self.pick(found, Some(NodePicker::Repeated(pick))) {
             Ok(next) => self.begin_round(next),
             Err(_) => self.plan.targets = picked,

@@ -17,16 +17,16 @@ pub(crate) const MAX_KEPT: usize = 64;
 ///
 /// Two logs are equal if their attempts are equal.
 #[derive(Clone, Default)]
-pub struct AttemptLog(Option<Box<KeptAttempts>>);
+pub struct AttemptLog(Option<Box<AttemptLogInner>>);
 
 #[derive(Clone, Default)]
-struct KeptAttempts {
+struct AttemptLogInner {
     attempts: Vec<Attempt>,
     /// The number of attempts beyond `MAX_KEPT`.
     omitted: usize,
     executed: Executed,
     /// The call was not retried, because the node's retry budget was exhausted.
-    lacks_budget: bool,
+    is_budget_exhausted: bool,
     /// The call went to an actor, as far as the caller knows.
     is_keyed: bool,
     /// The service and method that were called: `Users.find`.
@@ -37,11 +37,11 @@ struct KeptAttempts {
 
 impl PartialEq for AttemptLog {
     fn eq(&self, other: &Self) -> bool {
-        let omitted = |log: &Self| log.0.as_ref().map_or(0, |kept| kept.omitted);
+        let omitted = |log: &Self| log.0.as_ref().map_or(0, |inner| inner.omitted);
         self.attempts() == other.attempts()
             && omitted(self) == omitted(other)
             && self.executed() == other.executed()
-            && self.lacks_budget() == other.lacks_budget()
+            && self.is_budget_exhausted() == other.is_budget_exhausted()
             && self.summary() == other.summary()
     }
 }
@@ -51,19 +51,19 @@ impl Eq for AttemptLog {}
 impl AttemptLog {
     /// The attempts kept, oldest first.
     pub fn attempts(&self) -> &[Attempt] {
-        self.0.as_ref().map_or(&[], |kept| &kept.attempts)
+        self.0.as_ref().map_or(&[], |inner| &inner.attempts)
     }
 
     /// Whether the method ran: `Yes` if it ran in any attempt, otherwise `Unknown` if it may have
     /// run, otherwise `No`. An empty log returns `No`.
     pub fn executed(&self) -> Executed {
-        self.0.as_ref().map_or(Executed::No, |kept| kept.executed)
+        self.0.as_ref().map_or(Executed::No, |inner| inner.executed)
     }
 
     /// Creates the log of an error that was deserialized.
     pub(super) fn from_summary(summary: &str, executed: Executed) -> Self {
         let summary = Some(summary.into());
-        Self(Some(Box::new(KeptAttempts { summary, executed, ..KeptAttempts::default() })))
+        Self(Some(Box::new(AttemptLogInner { summary, executed, ..AttemptLogInner::default() })))
     }
 
     pub(super) fn summary(&self) -> Option<&str> {
@@ -72,22 +72,22 @@ impl AttemptLog {
 
     /// Adds an attempt after the existing ones.
     pub(crate) fn push(&mut self, attempt: Attempt) {
-        let kept = self.0.get_or_insert_default();
-        kept.executed = kept.executed.or(attempt.executed);
-        if kept.attempts.len() < MAX_KEPT {
-            kept.attempts.push(attempt);
+        let inner = self.0.get_or_insert_default();
+        inner.executed = inner.executed.or(attempt.executed);
+        if inner.attempts.len() < MAX_KEPT {
+            inner.attempts.push(attempt);
         } else {
-            kept.omitted = kept.omitted.saturating_add(1);
+            inner.omitted = inner.omitted.saturating_add(1);
         }
     }
 
     /// Records that the call is not retried, because the node's retry budget is exhausted.
-    pub(crate) fn set_lacks_budget(&mut self) {
-        self.0.get_or_insert_default().lacks_budget = true;
+    pub(crate) fn set_budget_exhausted(&mut self) {
+        self.0.get_or_insert_default().is_budget_exhausted = true;
     }
 
-    pub(crate) fn lacks_budget(&self) -> bool {
-        self.0.as_ref().is_some_and(|kept| kept.lacks_budget)
+    pub(crate) fn is_budget_exhausted(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.is_budget_exhausted)
     }
 
     /// Takes the log, and labels it with the method name for error messages.
@@ -95,14 +95,14 @@ impl AttemptLog {
     pub(crate) fn take(&mut self, method: &CalledMethod) -> Self {
         let (service, name) = method.names();
         let mut log = std::mem::take(self);
-        let kept = log.0.get_or_insert_default();
-        kept.method = Some(format!("{service}.{name}").into());
-        kept.is_keyed = method.contract().is_some_and(|(service, _)| service.is_keyed());
+        let inner = log.0.get_or_insert_default();
+        inner.method = Some(format!("{service}.{name}").into());
+        inner.is_keyed = method.contract().is_some_and(|(service, _)| service.is_keyed());
         log
     }
 
     pub(crate) fn is_keyed(&self) -> bool {
-        self.0.as_ref().is_some_and(|kept| kept.is_keyed)
+        self.0.as_ref().is_some_and(|inner| inner.is_keyed)
     }
 
     /// The service and method of the call, if they are known: `Users.find`.
@@ -113,9 +113,9 @@ impl AttemptLog {
     /// Puts the attempts of `earlier` before the existing ones.
     pub(crate) fn prepend(&mut self, mut earlier: Self) {
         if let Some(later) = self.0.take() {
-            let kept = earlier.0.get_or_insert_default();
-            kept.executed = kept.executed.or(later.executed);
-            kept.omitted = kept.omitted.saturating_add(later.omitted);
+            let inner = earlier.0.get_or_insert_default();
+            inner.executed = inner.executed.or(later.executed);
+            inner.omitted = inner.omitted.saturating_add(later.omitted);
             for attempt in later.attempts {
                 earlier.push(attempt);
             }
@@ -144,19 +144,19 @@ impl From<Attempt> for AttemptLog {
 
 impl fmt::Display for AttemptLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(kept) = &self.0 else { return Ok(()) };
-        for (index, attempt) in kept.attempts.iter().enumerate() {
+        let Some(inner) = &self.0 else { return Ok(()) };
+        for (index, attempt) in inner.attempts.iter().enumerate() {
             let is_duplicate =
                 |other: &&Attempt| **other == Attempt { elapsed: other.elapsed, ..attempt.clone() };
-            if kept.attempts.iter().take(index).any(|earlier| is_duplicate(&earlier)) {
+            if inner.attempts.iter().take(index).any(|earlier| is_duplicate(&earlier)) {
                 continue;
             }
             write!(f, "\n  {}. {attempt}", index + 1)?;
-            if let times @ 2.. = kept.attempts.iter().filter(is_duplicate).count() {
+            if let times @ 2.. = inner.attempts.iter().filter(is_duplicate).count() {
                 write!(f, " ({times} times)")?;
             }
         }
-        match kept.omitted {
+        match inner.omitted {
             0 => Ok(()),
             more => write!(f, "\n  and {more} more"),
         }

@@ -36,14 +36,14 @@ struct CandidateReportInner {
     suggestion: Option<Box<str>>,
     /// An error that prevents the call regardless of which nodes exist.
     fatal_error: Option<Box<str>>,
-    nodes: ExcludedNodes,
+    nodes: NodeReasons,
     /// The number of eligible nodes.
     available: usize,
-    joining: ExcludedNodes,
+    joining: NodeReasons,
     /// This node has joined although some addresses failed.
     joined: bool,
     /// This node has never found a peer, although a remote node could have served the call.
-    alone: bool,
+    has_no_peers: bool,
     /// A message that says how long the call waited and which nodes are missing.
     waited: Option<Box<str>>,
     /// The message of a report that was deserialized, and so has lost its other fields.
@@ -51,7 +51,7 @@ struct CandidateReportInner {
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-struct ExcludedNodes {
+struct NodeReasons {
     pairs: Vec<(Box<str>, Box<str>)>,
     omitted: usize,
 }
@@ -140,8 +140,8 @@ impl CandidateReport {
     }
 
     /// Records that this node has joined, but has never found a peer that might be a candidate.
-    pub(crate) fn alone(mut self) -> Self {
-        self.0.alone = true;
+    pub(crate) fn with_no_peers(mut self) -> Self {
+        self.0.has_no_peers = true;
         self
     }
 
@@ -196,7 +196,7 @@ impl fmt::Display for CandidateReport {
 impl CandidateReport {
     fn write_reasons(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let CandidateReportInner { service, method, suggestion, fatal_error, nodes, .. } = &*self.0;
-        let CandidateReportInner { available, joining, joined, alone, .. } = &*self.0;
+        let CandidateReportInner { available, joining, joined, has_no_peers, .. } = &*self.0;
         let dot = if method.is_empty() { "" } else { "." };
         let requested = fmt::from_fn(|f| match suggestion {
             None => write!(f, "`{service}{dot}{method}`"),
@@ -242,11 +242,11 @@ impl CandidateReport {
                 nodes.write(f)
             }
         }?;
-        if !*alone && joining.total() == 0 {
+        if !*has_no_peers && joining.total() == 0 {
             return Ok(());
         }
         f.write_str(if f.alternate() { "\n  " } else { "; " })?;
-        match (alone, joining.total()) {
+        match (has_no_peers, joining.total()) {
             (true, 0) => return f.write_str(NO_PEERS),
             (true, _) => write!(f, "{NO_PEERS}, tried: ")?,
             (false, _) => f.write_str("tried without success: ")?,
@@ -255,7 +255,7 @@ impl CandidateReport {
     }
 }
 
-impl ExcludedNodes {
+impl NodeReasons {
     fn add(&mut self, name: &str, reason: &str) {
         if self.pairs.len() < MAX_LISTED {
             self.pairs.push((name.into(), reason.into()));
@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     fn candidate_report_says_that_a_joined_node_has_met_no_other() {
-        let why = CandidateReport::new("Users", "find").node("web@h", "does not serve it").alone();
+        let why = CandidateReport::new("Users", "find").node("web@h", "does not serve it").with_no_peers();
         let sentence = "the only known node is not eligible for `Users.find`: web@h (does not \
             serve it); this node has found no other node in its realm";
         assert_eq!(why.to_string(), sentence);
@@ -456,7 +456,7 @@ mod tests {
         );
         // While the node is joining, no other reason is added.
         let why = CandidateReport::new("Users", "find").joining("10.0.0.1:9443", "no answer yet");
-        assert_eq!(why.clone().alone().to_string(), why.to_string());
+        assert_eq!(why.clone().with_no_peers().to_string(), why.to_string());
     }
 
     #[test]

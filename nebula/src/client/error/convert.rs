@@ -50,14 +50,14 @@ impl CallError {
     /// assert!(!is_safe_to_retry(&anyhow::anyhow!("no such user")));
     /// ```
     pub fn find<E: AsError<Kind>, Kind>(error: &E) -> Option<&Self> {
-        let mut chain = iter::successors(Some(error.as_error()), |&error| inner(error));
+        let mut chain = iter::successors(Some(error.as_error()), |&error| next_in_chain(error));
         chain.find_map(|error| error.downcast_ref())
     }
 }
 
 /// The next error of a chain. `io::Error` and [`Error`] do not expose the wrapped error through
 /// `source()`.
-fn inner<'e>(
+fn next_in_chain<'e>(
     error: &'e (dyn std::error::Error + 'static),
 ) -> Option<&'e (dyn std::error::Error + 'static)> {
     let wrapped = match error.downcast_ref::<io::Error>() {

@@ -211,7 +211,7 @@ impl<E> CallError<E> {
                 )?,
             },
         }
-        if log.is_some_and(AttemptLog::lacks_budget) {
+        if log.is_some_and(AttemptLog::is_budget_exhausted) {
             f.write_str("; not retried because this node's retry budget is exhausted")?;
         }
         match log {

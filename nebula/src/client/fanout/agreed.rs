@@ -64,9 +64,9 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                 let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
                     .with_coverage(call.targets.coverage.clone());
                 while !machine.is_decided() && call.receive().await {
-                    let arrived = &mut call.arrived;
+                    let pending_results = &mut call.pending_results;
                     for (TargetResult { index, result, elapsed, .. }, is_success) in
-                        classifier.classify_all(arrived)
+                        classifier.classify_all(pending_results)
                     {
                         machine.add(index, (result, is_success), elapsed, |a, b| {
                             equal(&*is_equal, a, b)

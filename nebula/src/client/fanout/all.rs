@@ -5,7 +5,7 @@ use std::fmt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 
-use super::multicast::{Multicast, Spans};
+use super::multicast::{Multicast, ObserverSet};
 use super::rolling::Rolling;
 use super::targets::FanoutKind;
 use super::{FanoutCall, ReplyClassifier};
@@ -14,7 +14,7 @@ use crate::client::calling_node::in_runtime;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::NoTarget;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::within;
+use crate::client::observe::in_span;
 use crate::client::reply::{Entry, Replies};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::payload::method::{Error, Method, Value};
@@ -78,9 +78,9 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
 ) -> BoxStream<'a, Entry<T, E>> {
     let started = async move {
         let (mut prepared, classifier) = call.prepare(FanoutKind::All).await;
-        let mut spans = Spans(std::mem::take(&mut prepared.spans));
+        let mut spans = ObserverSet(std::mem::take(&mut prepared.spans));
         let local_node = prepared.call.local_node.clone();
-        let call = in_runtime(local_node, within(spans.only(), async { prepared.start() })).await;
+        let call = in_runtime(local_node, in_span(spans.only(), async { prepared.start() })).await;
         let machine = FanoutMachine::all(call.targets.nodes.to_vec(), || call.why());
         let machine = machine.inspect_err(|_| spans.end("failed")).ok()?;
         Some(StreamedAll { machine, call, classifier, spans, tally: OutcomeTally::default() })
@@ -109,30 +109,30 @@ impl<M: Method> fmt::Debug for All<'_, M> {
 pub(super) fn outcome_of_all<T, E>(replies: &Result<Replies<T, E>, NoTarget>) -> &'static str {
     let Ok(replies) = replies else { return "failed" };
     let mut tally = OutcomeTally::default();
-    tally.take(replies.iter());
+    tally.record(replies.iter());
     tally.outcome()
 }
 
 /// Whether any node succeeded, and whether any node failed.
 #[derive(Clone, Copy, Default)]
 struct OutcomeTally {
-    some_ok: bool,
-    some_failed: bool,
+    any_succeeded: bool,
+    any_failed: bool,
 }
 
 impl OutcomeTally {
-    fn take<'e, T: 'e, E: 'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry<T, E>>) {
+    fn record<'e, T: 'e, E: 'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry<T, E>>) {
         for entry in entries {
             match entry.result {
-                Ok(_) => self.some_ok = true,
-                Err(_) => self.some_failed = true,
+                Ok(_) => self.any_succeeded = true,
+                Err(_) => self.any_failed = true,
             }
         }
     }
 
     /// Returns the outcome of the whole call for its span.
     fn outcome(self) -> &'static str {
-        match (self.some_ok, self.some_failed) {
+        match (self.any_succeeded, self.any_failed) {
             (true, true) => "partial",
             (true, false) => "ok",
             (false, _) => "failed",
@@ -145,7 +145,7 @@ struct StreamedAll<'a, T, E> {
     machine: FanoutMachine<T, E>,
     call: FanoutCall,
     classifier: ReplyClassifier<'a, T, E>,
-    spans: Spans,
+    spans: ObserverSet,
     tally: OutcomeTally,
 }
 
@@ -158,16 +158,16 @@ async fn step<T, E>(
         all.call.local_node.clone(),
         all.call.step(&mut all.machine, &mut all.classifier),
     );
-    let has_more = within(all.spans.only(), next).await;
+    let has_more = in_span(all.spans.only(), next).await;
     let mut entries: Vec<_> = all.machine.drain().collect();
     if has_more {
-        all.tally.take(&entries);
+        all.tally.record(&entries);
         return Some((entries, Some(all)));
     }
     let StreamedAll { machine, call, mut spans, mut tally, .. } = all;
     let unanswered = |_, node: &_| call.unanswered_log(node, Outcome::Cancelled);
     entries.extend(machine.into_replies(call.started.elapsed(), unanswered));
-    tally.take(&entries);
+    tally.record(&entries);
     spans.end(tally.outcome());
     Some((entries, None))
 }
@@ -190,7 +190,7 @@ mod tests {
         };
         let outcome = |successes: &[bool]| {
             let mut tally = OutcomeTally::default();
-            successes.iter().for_each(|ok| tally.take(&[entry(*ok)]));
+            successes.iter().for_each(|ok| tally.record(&[entry(*ok)]));
             tally.outcome()
         };
         assert_eq!((outcome(&[true, true]), outcome(&[false, false])), ("ok", "failed"));

@@ -31,24 +31,24 @@ impl AttemptDeadline {
 
 /// The deadlines of the attempts that are still open, by the index of their target.
 #[derive(Debug, Default)]
-pub(crate) struct OpenDeadlines {
+pub(crate) struct InFlightDeadlines {
     by_target: Vec<Option<AttemptDeadline>>,
-    open: usize,
+    in_flight: usize,
     /// A lower bound of the deadlines, so that a reply costs no pass over all attempts.
     earliest: Option<Instant>,
 }
 
-impl OpenDeadlines {
+impl InFlightDeadlines {
     /// The time before which no attempt expires; `None` when no attempt is open.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.earliest.filter(|_| self.open > 0)
+        self.earliest.filter(|_| self.in_flight > 0)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.open
+        self.in_flight
     }
 
-    pub(crate) fn is_open(&self, index: usize) -> bool {
+    pub(crate) fn is_in_flight(&self, index: usize) -> bool {
         matches!(self.by_target.get(index), Some(Some(_)))
     }
 
@@ -57,14 +57,14 @@ impl OpenDeadlines {
         self.earliest = self.next().into_iter().chain([deadline.at()]).min();
         self.by_target.resize_with(self.by_target.len().max(index + 1), || None);
         self.by_target[index] = Some(deadline);
-        self.open += 1;
+        self.in_flight += 1;
     }
 
     /// Removes the deadline of a finished attempt. Returns whether the attempt was open.
     pub(crate) fn close(&mut self, index: usize) -> bool {
-        let was_open = self.by_target.get_mut(index).and_then(Option::take).is_some();
-        self.open -= usize::from(was_open);
-        was_open
+        let was_in_flight = self.by_target.get_mut(index).and_then(Option::take).is_some();
+        self.in_flight -= usize::from(was_in_flight);
+        was_in_flight
     }
 
     /// Removes and returns the attempts whose deadlines have passed.
@@ -76,7 +76,7 @@ impl OpenDeadlines {
             deadline.take_if(|deadline| deadline.is_expired(now)).map(|_| index)
         });
         let expired = Vec::from_iter(expired);
-        self.open -= expired.len();
+        self.in_flight -= expired.len();
         self.earliest = self.by_target.iter().flatten().map(AttemptDeadline::at).min();
         expired
     }
@@ -97,7 +97,7 @@ mod tests {
         let start = Instant::now();
         let control = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
         let remote = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
-        let mut deadlines = OpenDeadlines::default();
+        let mut deadlines = InFlightDeadlines::default();
         let all = [AttemptDeadline::Local(control.clone()), remote(100), remote(100), remote(300)];
         all.into_iter().enumerate().for_each(|(index, it)| deadlines.insert(index, it));
         assert_eq!(deadlines.next(), Some(start + 100 * MS));

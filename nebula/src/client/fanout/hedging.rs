@@ -22,7 +22,7 @@ pub(super) struct Spares {
     order: std::vec::IntoIter<usize>,
     delay: Duration,
     /// When the attempts in flight count as slow.
-    pub(super) due: Instant,
+    pub(super) hedge_at: Instant,
 }
 
 impl Spares {
@@ -39,7 +39,7 @@ impl Spares {
         }
         let latency = plan.history.as_ref().map_or(Duration::MAX, |method| method.latency.get());
         let delay = latency.min(plan.remaining() / TIMEOUT_DIVISOR);
-        Box::new(Self { request, order: order.into_iter(), delay, due: Instant::now() + delay })
+        Box::new(Self { request, order: order.into_iter(), delay, hedge_at: Instant::now() + delay })
     }
 }
 
@@ -49,14 +49,14 @@ impl FanoutCall {
     pub(super) fn call_spares(&mut self, needed: usize) {
         let Some(mut spares) = self.spares.take() else { return };
         let now = Instant::now();
-        let reliable = if now < spares.due { self.deadlines.len() } else { 0 };
+        let reliable = if now < spares.hedge_at { self.deadlines.len() } else { 0 };
         let nodes = Arc::clone(&self.targets.nodes);
         for index in spares.order.by_ref().take(needed.saturating_sub(reliable)) {
             let started = spares.request.start(&self.targets, (index, &nodes[index]), false);
             self.add(index, started);
         }
         if reliable == 0 {
-            spares.due = now + spares.delay;
+            spares.hedge_at = now + spares.delay;
         }
         self.spares = (spares.order.len() > 0).then_some(spares);
     }

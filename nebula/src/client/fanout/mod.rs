@@ -35,7 +35,7 @@ use nebula_util::panics::panic_message;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use self::deadlines::OpenDeadlines;
+use self::deadlines::InFlightDeadlines;
 use self::hedging::Spares;
 use self::prepared::{StartedAttempt, TargetAttempt};
 use self::targets::Targets;
@@ -68,7 +68,7 @@ pub(crate) struct FanoutCall {
     targets: Targets,
     started: Instant,
     /// The deadline of each in-flight attempt.
-    deadlines: OpenDeadlines,
+    deadlines: InFlightDeadlines,
     /// Stays registered between replies.
     timer: Option<Pin<Box<Sleep>>>,
     /// The latest possible deadline of any attempt, including all extensions.
@@ -82,7 +82,7 @@ pub(crate) struct FanoutCall {
     /// attempt starts, because an empty set allocates.
     attempts: Option<FuturesUnordered<TargetAttempt>>,
     /// The results that no state machine has taken yet. Each target has at most one.
-    arrived: VecDeque<ErasedResult>,
+    pending_results: VecDeque<ErasedResult>,
     spares: Option<Box<Spares>>,
 }
 
@@ -95,14 +95,14 @@ impl FanoutCall {
             method,
             targets,
             started,
-            deadlines: OpenDeadlines::default(),
+            deadlines: InFlightDeadlines::default(),
             timer: None,
             max_deadline: started,
             stragglers: Stragglers::Finish,
             straggler_budget: None,
             local_node: None,
             attempts: None,
-            arrived: VecDeque::new(),
+            pending_results: VecDeque::new(),
             spares: None,
         }
     }
@@ -140,7 +140,7 @@ impl FanoutCall {
             machine.on_deadline();
             return false;
         }
-        machine.on_replies(classifier.classify_all(&mut self.arrived)).is_none()
+        machine.on_replies(classifier.classify_all(&mut self.pending_results)).is_none()
     }
 
     /// Runs the call until it is decided, and converts the final state machine with `result`.
@@ -153,7 +153,7 @@ impl FanoutCall {
         let mut machine = machine.with_coverage(self.targets.coverage.clone());
         while self.step(&mut machine, &mut classifier).await {}
         let unanswered = |index, node: &NodeRef| {
-            let was_called = self.deadlines.is_open(index);
+            let was_called = self.deadlines.is_in_flight(index);
             if was_called {
                 self.unanswered_log(node, Outcome::Cancelled)
             } else {
@@ -167,13 +167,13 @@ impl FanoutCall {
     /// since the decision must not depend on their order. The batch is empty if a deadline was
     /// extended or a spare is due. Returns false when no more results can arrive.
     async fn receive(&mut self) -> bool {
-        if !self.arrived.is_empty() {
+        if !self.pending_results.is_empty() {
             return true;
         }
         let Some((due, attempts)) = self.deadlines.next().zip(self.attempts.as_mut()) else {
             return false;
         };
-        let due = self.spares.as_ref().map_or(due, |spares| spares.due.min(due));
+        let due = self.spares.as_ref().map_or(due, |spares| spares.hedge_at.min(due));
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
         if timer.deadline() != due {
             timer.as_mut().reset(due);
@@ -220,7 +220,7 @@ impl FanoutCall {
     fn push_result(&mut self, index: usize, result: AttemptReply) {
         let elapsed = self.started.elapsed();
         let (result, headers) = split_headers(result);
-        self.arrived.push_back(TargetResult { index, result, elapsed, headers });
+        self.pending_results.push_back(TargetResult { index, result, elapsed, headers });
     }
 
     /// Returns the attempt log for a target that has not replied, with the given outcome.
@@ -261,13 +261,13 @@ struct ReplyClassifier<'a, T, E> {
 }
 
 impl<T, E> ReplyClassifier<'_, T, E> {
-    /// Takes results from `arrived` as they are read, so those after the decision stay there.
+    /// Takes results from `pending_results` as they are read, so those after the decision stay there.
     fn classify_all(
         &self,
-        arrived: &mut VecDeque<ErasedResult>,
+        pending_results: &mut VecDeque<ErasedResult>,
     ) -> impl Iterator<Item = (TargetResult<T, E>, bool)> {
-        let arrived = std::iter::from_fn(|| arrived.pop_front());
-        arrived.map(|TargetResult { index, result, elapsed, headers }| {
+        let pending_results = std::iter::from_fn(|| pending_results.pop_front());
+        pending_results.map(|TargetResult { index, result, elapsed, headers }| {
             let (result, is_success) = self.classify(result);
             (TargetResult { index, result, elapsed, headers }, is_success)
         })

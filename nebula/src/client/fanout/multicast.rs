@@ -18,7 +18,7 @@ use super::{FanoutCall, ReplyClassifier, ReplyDecoder, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::client::error::candidate_report::NoTarget;
-use crate::client::observe::{CallObservers, success, within};
+use crate::client::observe::{CallObservers, success, in_span};
 use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Entry, Replies, Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;
@@ -190,9 +190,9 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         let Self { local_node, prepare, classifier } = self;
         let future = async move {
             let mut prepared = prepare(kind).await;
-            let mut spans = Spans(std::mem::take(&mut prepared.spans));
+            let mut spans = ObserverSet(std::mem::take(&mut prepared.spans));
             let call = async move { run(prepared.start(), classifier).await };
-            let result = within(spans.only(), pin!(call)).await;
+            let result = in_span(spans.only(), pin!(call)).await;
             spans.end(outcome(&result));
             result
         };
@@ -220,9 +220,9 @@ impl<T, E> fmt::Debug for Multicast<'_, T, E> {
 }
 
 /// The spans and interceptors of a call: none, one, or one per target of a scatter.
-pub(super) struct Spans(pub(super) Vec<CallObservers>);
+pub(super) struct ObserverSet(pub(super) Vec<CallObservers>);
 
-impl Spans {
+impl ObserverSet {
     /// The span in which the attempts run, if the call has exactly one.
     pub(super) fn only(&mut self) -> Option<&mut CallObservers> {
         match &mut self.0[..] {

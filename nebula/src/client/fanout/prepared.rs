@@ -24,10 +24,10 @@ use crate::client::error::attempt::Outcome;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::margin::DeadlineMargin;
 use crate::client::method::CalledMethod;
-use crate::client::observe::{CallObservers, observe_call, within};
+use crate::client::observe::{CallObservers, observe_call, in_span};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
-use crate::client::state::ClientHome;
+use crate::client::state::ClientBackend;
 use crate::payload::values::CallPayload;
 
 /// A multicast call whose targets are known, and that has sent nothing yet.
@@ -47,7 +47,7 @@ pub(super) struct Request {
     payload: Box<dyn CallPayload>,
     args: EncodedArgs,
     /// Creates the payload for a reply.
-    empty: fn() -> Box<dyn CallPayload>,
+    new_reply_payload: fn() -> Box<dyn CallPayload>,
 }
 
 /// The attempt on one target. Nothing is sent before the first poll.
@@ -73,22 +73,22 @@ impl PreparedCall {
     pub(crate) async fn new(
         mut spec: CallSpec<'_>,
         mut payload: Box<dyn CallPayload>,
-        empty: fn() -> Box<dyn CallPayload>,
+        new_reply_payload: fn() -> Box<dyn CallPayload>,
         kind: FanoutKind,
     ) -> Self {
         let mut span = observe_call(&mut spec, &mut *payload, kind.name());
         let prepare = async move {
             let (start, mut precheck) = CallStart::now(&spec);
-            let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
+            let mut plan = CallPlan::new(&spec, start, spec.types_key(&*payload));
             let margin = DeadlineMargin::new(&spec);
             plan.time_budget =
                 margin.as_ref().map_or(plan.time_budget, |margin| margin.apply(plan.time_budget));
-            let targets = match &spec.shared.home {
-                ClientHome::InProcess(served) => {
+            let targets = match &spec.client_state.backend {
+                ClientBackend::InProcess(served) => {
                     plan.local = Some(Arc::clone(served));
                     Targets::exactly([NodeRef::in_process()].into())
                 }
-                ClientHome::Node { local_node, local } => {
+                ClientBackend::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
                     let pick = spec.take_pick();
                     Targets::find(local_node, &mut plan, &kind, pick, precheck.is_ok()).await
@@ -100,7 +100,7 @@ impl PreparedCall {
             let call = FanoutCall {
                 max_deadline: plan.time_budget.deadline() + plan.time_budget.room(),
                 stragglers: spec.stragglers(matches!(kind, FanoutKind::Quorum(_))),
-                straggler_budget: spec.shared.options.straggler_budget_option(),
+                straggler_budget: spec.client_state.options.straggler_budget_option(),
                 local_node: spec.node(),
                 ..FanoutCall::new(spec.method.clone(), targets, plan.started)
             };
@@ -110,11 +110,11 @@ impl PreparedCall {
                 margin,
                 payload,
                 args: EncodedArgs::default(),
-                empty,
+                new_reply_payload,
             });
             (call, request)
         };
-        let (call, request) = within(span.as_mut(), pin!(prepare)).await;
+        let (call, request) = in_span(span.as_mut(), pin!(prepare)).await;
         Self { call, requests: vec![request], spans: Vec::from_iter(span) }
     }
 
@@ -181,13 +181,13 @@ impl PreparedCall {
         self.call
     }
 
-    /// Starts the attempt of the target `index` on `node`. With `restarts_clock`, the call's timeout
+    /// Starts the attempt of the target `index` on `node`. With `restarts_timeout`, the call's timeout
     /// is measured from now.
     pub(super) fn start_on(
         &mut self,
         index: usize,
         node: &NodeRef,
-        restarts_clock: bool,
+        restarts_timeout: bool,
     ) -> StartedAttempt {
         if self.call.targets.is_absent(node) {
             let problem = format!("{node} is not up, or does not accept calls to this method");
@@ -195,7 +195,7 @@ impl PreparedCall {
         }
         let at = index.min(self.requests.len() - 1);
         let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
-        request.start(&self.call.targets, (index, node), restarts_clock)
+        request.start(&self.call.targets, (index, node), restarts_timeout)
     }
 }
 
@@ -204,15 +204,15 @@ impl Request {
         &mut self,
         targets: &Targets,
         (index, node): (usize, &NodeRef),
-        restarts_clock: bool,
+        restarts_timeout: bool,
     ) -> StartedAttempt {
-        let Self { local_node, plan, margin, payload, args, empty } = self;
+        let Self { local_node, plan, margin, payload, args, new_reply_payload } = self;
         let began = Instant::now();
         let mut plan = Arc::clone(plan);
         if let Some(id) = targets.bridged_ids.get(index) {
             Arc::make_mut(&mut plan).bridged_id = Some(*id);
         }
-        if restarts_clock {
+        if restarts_timeout {
             let CallPlan { time_budget, started, .. } = Arc::make_mut(&mut plan);
             let deadline = began + time_budget.deadline().saturating_duration_since(*started);
             let full = DeadlineBudget::new(deadline, time_budget.room(), time_budget.extensions());
@@ -226,7 +226,7 @@ impl Request {
         // An unresponsive node remains a target, so the call does not fail over.
         let options = AttemptOptions {
             began,
-            keeps_args: true,
+            retains_args: true,
             can_fail_over: false,
             extension: Some(extension.clone()),
             is_raced: false,
@@ -234,26 +234,26 @@ impl Request {
         };
         let values = (&mut *args, &mut **payload);
         let attempt = RunningAttempt::start(local_node.as_ref(), &plan, node, values, options)
-            .map_err(|reason| CallError::Protocol(plan.unsent(local_node.as_deref(), reason)))?;
+            .map_err(|reason| CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason)))?;
         let deadline = match &attempt {
             RunningAttempt::Local(attempt) => AttemptDeadline::Local(attempt.control.clone()),
             RunningAttempt::Remote(_) => {
                 AttemptDeadline::Remote(plan.time_budget.deadline(), extension)
             }
         };
-        let result = run_attempt(index, attempt, empty(), plan).boxed();
-        Ok((TargetAttempt { index, bytes: args.kept_bytes(), result }, deadline))
+        let result = run_attempt(index, attempt, new_reply_payload(), plan).boxed();
+        Ok((TargetAttempt { index, bytes: args.retained_bytes(), result }, deadline))
     }
 }
 
 /// Counts an attempt that is dropped because its call has timed out.
-struct WatchedAttempt<'p> {
+struct TimeoutGuard<'p> {
     attempt: RunningAttempt,
     plan: &'p CallPlan,
     has_ended: bool,
 }
 
-impl Drop for WatchedAttempt<'_> {
+impl Drop for TimeoutGuard<'_> {
     fn drop(&mut self) {
         if !self.has_ended
             && self.plan.remaining().is_zero()
@@ -273,7 +273,7 @@ async fn run_attempt(
     mut values: Box<dyn CallPayload>,
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptResult {
-    let mut watched = WatchedAttempt { attempt, plan: &plan, has_ended: false };
+    let mut watched = TimeoutGuard { attempt, plan: &plan, has_ended: false };
     let result = poll_fn(|task| watched.attempt.poll(&plan, &mut *values, task)).await;
     watched.has_ended = true;
     let result = match result {

@@ -11,7 +11,7 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use macula::rpc::Headers;
 use tokio::time::sleep;
 
-use super::multicast::{Multicast, Spans};
+use super::multicast::{Multicast, ObserverSet};
 use super::prepared::PreparedCall;
 use super::successors::Successors;
 use super::targets::FanoutKind;
@@ -21,7 +21,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::within;
+use crate::client::observe::in_span;
 use crate::client::reply::fanout_error::{without_values, write_outcome};
 use crate::client::reply::{Entry, NodeRef, QuorumTally, Replies, ReplyHeadersByNode};
 use crate::error::Error;
@@ -108,7 +108,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
             return Err(RollingError::EmptyBatch);
         }
         let (mut prepared, classifier) = call.prepare(FanoutKind::Rolling).await;
-        let mut spans = Spans(std::mem::take(&mut prepared.spans));
+        let mut spans = ObserverSet(std::mem::take(&mut prepared.spans));
         if prepared.call.targets.nodes.is_empty() {
             spans.end("failed");
             return Err(RollingError::NoTarget(prepared.call.why()));
@@ -230,7 +230,7 @@ impl RollingScheduler<'_> {
 struct RollingCall<'a, T, E> {
     scheduler: RollingScheduler<'a>,
     classifier: ReplyClassifier<'a, T, E>,
-    spans: Spans,
+    spans: ObserverSet,
     max_failures: usize,
     successes: usize,
     failures: usize,
@@ -240,7 +240,7 @@ impl<T, E> RollingCall<'_, T, E> {
     /// Returns the next entry with the index of its target, and its reply headers.
     async fn next(&mut self) -> Option<(usize, Entry<T, E>, Headers)> {
         let local_node = self.scheduler.prepared.call.local_node.clone();
-        let outcome = within(self.spans.only(), self.scheduler.next_result().boxed());
+        let outcome = in_span(self.spans.only(), self.scheduler.next_result().boxed());
         let (index, result, headers) = match in_runtime(local_node, outcome).await {
             Some((index, outcome)) => {
                 let (result, headers) = super::split_headers(outcome);

@@ -68,21 +68,21 @@ impl FanoutCall {
     /// Ends a call that is decided: cancels the attempts in flight, or lets them finish in the
     /// background. Returns their results if there are any and the caller `reads_results`.
     pub(super) fn finish_stragglers(mut self, reads_results: bool) -> Option<Arc<LateResults>> {
-        let count = self.arrived.len() + self.deadlines.len();
+        let count = self.pending_results.len() + self.deadlines.len();
         let cancels = self.stragglers == Stragglers::Cancel;
         if count == 0 || (cancels && !reads_results) {
             return None;
         }
         let late = reads_results.then(|| LateResults::new(count));
         if let Some(late) = &late {
-            for TargetResult { index, result, elapsed, .. } in self.arrived.drain(..) {
+            for TargetResult { index, result, elapsed, .. } in self.pending_results.drain(..) {
                 late.push(Entry { node: self.targets.nodes[index].clone(), result, elapsed });
             }
         }
         let limit = self.straggler_budget.unwrap_or(DEFAULT_STRAGGLER_BUDGET);
         let attempts = self.attempts.take().into_iter().flatten();
         let running = FuturesUnordered::new();
-        for attempt in attempts.filter(|attempt| self.deadlines.is_open(attempt.index)) {
+        for attempt in attempts.filter(|attempt| self.deadlines.is_in_flight(attempt.index)) {
             let node = &self.targets.nodes[attempt.index];
             let budget = self.local_node.as_ref().filter(|_| !cancels).map(|it| &it.stragglers);
             let permit = budget.and_then(|budget| budget.admit(node, attempt.bytes, limit));

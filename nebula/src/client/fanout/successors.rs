@@ -9,7 +9,7 @@ use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use super::prepared::PreparedCall;
-use super::targets::changed;
+use super::targets::wait_for_cluster_change;
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::names::{newest, with_name};
 use crate::client::candidates::query::ProviderQuery;
@@ -28,7 +28,7 @@ pub(super) struct Successors {
     eligible: Vec<NodeRef>,
     view: Weak<View>,
     /// The nodes that have a turn of their own, and so succeed no other node of their name.
-    taken: BTreeSet<NodeId>,
+    assigned: BTreeSet<NodeId>,
 }
 
 impl Successors {
@@ -41,19 +41,19 @@ impl Successors {
             plan: Arc::clone(prepared.plan()?),
             eligible: Vec::new(),
             view: Weak::new(),
-            taken: targets.nodes.iter().map(|node| node.id).collect(),
+            assigned: targets.nodes.iter().map(|node| node.id).collect(),
         })
     }
 
     /// Returns the node that has replaced `target`, or else `target`. Cancel safe.
     pub(super) async fn resolve(&mut self, target: &NodeRef) -> NodeRef {
-        let Self { local_node, plan, eligible, view, taken } = self;
+        let Self { local_node, plan, eligible, view, assigned } = self;
         let mesh = &local_node.mesh;
         let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
         let max_wait = match plan.wait {
-            ProviderWaitLimit::ToDeadline => timeout,
-            ProviderWaitLimit::Briefly if target.node().is_some() => timeout.min(RESTART_TIMEOUT),
-            ProviderWaitLimit::Briefly | ProviderWaitLimit::No => Duration::ZERO,
+            ProviderWaitLimit::UntilDeadline => timeout,
+            ProviderWaitLimit::WhileLikely if target.node().is_some() => timeout.min(RESTART_TIMEOUT),
+            ProviderWaitLimit::WhileLikely | ProviderWaitLimit::NoWait => Duration::ZERO,
         };
         let until = Instant::now() + max_wait;
         loop {
@@ -65,15 +65,15 @@ impl Successors {
             }
             let same_name = with_name(eligible, &target.name);
             let is_eligible = same_name.binary_search(target).is_ok();
-            if let Some(new) = newest(mesh, same_name.iter().filter(|it| !taken.contains(&it.id)))
+            if let Some(new) = newest(mesh, same_name.iter().filter(|it| !assigned.contains(&it.id)))
                 && (!is_eligible || mesh.answering(&[target.id], PING_TIMEOUT).await.is_empty())
             {
-                taken.insert(new.id);
+                assigned.insert(new.id);
                 return new.clone();
             }
             if is_eligible
                 || Instant::now() >= until
-                || changed(local_node, plan, revision, until).await.is_err()
+                || wait_for_cluster_change(local_node, plan, revision, until).await.is_err()
             {
                 return target.clone();
             }

@@ -83,15 +83,15 @@ impl Targets {
         may_wait: bool,
     ) -> Self {
         // A bridge is not a replica, so only a call that names clusters leaves this cluster.
-        plan.is_near_only |= !plan.method.names().0.contains('@');
+        plan.is_local_cluster_only |= !plan.method.names().0.contains('@');
         // The selector check, the targets and the total must all use the same topology.
-        plan.topology = plan.topology.take().or_else(|| local_node.declared());
+        plan.topology = plan.topology.take().or_else(|| local_node.current_topology());
         loop {
             let revision = local_node.live.revision();
             let found = if may_wait {
                 Candidates::find(local_node, plan).await
             } else {
-                Candidates::now(local_node, plan)
+                Candidates::find_now(local_node, plan)
             };
             let candidates = match found {
                 Ok(found) if found.bridged_id.is_none() => found,
@@ -109,10 +109,10 @@ impl Targets {
                     Err(no_candidates) => Self::none(local_node, plan, kind, no_candidates),
                 };
             };
-            if let Err(no_candidates) = Box::pin(changed(local_node, plan, revision, until)).await {
+            if let Err(no_candidates) = Box::pin(wait_for_cluster_change(local_node, plan, revision, until)).await {
                 return Self::none(local_node, plan, kind, no_candidates);
             }
-            plan.local = local_node.serving(&plan.method);
+            plan.local = local_node.local_service_for(&plan.method);
         }
     }
 
@@ -234,9 +234,9 @@ impl Targets {
         let fetching_since = roster.and_then(|roster| roster.fetching_since);
         match (kind, plan.wait) {
             _ if kind.is_majority() && fetching_since.is_some() => return Some(deadline),
-            (_, ProviderWaitLimit::No) => return None,
+            (_, ProviderWaitLimit::NoWait) => return None,
             _ if matches!(plan.targets, TargetFilter::Node(_)) => return None,
-            (FanoutKind::Quorum(threshold), ProviderWaitLimit::ToDeadline)
+            (FanoutKind::Quorum(threshold), ProviderWaitLimit::UntilDeadline)
                 if self.is_total_unknown
                     || self.quorums(&**threshold).any(|(live, required)| live < required) =>
             {
@@ -260,7 +260,7 @@ impl Targets {
 }
 
 /// Waits until the cluster has changed since `revision`, but not beyond `until`.
-pub(super) async fn changed(
+pub(super) async fn wait_for_cluster_change(
     local_node: &CallingNode,
     plan: &CallPlan,
     revision: u64,

@@ -68,10 +68,10 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
     assert!(call.receive().await);
-    let arrived: Vec<_> = ReplyClassifier { decode: decode_typed::<Next>, success: None }
-        .classify_all(&mut call.arrived)
+    let pending_results: Vec<_> = ReplyClassifier { decode: decode_typed::<Next>, success: None }
+        .classify_all(&mut call.pending_results)
         .collect();
-    assert!(matches!(arrived[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
+    assert!(matches!(pending_results[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
     call.finish_stragglers(false);
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)
@@ -88,7 +88,7 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 /// Returns the indices of the attempts that timed out.
 async fn late(call: &mut FanoutCall) -> Vec<usize> {
     assert!(call.receive().await);
-    let late = call.arrived.drain(..).filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
+    let late = call.pending_results.drain(..).filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
 }
 

@@ -7,7 +7,7 @@ use macula::rpc::{Answer, DeadlineExtension, Request, RpcError, SentFlag};
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
-use super::replies::{ReplyForm, resembles_error};
+use super::replies::{ReturnTypeInfo, resembles_error};
 use super::{ForwardedCall, Target};
 use crate::client::reply::NodeRef;
 use crate::client::tracked::{has_timed_out, log, take_load_report};
@@ -41,9 +41,9 @@ impl ForwardedCall<'_> {
     ) -> Result<(Answer, Outcome), RpcError> {
         let Self { incoming, hints, .. } = self;
         let time_budget = incoming.lease.budget();
-        let is_comparable =
+        let counts_for_error_rate =
             self.forwarder.is_last_hop && !self.policy.is_keyed() && self.hop.targets().len() > 1;
-        let ticket = Ticket::remote(began, is_comparable, is_comparable && !hints.has_streams);
+        let ticket = Ticket::remote(began, counts_for_error_rate, counts_for_error_rate && !hints.has_streams);
         let mut attempt = ForwardedAttempt {
             call: self,
             target,
@@ -65,7 +65,7 @@ impl ForwardedCall<'_> {
             sent,
             leave_if_silent: (can_fail_over && hints.is_idempotent) || hints.leaves_if_silent,
         };
-        let asks_for_load = attempt.ticket.asks_for_load
+        let requests_load = attempt.ticket.requests_load
             && request.headers.get(RUN_TIME_HEADER).is_none()
             && request.headers.insert_optional(RUN_TIME_HEADER, WITH_LOAD);
         let result = if hints.has_streams {
@@ -77,7 +77,7 @@ impl ForwardedCall<'_> {
         attempt.has_ended = true;
         let mut answer =
             result.inspect_err(|it| *attempt.outcome.lock() = Outcome::from_error(it, true))?;
-        if asks_for_load {
+        if requests_load {
             take_load_report(self.router, &target.node, &mut answer.headers);
             answer.headers.remove(RUN_TIME_HEADER);
         }
@@ -85,7 +85,7 @@ impl ForwardedCall<'_> {
         let mut outcome = attempt.outcome.lock();
         // The last item of a stream has already decided.
         if *outcome == Outcome::Inconclusive {
-            let is_error = attempt.is_error(&answer.body, |form| form.reply_is_result);
+            let is_error = attempt.is_error(&answer.body, |return_type| return_type.reply_is_result);
             *outcome = Outcome::from_reply(is_error);
         }
         Ok((answer, *outcome))
@@ -93,18 +93,18 @@ impl ForwardedCall<'_> {
 }
 
 impl ForwardedAttempt<'_> {
-    pub(super) fn reply_form(&self) -> Option<ReplyForm> {
+    pub(super) fn return_type(&self) -> Option<ReturnTypeInfo> {
         let replies = &self.call.forwarder.replies;
-        self.ticket.is_comparable.then(|| replies.get_or_request(self.call, self.target))?
+        self.ticket.counts_for_error_rate.then(|| replies.get_or_request(self.call, self.target))?
     }
 
-    fn is_error(&self, value: &[u8], is_result: fn(ReplyForm) -> bool) -> bool {
+    fn is_error(&self, value: &[u8], is_result: fn(ReturnTypeInfo) -> bool) -> bool {
         resembles_error(value, self.call.incoming.headers.get(HEADER))
-            && self.reply_form().is_some_and(is_result)
+            && self.return_type().is_some_and(is_result)
     }
 
     /// Records an item of the reply stream, which starts with a format byte.
-    pub(super) fn note_item(&self, item: &[u8]) {
+    pub(super) fn record_item(&self, item: &[u8]) {
         let is_error = self.is_error(item.get(1..).unwrap_or_default(), |it| it.item_is_result);
         *self.outcome.lock() = Outcome::from_reply(is_error);
     }
@@ -121,8 +121,8 @@ impl Drop for ForwardedAttempt<'_> {
         let Self { call, target, ticket, .. } = *self;
         let (deadline, wait) =
             self.caller_timeout.lock().unwrap_or((call.incoming.lease.deadline(), self.timeout));
-        let is_late = !self.has_ended && has_timed_out(deadline, wait);
-        let outcome = if is_late { Outcome::TimedOut } else { *self.outcome.lock() };
+        let is_timed_out = !self.has_ended && has_timed_out(deadline, wait);
+        let outcome = if is_timed_out { Outcome::TimedOut } else { *self.outcome.lock() };
         if let Some(change) = call.router.end(&target.node, ticket, deadline, outcome, Instant::now)
         {
             let name = call.mesh().record(&target.node).map(|record| record.name.as_str().into());

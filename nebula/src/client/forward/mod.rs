@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::node_types::{NodeTypes, parse_keys};
-use self::replies::ReplyForms;
+use self::replies::ReturnTypeCache;
 use crate::client::calling_node::CallingNode;
 use crate::client::peers;
 use crate::context::trace::KEY_HEADER;
@@ -32,7 +32,7 @@ use crate::contract::bridges::{CallHints, HINTS_HEADER, READABLE_TYPES_HEADER};
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::routing::candidate::{Candidate, Providers};
-use crate::routing::failover::{RetryDecision, RetryFacts};
+use crate::routing::failover::{RetryDecision, RetryInfo};
 use crate::routing::outcome::Outcome;
 use crate::routing::route::Route;
 use crate::routing::router::Router;
@@ -78,7 +78,7 @@ pub struct Forwarder {
     /// Whether the targets run the calls, and do not forward them again.
     is_last_hop: bool,
     types: NodeTypes,
-    replies: Arc<ReplyForms>,
+    replies: Arc<ReturnTypeCache>,
 }
 
 impl Forwarder {
@@ -117,9 +117,9 @@ impl Forwarder {
     ) -> Result<Answer, HandlerError> {
         let (name, router) = self.methods.get(call.method).ok_or(HandlerError::Draining)?;
         let hints = CallHints::read(call.headers.get(HINTS_HEADER));
-        let mut readable = None;
+        let mut readable_types = None;
         if self.is_last_hop {
-            readable = call.headers.get(READABLE_TYPES_HEADER).map(parse_keys);
+            readable_types = call.headers.get(READABLE_TYPES_HEADER).map(parse_keys);
             call.headers.remove(HINTS_HEADER);
             call.headers.remove(READABLE_TYPES_HEADER);
         }
@@ -136,7 +136,7 @@ impl Forwarder {
             incoming: call,
             key,
             hints,
-            readable,
+            readable_types,
             has_items: AtomicBool::new(false),
         };
         call.run().await.map_err(|error| {
@@ -156,7 +156,7 @@ struct ForwardedCall<'a> {
     key: [u8; 8],
     hints: CallHints,
     /// The types keys of the nodes whose replies the caller can read, if it names any.
-    readable: Option<Vec<[u8; 8]>>,
+    readable_types: Option<Vec<[u8; 8]>>,
     /// Stream items have started to flow, so the call can no longer fail over.
     has_items: AtomicBool,
 }
@@ -171,22 +171,22 @@ impl ForwardedCall<'_> {
         let mut began = Instant::now();
         let mut route = Route::new(self.hints.is_idempotent);
         route.begin_round(self, began);
-        let mut must_confirm =
-            !self.policy.is_keyed() && Route::must_confirm_first(self.router, began);
-        let mut errors = Errors::default();
+        let mut must_ping =
+            !self.policy.is_keyed() && Route::must_ping_first(self.router, began);
+        let mut errors = AttemptErrors::default();
         let mut attempts = 0;
         for step in 0..MAX_ATTEMPTS + MAX_SKIPPED {
-            if std::mem::take(&mut must_confirm) {
-                Box::pin(peers::confirm(self.mesh(), &mut route, self, control.deadline())).await;
+            if std::mem::take(&mut must_ping) {
+                Box::pin(peers::ping_candidates(self.mesh(), &mut route, self, control.deadline())).await;
             }
             let Some(target) = route.next(self).map(|at| &self.hop.targets()[at]) else { break };
             let load = route.current().filter(|_| !self.policy.is_keyed()).map_or(0, |it| it.load);
-            if let Some(theirs) = self.other_types(target).await {
-                errors.other_types.get_or_insert((theirs, load));
+            if let Some(theirs) = self.mismatched_types(target).await {
+                errors.mismatched_types.get_or_insert((theirs, load));
                 continue;
             }
             // Resending costs the caller two round trips once, and then spreads its load evenly.
-            let is_busier = errors.other_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
+            let is_busier = errors.mismatched_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
             if self.hints.can_use_names && is_busier {
                 break;
             }
@@ -195,7 +195,7 @@ impl ForwardedCall<'_> {
             }
             let is_last = attempts + 1 == MAX_ATTEMPTS;
             let can_fail_over =
-                !is_last && route.has_reachable_next() && route.may_lose_another(self.router);
+                !is_last && route.has_reachable_next() && route.can_survive_node_loss(self.router);
             let race = peers::race_dial(self.mesh(), &route, control.deadline());
             let race = race.filter(|_| !self.policy.is_keyed()).map(|it| (it, SentFlag::default()));
             let sent = race.as_ref().map(|(_, sent)| sent.clone());
@@ -223,13 +223,13 @@ impl ForwardedCall<'_> {
                 }
             };
             attempts += 1;
-            let failed = RetryFacts::from_error(&error, error.executed(), false);
-            let failed = RetryFacts { may_retry_node: false, ..failed };
+            let failed = RetryInfo::from_error(&error, error.executed(), false);
+            let failed = RetryInfo { may_retry_node: false, ..failed };
             if !self.record_error(error, target, load, &mut errors)? || is_last {
                 break;
             }
             match route.after_failure(self, failed, began.elapsed(), control.deadline(), false) {
-                Some(RetryDecision::TryNext) => must_confirm = failed.lost,
+                Some(RetryDecision::TryNext) => must_ping = failed.lost,
                 _ => break,
             }
         }
@@ -243,7 +243,7 @@ impl ForwardedCall<'_> {
         error: RpcError,
         target: &Target,
         load: u32,
-        errors: &mut Errors,
+        errors: &mut AttemptErrors,
     ) -> Result<bool, RpcError> {
         let has_items = self.has_items.load(Relaxed);
         match error {
@@ -262,7 +262,7 @@ impl ForwardedCall<'_> {
             // tries no other cluster, since the caller can retry the nearest with another encoding.
             RpcError::Incompatible { theirs } if self.forwarder.is_last_hop => {
                 self.forwarder.types.insert(self.mesh(), target, theirs);
-                errors.other_types.get_or_insert((theirs, load));
+                errors.mismatched_types.get_or_insert((theirs, load));
             }
             error => {
                 let is_malformed = matches!(error, RpcError::Malformed(_));
@@ -274,12 +274,12 @@ impl ForwardedCall<'_> {
     }
 
     /// The target's types key, if the call must not be sent to a node with these types.
-    async fn other_types(&self, target: &Target) -> Option<[u8; 8]> {
+    async fn mismatched_types(&self, target: &Target) -> Option<[u8; 8]> {
         let types = &self.forwarder.types;
-        match &self.readable {
-            Some(readable) => {
+        match &self.readable_types {
+            Some(readable_types) => {
                 let theirs = types.get_or_probe(self.mesh(), target, self.incoming.lease.budget());
-                Box::pin(theirs).await.filter(|theirs| !readable.contains(theirs))
+                Box::pin(theirs).await.filter(|theirs| !readable_types.contains(theirs))
             }
             None if target.is_signature => None,
             None => types.get(self.mesh(), target).filter(|theirs| *theirs != self.key),
@@ -289,18 +289,18 @@ impl ForwardedCall<'_> {
 
 /// Why the targets so far have not served a call.
 #[derive(Default)]
-struct Errors {
+struct AttemptErrors {
     lost: Option<String>,
     rejection: Option<RpcError>,
     /// The types key and the load of the best node that has other types than the caller.
-    other_types: Option<([u8; 8], u32)>,
+    mismatched_types: Option<([u8; 8], u32)>,
 }
 
-impl Errors {
+impl AttemptErrors {
     fn into_reply(self, hints: CallHints) -> RpcError {
         let may_renegotiate = (self.rejection.as_ref())
             .is_none_or(|it| hints.can_use_names && matches!(it, RpcError::Overloaded { .. }));
-        match (self.lost, self.other_types) {
+        match (self.lost, self.mismatched_types) {
             // The lost node may have run the method, whatever the others have said.
             (Some(why), _) => RpcError::OutcomeUnknown(why),
             (None, Some((theirs, _))) if may_renegotiate => RpcError::Incompatible { theirs },

@@ -31,13 +31,13 @@ pub(super) fn resembles_error(value: &[u8], codec: Option<&str>) -> bool {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReplyForm {
+pub(super) struct ReturnTypeInfo {
     pub(super) reply_is_result: bool,
     pub(super) item_is_result: bool,
-    pub(super) idle: Option<Duration>,
+    pub(super) idle_timeout: Option<Duration>,
 }
 
-impl ReplyForm {
+impl ReturnTypeInfo {
     fn new(method: &MethodDescription) -> Self {
         let (wrapper, stream) = method.returns.split_once("Stream").unwrap_or_default();
         let (_, item) = stream.split_once('<').unwrap_or_default();
@@ -50,7 +50,7 @@ impl ReplyForm {
         Self {
             reply_is_result: has_error || method.error.is_some() || is_result(&method.returns),
             item_is_result: is_result(item) || (has_error && is_bare_stream),
-            idle: method.idle,
+            idle_timeout: method.idle,
         }
     }
 }
@@ -63,27 +63,27 @@ fn is_result(text: &str) -> bool {
 
 /// The reply forms of a service's methods, by name.
 #[derive(Debug, Default)]
-pub(super) struct ReplyForms {
-    known: OnceLock<BTreeMap<String, ReplyForm>>,
-    requested: Mutex<Option<Instant>>,
+pub(super) struct ReturnTypeCache {
+    known: OnceLock<BTreeMap<String, ReturnTypeInfo>>,
+    requested_at: Mutex<Option<Instant>>,
 }
 
-impl ReplyForms {
+impl ReturnTypeCache {
     /// Returns `None` until the description has arrived.
     pub(super) fn get_or_request(
         self: &Arc<Self>,
         call: &ForwardedCall<'_>,
         target: &Target,
-    ) -> Option<ReplyForm> {
+    ) -> Option<ReturnTypeInfo> {
         if let Some(known) = self.known.get() {
             return known.get(call.name).copied();
         }
         let now = Instant::now();
-        let mut requested = self.requested.lock();
-        if requested.is_some_and(|at| now < at + DESCRIBE_INTERVAL) {
+        let mut requested_at = self.requested_at.lock();
+        if requested_at.is_some_and(|at| now < at + DESCRIBE_INTERVAL) {
             return None;
         }
-        *requested = Some(now);
+        *requested_at = Some(now);
         let mut headers = Headers::new();
         headers.insert(HEADER, DESCRIBE).ok()?;
         let request = Request {
@@ -96,13 +96,13 @@ impl ReplyForms {
             sent: None,
             leave_if_silent: true,
         };
-        let forms = Arc::clone(self);
+        let cache = Arc::clone(self);
         let store = call.mesh().call_to(target.node, request).map(move |response| {
             let read = |body: Bytes| decode(&body, Format::Cbor).map_err(|it| it.to_string());
             match response.result.map_err(|error| error.to_string()).and_then(read) {
                 Ok(ServiceDescription { methods, .. }) => {
-                    let methods = methods.iter().map(|it| (it.name.clone(), ReplyForm::new(it)));
-                    forms.known.get_or_init(|| methods.collect());
+                    let methods = methods.iter().map(|it| (it.name.clone(), ReturnTypeInfo::new(it)));
+                    cache.known.get_or_init(|| methods.collect());
                 }
                 Err(error) => tracing::debug!(
                     target: "nebula::cluster::choices",

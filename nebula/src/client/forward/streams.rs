@@ -106,16 +106,16 @@ impl ForwardedAttempt<'_> {
                 sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             }
         };
-        let idle = self.reply_form().and_then(|form| form.idle);
+        let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
         let mut is_waiting = false;
         let next = |_: &mut ItemWriter, task: &mut Context<'_>| {
             let polled = items.poll_next(task);
             if let Poll::Ready(Ok(Some(item))) = &polled {
-                self.note_item(item);
+                self.record_item(item);
             }
-            if idle.is_some() && is_waiting != polled.is_pending() {
+            if idle_timeout.is_some() && is_waiting != polled.is_pending() {
                 is_waiting = !is_waiting;
-                self.set_caller_timeout(idle.filter(|_| is_waiting));
+                self.set_caller_timeout(idle_timeout.filter(|_| is_waiting));
             }
             polled.map_err(Interrupted::Source)
         };

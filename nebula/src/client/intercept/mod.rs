@@ -119,7 +119,7 @@ impl InterceptorChain {
         let began = Instant::now();
         let (allowed_by, refusal) = self.before(&mut call);
         if let Some(refusal) = refusal {
-            call.options.refuse(refusal);
+            call.options.reject(refusal);
         }
         let names = (call.names.0.into(), call.names.1.into());
         let kind = call.kind;

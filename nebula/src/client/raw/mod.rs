@@ -291,10 +291,10 @@ impl<'a, V: Wire> RawCall<'a, V> {
             options = options.header(STREAM_HEADER, "items");
         }
         let metadata = options.request_metadata();
-        let shared = ClientState::by_name(local_node, &method);
+        let client_state = ClientState::by_name(local_node, &method);
         let target = multicast::target(to);
         let spec =
-            CallSpec { options, target, wants_stream, ..CallSpec::new(&shared, method.clone()) };
+            CallSpec { options, target, wants_stream, ..CallSpec::new(&client_state, method.clone()) };
         let mut call = UnicastState::New(spec);
         let mut payload = JsonPayload::new(Some(args));
         match poll_fn(|task| call.poll(&mut payload, task)).await {
@@ -352,12 +352,12 @@ struct JsonPayload<V: Wire> {
     /// The description of the service, if the node has sent it.
     description: Option<ServiceDescription>,
     /// The arguments are nested too deeply for the usual recursive drop.
-    is_deep: Cell<bool>,
+    is_deeply_nested: Cell<bool>,
 }
 
 impl<V: Wire> Drop for JsonPayload<V> {
     fn drop(&mut self) {
-        if self.is_deep.get() {
+        if self.is_deeply_nested.get() {
             drop_deep(Box::new(self.args.take()));
         }
     }
@@ -365,7 +365,7 @@ impl<V: Wire> Drop for JsonPayload<V> {
 
 impl<V: Wire> JsonPayload<V> {
     fn new(args: Option<V>) -> Self {
-        Self { args, reply: None, stream: None, description: None, is_deep: Cell::new(false) }
+        Self { args, reply: None, stream: None, description: None, is_deeply_nested: Cell::new(false) }
     }
 
     /// Returns the value that the method returned, or its own error.
@@ -382,10 +382,10 @@ impl<V: Wire> CallPayload for JsonPayload<V> {
 
     fn write_args(&self, _: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable> {
         let args = self.args.as_ref().ok_or_else(Unencodable::taken)?;
-        encode_json(args, out).inspect_err(|error| self.is_deep.set(error.is_too_deep()))
+        encode_json(args, out).inspect_err(|error| self.is_deeply_nested.set(error.is_too_deep()))
     }
 
-    fn types(&self) -> TypesKey {
+    fn types_key(&self) -> TypesKey {
         TypesKey::Json
     }
 

@@ -39,10 +39,10 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let Self { local_node, method, args, options, to, .. } = self;
         Multicast::new(Some(local_node.clone()), decode::<V>, move |kind| {
             let prepare = async move {
-                let shared = ClientState::by_name(local_node, &method);
+                let client_state = ClientState::by_name(local_node, &method);
                 let options = options.header(HEADER, JSON);
                 let target = target(to);
-                let spec = CallSpec { options, target, ..CallSpec::new(&shared, method) };
+                let spec = CallSpec { options, target, ..CallSpec::new(&client_state, method) };
                 let empty = || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
                 let payload = Box::new(JsonPayload::new(Some(args)));
                 PreparedCall::new(spec, payload, empty, kind).await.with_rejection(rejection)
@@ -71,10 +71,10 @@ impl<'a, V: Wire> RawCall<'a, V> {
     }
 
     fn inspect<R>(&self, query: fn(&CallSpec<'_>) -> R) -> R {
-        let shared = ClientState::by_name(self.local_node, &self.method);
+        let client_state = ClientState::by_name(self.local_node, &self.method);
         let options = self.options.clone();
         let target = target(self.to.clone());
-        query(&CallSpec { options, target, ..CallSpec::new(&shared, self.method.clone()) })
+        query(&CallSpec { options, target, ..CallSpec::new(&client_state, self.method.clone()) })
     }
 }
 

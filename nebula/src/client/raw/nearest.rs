@@ -27,10 +27,10 @@ pub(super) fn nearest(local_node: &CallingNode, service: &str, method: &str) -> 
             known.entry(service.name.clone()).or_default().extend(names);
         }
     }
-    nearest_among(&known, service, method)
+    suggest_among(&known, service, method)
 }
 
-fn nearest_among(known: &KnownMethodNames, service: &str, method: &str) -> Option<String> {
+fn suggest_among(known: &KnownMethodNames, service: &str, method: &str) -> Option<String> {
     if let Some(methods) = known.get(service) {
         let known = methods.contains(method);
         let suggestion = closest(method, methods.iter().map(String::as_str)).filter(|_| !known)?;
@@ -65,7 +65,7 @@ mod tests {
             ("", "", None),
         ] {
             assert_eq!(
-                nearest_among(&known, service, method).as_deref(),
+                suggest_among(&known, service, method).as_deref(),
                 expected,
                 "{service}.{method}"
             );

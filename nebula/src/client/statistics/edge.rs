@@ -121,7 +121,7 @@ impl CallEdge {
     }
 
     /// The rank in a report: edges with failures come first, then the busiest.
-    pub(super) fn importance(&self) -> (bool, bool, u64) {
+    pub(super) fn report_rank(&self) -> (bool, bool, u64) {
         let calls = self.current.counts.ended + self.previous.counts.ended;
         (self.failures.is_some(), self.errors.is_some(), calls)
     }

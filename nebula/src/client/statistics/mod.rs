@@ -71,12 +71,12 @@ pub(crate) struct MethodStatistics {
 }
 
 /// The calling service.
-type Origin = Option<&'static str>;
+type CallingService = Option<&'static str>;
 
 #[derive(Debug, Default)]
 struct MethodState {
-    edges: BTreeMap<(Option<NodeId>, Origin), CallEdge>,
-    local_samples: Vec<(Origin, Duration)>,
+    edges: BTreeMap<(Option<NodeId>, CallingService), CallEdge>,
+    local_samples: Vec<(CallingService, Duration)>,
     unflushed: FlushedCalls,
 }
 
@@ -171,7 +171,7 @@ impl CallStatistics {
                     node_id: *node_id,
                     ..edge.report(now)
                 };
-                (Reverse(edge.importance()), calls)
+                (Reverse(edge.report_rank()), calls)
             }));
         }
         edges.sort_by_key(|(rank, _)| *rank);
@@ -187,7 +187,7 @@ impl CallStatistics {
 impl MethodStatistics {
     /// Counts a successful local call that began at `began`.
     #[inline(always)]
-    pub(crate) fn count_local(&self, began: Instant, origin: impl FnOnce() -> Origin) {
+    pub(crate) fn count_local(&self, began: Instant, origin: impl FnOnce() -> CallingService) {
         if self.local_successes.fetch_add(1, Relaxed) < LOCAL_SAMPLES {
             self.sample_local(began, origin());
         }
@@ -195,7 +195,7 @@ impl MethodStatistics {
 
     #[cold]
     #[inline(never)]
-    fn sample_local(&self, began: Instant, origin: Origin) {
+    fn sample_local(&self, began: Instant, origin: CallingService) {
         let sample = (origin, began.elapsed());
         self.state.lock().local_samples.push(sample);
     }
@@ -219,7 +219,7 @@ impl MethodStatistics {
     fn record_in(
         &self,
         state: &mut MethodState,
-        origin: Origin,
+        origin: CallingService,
         target: Option<(NodeId, &Arc<str>)>,
         calls: FinishedCalls,
         message: &mut dyn FnMut() -> String,
@@ -249,7 +249,7 @@ impl MethodStatistics {
     fn add_edge<'s>(
         &self,
         state: &'s mut MethodState,
-        key: (Option<NodeId>, Origin),
+        key: (Option<NodeId>, CallingService),
         name: Option<&Arc<str>>,
         outcome: CallOutcome,
     ) -> &'s mut CallEdge {

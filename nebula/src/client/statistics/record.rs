@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::edge::{CallOutcome, FinishedCalls};
 use super::report::FailureCause;
-use super::{MethodStatistics, Origin};
+use super::{MethodStatistics, CallingService};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::reply::NodeRef;
@@ -27,7 +27,7 @@ const MIN_CANCELLED_WAIT: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy)]
 pub(crate) struct CallRecorder<'a> {
     pub(crate) statistics: &'a MethodStatistics,
-    pub(crate) origin: Origin,
+    pub(crate) origin: CallingService,
     pub(crate) started: Instant,
     pub(crate) deadline: Instant,
 }

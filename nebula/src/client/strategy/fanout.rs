@@ -46,7 +46,7 @@ struct QuorumSet {
     members: Vec<usize>,
     /// The successes that are still needed.
     needed: usize,
-    open: usize,
+    outstanding: usize,
     timed_out: usize,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct FanoutMachine<T, E> {
     sets: Vec<QuorumSet>,
     coverage: Coverage,
     answered: Vec<bool>,
-    open: usize,
+    outstanding: usize,
     /// The successes and the other results, each with the target's index and in the order of
     /// arrival.
     successes: Vec<(usize, Reply<T>)>,
@@ -82,7 +82,7 @@ impl<T, E> FanoutMachine<T, E> {
         }
         Self {
             answered: vec![false; targets.len()],
-            open: targets.len(),
+            outstanding: targets.len(),
             targets,
             required,
             sets: Vec::new(),
@@ -121,10 +121,10 @@ impl<T, E> FanoutMachine<T, E> {
         required: usize,
     ) -> Result<Self, QuorumError<T, E>> {
         let machine = Self::new(targets, Some(required));
-        if (1..=machine.open).contains(&required) {
+        if (1..=machine.outstanding).contains(&required) {
             Ok(machine)
         } else {
-            Err(QuorumError::Unreachable { workers: machine.open, required })
+            Err(QuorumError::Unreachable { workers: machine.outstanding, required })
         }
     }
 
@@ -134,12 +134,12 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// Also requires this many successes among `members`, which are sorted indices of targets.
     pub(crate) fn require_among(&mut self, members: Vec<usize>, required: usize) {
-        self.sets.push(QuorumSet { open: members.len(), members, needed: required, timed_out: 0 });
+        self.sets.push(QuorumSet { outstanding: members.len(), members, needed: required, timed_out: 0 });
     }
 
     /// The least number of further results that can complete the call.
     pub(crate) fn needed(&self) -> usize {
-        let Some(required) = self.required else { return self.open };
+        let Some(required) = self.required else { return self.outstanding };
         let needed = required.saturating_sub(self.successes.len());
         self.sets.iter().map(|set| set.needed).fold(needed, usize::max)
     }
@@ -160,7 +160,7 @@ impl<T, E> FanoutMachine<T, E> {
             self.needed() == 0
         });
         let can_reach =
-            self.open >= self.needed() && self.sets.iter().all(|set| set.open >= set.needed);
+            self.outstanding >= self.needed() && self.sets.iter().all(|set| set.outstanding >= set.needed);
         self.decision = if is_reached {
             Some(FanoutDecision::Reached)
         } else {
@@ -179,7 +179,7 @@ impl<T, E> FanoutMachine<T, E> {
             return;
         }
         for set in self.sets.iter_mut().filter(|set| set.members.binary_search(&index).is_ok()) {
-            set.open -= 1;
+            set.outstanding -= 1;
             set.needed = set.needed.saturating_sub(usize::from(success && result.is_ok()));
             set.timed_out += usize::from(matches!(result, Err(CallError::Deadline(_))));
         }
@@ -191,7 +191,7 @@ impl<T, E> FanoutMachine<T, E> {
             }
             result => self.others.push((index, Entry { node, result, elapsed })),
         }
-        self.open -= 1;
+        self.outstanding -= 1;
     }
 
     /// The deadline of the whole call has passed. An existing decision stands.
@@ -269,8 +269,8 @@ impl<T, E> FanoutMachine<T, E> {
         let results = self.others.iter().map(|(_, entry)| &entry.result);
         let timeouts =
             results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
-        let was_reachable = self.successes.len() + self.open + timeouts >= required
-            && self.sets.iter().all(|set| set.open + set.timed_out >= set.needed);
+        let was_reachable = self.successes.len() + self.outstanding + timeouts >= required
+            && self.sets.iter().all(|set| set.outstanding + set.timed_out >= set.needed);
         let error = if was_reachable { QuorumError::Deadline } else { QuorumError::NotReached };
         Err(error(self.into_replies(elapsed, log)))
     }

@@ -40,19 +40,19 @@ pub(crate) struct OpenedStream {
     pub(crate) items: OpenedItems,
     pub(crate) origin: StreamOrigin,
     /// The idle timeout between items.
-    pub(crate) idle: Option<Duration>,
+    pub(crate) idle_timeout: Option<Duration>,
 }
 
 /// Where the items of a stream come from.
 pub(crate) enum OpenedItems {
     /// From a local handler, which keeps running while the items are read.
-    Local { items: Box<dyn EncodeItems>, call: LocalItemSender },
+    Local { items: Box<dyn EncodeItems>, call: LocalHandlerFuture },
     /// From another node, in this encoding.
     Remote { items: Box<ReplyItems>, codec: CallCodec },
 }
 
 /// A handler in this process that sends items.
-pub(crate) type LocalItemSender = BoxFuture<'static, Result<(), Box<Failure>>>;
+pub(crate) type LocalHandlerFuture = BoxFuture<'static, Result<(), Box<Failure>>>;
 
 /// The call that has opened a stream.
 pub(crate) struct StreamOrigin {
@@ -73,7 +73,7 @@ impl StreamOrigin {
     }
 
     /// Converts a failure that terminates the stream into its error. The method has certainly run.
-    fn failed(&mut self, failure: Failure) -> CallError {
+    fn fail(&mut self, failure: Failure) -> CallError {
         let is_idle = matches!(failure, Failure::Rpc(RpcError::Idle));
         self.set_outcome(if is_idle { Outcome::TimedOut } else { outcome_of(&failure) });
         let context = FailureContext {
@@ -82,7 +82,7 @@ impl StreamOrigin {
             elapsed: self.began.elapsed(),
             time_budget: DeadlineBudget::fixed(Instant::now()),
             key: self.method.key().unwrap_or_default(),
-            waits: false,
+            waits_until_accepted: false,
             executed: Some(Executed::Yes),
         };
         let log = AttemptLog::default().take(&self.method);
@@ -116,14 +116,14 @@ pub(super) type DecodedItem<F> =
 pub(super) struct ReplyStream<F: ItemFormat> {
     source: ItemSource<F>,
     origin: StreamOrigin,
-    idle: IdleTimer,
+    idle_timer: IdleTimer,
 }
 
 enum ItemSource<F: ItemFormat> {
     /// The handler may have exited before its last items are read.
     Local {
         items: F::Local,
-        handler: MaybeDone<LocalItemSender>,
+        handler: MaybeDone<LocalHandlerFuture>,
     },
     Remote {
         items: Box<ReplyItems>,
@@ -134,7 +134,7 @@ enum ItemSource<F: ItemFormat> {
 
 impl<F: ItemFormat> ReplyStream<F> {
     pub(super) fn new(opened: OpenedStream) -> Self {
-        let OpenedStream { items, mut origin, idle } = opened;
+        let OpenedStream { items, mut origin, idle_timeout } = opened;
         origin.set_outcome(Outcome::Inconclusive);
         let source = match items {
             OpenedItems::Remote { items, codec } => ItemSource::Remote { items, codec },
@@ -143,7 +143,7 @@ impl<F: ItemFormat> ReplyStream<F> {
                 None => ItemSource::Finished,
             },
         };
-        Self { source, origin, idle: IdleTimer::new(idle) }
+        Self { source, origin, idle_timer: IdleTimer::new(idle_timeout) }
     }
 
     fn poll_item(
@@ -171,18 +171,18 @@ impl<F: ItemFormat> ReplyStream<F> {
     /// Resolves when the idle timeout expires.
     fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
         if let Some(tracked) = &mut self.origin.tracked {
-            tracked.awaited_until = OuterCall::deadline();
+            tracked.reader_deadline = OuterCall::deadline();
         }
         let _entered = enter(self.origin.local_node.as_deref());
         // Each item resets the timer.
-        self.idle.poll(0, task).map(|()| RpcError::Idle.into())
+        self.idle_timer.poll(0, task).map(|()| RpcError::Idle.into())
     }
 }
 
 /// The next item of a local handler. The handler makes progress only while its items are read.
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Local,
-    handler: &mut MaybeDone<LocalItemSender>,
+    handler: &mut MaybeDone<LocalHandlerFuture>,
     task: &mut Context<'_>,
 ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
     loop {
@@ -213,13 +213,13 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
             Poll::Ready(item) => item,
             Poll::Pending => Err(ready!(self.poll_idle(task))),
         };
-        self.idle.reset();
+        self.idle_timer.reset();
         let error = match item {
             Ok(Some(Ok(item))) => {
                 self.origin.set_outcome(Outcome::from_reply(item.is_err()));
                 return Poll::Ready(Some(item.map_err(CallError::App)));
             }
-            Ok(Some(Err(reason))) => Some(self.origin.failed(Failure::Undecodable(reason))),
+            Ok(Some(Err(reason))) => Some(self.origin.fail(Failure::Undecodable(reason))),
             Ok(None) => {
                 if self.origin.tracked.as_ref().is_some_and(|it| it.outcome != Outcome::MethodError)
                 {
@@ -227,7 +227,7 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
                 }
                 None
             }
-            Err(failure) => Some(self.origin.failed(*failure)),
+            Err(failure) => Some(self.origin.fail(*failure)),
         };
         // The handler is dropped, if it still runs.
         self.source = ItemSource::Finished;

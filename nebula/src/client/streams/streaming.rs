@@ -156,7 +156,7 @@ fn shape_of_items<S: ShapeOf<R>, R>() -> Result<u64, ShapeError> {
     Ok(fnv1a(fnv1a_text(FNV_OFFSET, "stream"), &S::shape()?.to_le_bytes()))
 }
 
-fn take<S, R>(stream: &mut dyn Any) -> Option<Streaming<S::Value, S::Error>>
+fn take_opened_stream<S, R>(stream: &mut dyn Any) -> Option<Streaming<S::Value, S::Error>>
 where
     S: ShapeOf<R>,
     R: Send + 'static,
@@ -218,7 +218,7 @@ where
     }
 
     fn open(stream: &mut dyn Any) -> Option<Self::Value> {
-        take::<S, R>(stream)
+        take_opened_stream::<S, R>(stream)
     }
 
     fn item_status(item: &dyn Any) -> Option<Status> {
@@ -298,7 +298,7 @@ where
     }
 
     fn open(stream: &mut dyn Any) -> Option<Result<Self::Value, E>> {
-        take::<S, R>(stream).map(Ok)
+        take_opened_stream::<S, R>(stream).map(Ok)
     }
 
     fn error_status(reply: &Result<Self::Value, E>) -> Option<Status> {

@@ -43,7 +43,7 @@ async fn upload(
         let reason = "another attempt has consumed the input stream".to_owned();
         return call.fail(RpcError::Input(reason));
     };
-    match send_input(items, codec, options.idle, &mut call).await {
+    match send_input(items, codec, options.idle_timeout, &mut call).await {
         Ok(()) => call.limit_reply(options.reply_timeout),
         Err(UploadError::Source(reason)) => call.fail(RpcError::Input(reason)),
         Err(UploadError::Idle) => call.fail(RpcError::Idle),
@@ -55,11 +55,11 @@ async fn upload(
 async fn send_input(
     mut items: Box<dyn EncodeItems>,
     codec: CallCodec,
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
     call: &mut CallInput,
 ) -> Result<(), UploadError> {
     let mut buffer = ItemBuffer::default();
-    let mut idle = IdleTimer::new(idle);
+    let mut idle_timer = IdleTimer::new(idle_timeout);
     let mut has_begun = false;
     let sent = poll_fn(|task| {
         let sent = poll_send(&mut *items, codec, &mut buffer, &mut call.writer, task);
@@ -69,7 +69,7 @@ async fn send_input(
             call.begin();
         }
         match sent {
-            Poll::Pending => poll_idle(&mut idle, call, task).map(Err),
+            Poll::Pending => poll_idle(&mut idle_timer, call, task).map(Err),
             sent => sent,
         }
     });
@@ -87,7 +87,7 @@ async fn send_input(
             Poll::Pending => Poll::Pending,
         };
         match done {
-            Poll::Pending => poll_idle(&mut idle, call, task).map(Err),
+            Poll::Pending => poll_idle(&mut idle_timer, call, task).map(Err),
             done => done.map_err(|_| UploadError::Stopped),
         }
     })
@@ -96,13 +96,13 @@ async fn send_input(
 
 /// Resolves when the upload makes no progress for the idle timeout while the caller waits for the
 /// handler. Once the handler sends items itself, both sides may be idle.
-fn poll_idle(idle: &mut IdleTimer, call: &CallInput, task: &mut Context<'_>) -> Poll<UploadError> {
-    ready!(idle.poll(call.writer.progress(), task));
+fn poll_idle(idle_timer: &mut IdleTimer, call: &CallInput, task: &mut Context<'_>) -> Poll<UploadError> {
+    ready!(idle_timer.poll(call.writer.progress(), task));
     if call.awaits_reply() {
         Poll::Ready(UploadError::Idle)
     } else {
-        idle.reset();
-        idle.poll(call.writer.progress(), task).map(|()| UploadError::Idle)
+        idle_timer.reset();
+        idle_timer.poll(call.writer.progress(), task).map(|()| UploadError::Idle)
     }
 }
 

@@ -29,7 +29,7 @@ use crate::payload::shape::Shape;
 
 /// A handler is dropped as soon as its call ends, so a reader that is still alive after this delay
 /// must be a separate task or thread.
-const HANDLER_DROP_TIME: Duration = Duration::from_millis(100);
+const HANDLER_DROP_DELAY: Duration = Duration::from_millis(100);
 
 /// The number of items that count as one operation in a task's cooperative budget.
 const READS_PER_BUDGET: u8 = 16;
@@ -84,9 +84,9 @@ pub struct Incoming<T> {
     /// The calls whose handlers read the stream: more than one if a handler has forwarded it.
     calls: Vec<ReadingCall>,
     /// Whether the deadlines of these calls have been disabled.
-    has_begun: bool,
+    are_deadlines_lifted: bool,
     /// The number of reads not yet charged to the task's cooperative budget.
-    reads: u8,
+    uncharged_reads: u8,
     /// The final result of the stream, once it has ended.
     result: Option<Result<(), String>>,
     /// Whether one of `calls` has ended and its handler was dropped.
@@ -110,7 +110,7 @@ impl ReadingCall {
             async move {
                 finished.cancelled_owned().await;
                 if Handle::try_current().is_ok() {
-                    sleep(HANDLER_DROP_TIME).await;
+                    sleep(HANDLER_DROP_DELAY).await;
                 }
             }
         };
@@ -171,8 +171,8 @@ impl<T: Send + 'static> Incoming<T> {
         Self {
             items: Some(Box::pin(items)),
             calls: Vec::new(),
-            has_begun: false,
-            reads: 0,
+            are_deadlines_lifted: false,
+            uncharged_reads: 0,
             result: None,
             is_call_finished: false,
         }
@@ -230,19 +230,19 @@ impl<T: Send + 'static> Incoming<T> {
     }
 
     /// Registers the handler of this call as a reader of the stream.
-    pub(super) fn read_by(mut self, control: CallControl, progress: Arc<InputProgress>) -> Self {
-        self.has_begun = false;
+    pub(super) fn with_reader(mut self, control: CallControl, progress: Arc<InputProgress>) -> Self {
+        self.are_deadlines_lifted = false;
         self.calls.push(ReadingCall { control, progress, finished: None });
         self
     }
 
     /// Like `poll_item`, but yields to other tasks even if the caller always has an item ready.
     fn poll_read(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
-        if self.reads == READS_PER_BUDGET {
+        if self.uncharged_reads == READS_PER_BUDGET {
             ready!(poll_proceed(task)).made_progress();
-            self.reads = 0;
+            self.uncharged_reads = 0;
         }
-        self.reads += 1;
+        self.uncharged_reads += 1;
         self.poll_item(task)
     }
 
@@ -253,17 +253,17 @@ impl<T: Send + 'static> Incoming<T> {
         let item = match self.poll_items(task) {
             Poll::Ready(item) => item,
             Poll::Pending => {
-                self.calls.iter().for_each(|call| call.progress.note_wait(task));
+                self.calls.iter().for_each(|call| call.progress.record_wait(task));
                 ready!(self.poll_call_finished(task));
                 Some(Err("the call finished before its input stream".to_owned()))
             }
         };
-        if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.has_begun, true) {
+        if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.are_deadlines_lifted, true) {
             // From here on, no deadline applies while the caller is sending.
             self.calls.iter().for_each(|call| call.control.lift_deadline());
         }
         match &item {
-            Some(Ok(_)) => self.calls.iter().for_each(|call| call.progress.note_item()),
+            Some(Ok(_)) => self.calls.iter().for_each(|call| call.progress.record_item()),
             Some(Err(reason)) => self.end(Err(reason.clone())),
             None => self.end(Ok(())),
         }
@@ -380,7 +380,7 @@ impl InputProgress {
     }
 
     /// When the reader reached end of stream or dropped the stream; `None` until then.
-    pub(crate) fn read_at(&self) -> Option<Instant> {
+    pub(crate) fn finished_at(&self) -> Option<Instant> {
         self.result.get().filter(|(_, result)| result.is_ok()).map(|(at, _)| *at)
     }
 
@@ -402,12 +402,12 @@ impl InputProgress {
         is_awaited
     }
 
-    pub(super) fn note_wait(&self, reader: &Task<'_>) {
+    pub(super) fn record_wait(&self, reader: &Task<'_>) {
         self.reader.register(reader.waker());
         self.is_awaited.store(true, Relaxed);
     }
 
-    pub(super) fn note_item(&self) {
+    pub(super) fn record_item(&self) {
         self.is_awaited.store(false, Relaxed);
         self.items.fetch_add(1, Relaxed);
     }

@@ -74,7 +74,7 @@ impl<T: Wire> MethodInput for Incoming<T> {
 
     fn take(slot: &Self::Slot, cx: &Context) -> Option<Self> {
         let input = slot.take_input()?;
-        Some(input.read_by(cx.control(), Arc::clone(&slot.progress)))
+        Some(input.with_reader(cx.control(), Arc::clone(&slot.progress)))
     }
 
     fn erased(slot: &Self::Slot) -> Option<Arc<dyn InputSlot>> {

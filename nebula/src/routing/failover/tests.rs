@@ -32,7 +32,7 @@ impl Call {
 
     fn on_failure(
         &mut self,
-        failed: RetryFacts,
+        failed: RetryInfo,
         remaining: Duration,
         budget: &RetryBudget,
         rng: &mut SmallRng,
@@ -47,37 +47,37 @@ fn rng() -> SmallRng {
     SmallRng::seed_from_u64(7)
 }
 
-fn failed(executed: Executed) -> RetryFacts {
-    RetryFacts {
+fn failed(executed: Executed) -> RetryInfo {
+    RetryInfo {
         executed,
         may_retry_node: true,
         overload_delay: None,
         is_rejected: false,
-        waits: false,
+        waits_until_accepted: false,
         lost: false,
     }
 }
 
 /// An attempt on an overloaded node that returned this retry-after delay.
-fn overloaded(time: Duration) -> RetryFacts {
-    RetryFacts {
+fn overloaded(time: Duration) -> RetryInfo {
+    RetryInfo {
         executed: Executed::No,
         may_retry_node: false,
         overload_delay: Some(time),
         is_rejected: false,
-        waits: false,
+        waits_until_accepted: false,
         lost: false,
     }
 }
 
 /// An attempt on a node that will reject the call again.
-fn rejected() -> RetryFacts {
-    RetryFacts {
+fn rejected() -> RetryInfo {
+    RetryInfo {
         executed: Executed::No,
         may_retry_node: false,
         overload_delay: None,
         is_rejected: false,
-        waits: false,
+        waits_until_accepted: false,
         lost: false,
     }
 }
@@ -133,7 +133,7 @@ fn every_candidate_is_tried_before_a_new_round() {
 
 #[test]
 fn new_round_starts_only_when_a_node_neither_rejected_the_call_nor_was_overloaded() {
-    let after = |first: RetryFacts, second: RetryFacts| {
+    let after = |first: RetryInfo, second: RetryInfo| {
         let (mut call, budget, mut rng) = (Call::new(2, true), large_budget(), rng());
         assert_eq!(call.on_failure(first, LONG, &budget, &mut rng), RetryDecision::TryNext);
         call.on_failure(second, LONG, &budget, &mut rng)
@@ -209,7 +209,7 @@ fn no_attempt_starts_after_the_deadline() {
     };
     let second = Duration::from_secs(1);
     assert_eq!(on_failure(2, failed(Executed::No), Duration::ZERO), RetryDecision::GiveUp);
-    let both = RetryFacts { overload_delay: Some(second), ..failed(Executed::No) };
+    let both = RetryInfo { overload_delay: Some(second), ..failed(Executed::No) };
     assert_eq!(on_failure(1, both, second), RetryDecision::GiveUp);
     assert_waits(on_failure(1, both, 2 * second), second, 10);
 }
@@ -244,7 +244,7 @@ fn an_empty_budget_stops_retries_and_traffic_refills_it() {
 #[test]
 fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     let (budget, mut rng) = (RetryBudget::new(0, 1), rng());
-    let rejection = RetryFacts { is_rejected: true, ..failed(Executed::No) };
+    let rejection = RetryInfo { is_rejected: true, ..failed(Executed::No) };
     let mut call = Call::new(4, false);
     for _ in 0..3 {
         assert_eq!(call.on_failure(rejection, LONG, &budget, &mut rng), RetryDecision::TryNext);
@@ -252,20 +252,20 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     // Trying the same nodes again counts as a retry, whatever the reason.
     let step = call.on_failure(rejection, LONG, &budget, &mut rng);
     assert!(matches!(step, RetryDecision::NewRound { .. }), "{step:?}");
-    assert!(!call.machine.lacks_budget());
+    assert!(!call.machine.is_budget_exhausted());
     assert_eq!(
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng),
         RetryDecision::GiveUp
     );
-    assert!(call.machine.lacks_budget());
+    assert!(call.machine.is_budget_exhausted());
 }
 
 #[test]
 fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     let budget = RetryBudget::new(0, 1);
-    let rejection = RetryFacts { is_rejected: true, waits: true, ..failed(Executed::No) };
+    let rejection = RetryInfo { is_rejected: true, waits_until_accepted: true, ..failed(Executed::No) };
     // A node that aborts the call is no longer processing it.
-    let stopped = RetryFacts { executed: Executed::Unknown, ..rejection };
+    let stopped = RetryInfo { executed: Executed::Unknown, ..rejection };
     for (failure, candidates) in [(rejection, 1), (stopped, 1), (stopped, 3)] {
         let (mut call, mut rng) = (Call::new(candidates, true), rng());
         for _ in 0..9 {
@@ -306,16 +306,16 @@ fn backoff_spreads_over_its_whole_range() {
     }
 }
 
-fn any_failure() -> impl Strategy<Value = RetryFacts> {
+fn any_failure() -> impl Strategy<Value = RetryInfo> {
     let executed = prop_oneof![Just(Executed::No), Just(Executed::Yes), Just(Executed::Unknown)];
     let overload_delay = proptest::option::of((0_u64..2000).prop_map(Duration::from_millis));
     (executed, any::<bool>(), overload_delay).prop_map(
-        |(executed, may_retry_node, overload_delay)| RetryFacts {
+        |(executed, may_retry_node, overload_delay)| RetryInfo {
             executed,
             may_retry_node,
             overload_delay,
             is_rejected: false,
-            waits: false,
+            waits_until_accepted: false,
             lost: false,
         },
     )
@@ -403,12 +403,12 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
                 2 | 3 => Executed::Unknown,
                 _ => Executed::No,
             };
-            let failure = RetryFacts {
+            let failure = RetryInfo {
                 executed,
                 may_retry_node: rng.random_range(0..4) > 0,
                 overload_delay: None,
                 is_rejected: false,
-                waits: false,
+                waits_until_accepted: false,
                 lost: false,
             };
             let step = call.on_failure(failure, LONG, &budget, &mut rng);
@@ -434,25 +434,25 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
 
 #[test]
 fn call_is_sent_to_no_third_node_when_two_were_lost_with_it() {
-    let lost = RetryFacts { lost: true, ..failed(Executed::Unknown) };
+    let lost = RetryInfo { lost: true, ..failed(Executed::Unknown) };
     let (budget, mut rng) = (RetryBudget::new(200, 10), SmallRng::seed_from_u64(1));
     let mut call = Call::new(8, true);
     let mut next = |failed| call.on_failure(failed, Duration::from_secs(5), &budget, &mut rng);
     assert_eq!(next(lost), RetryDecision::TryNext);
     assert_eq!(next(failed(Executed::No)), RetryDecision::TryNext, "the method did not run there");
     assert_eq!(next(lost), RetryDecision::GiveUp);
-    assert!(call.machine.has_lost_too_many() && !call.hedge(&budget));
+    assert!(call.machine.has_lost_too_many_nodes() && !call.hedge(&budget));
 }
 
 #[test]
 fn call_may_lose_its_node_only_when_it_would_continue_afterwards() {
-    let lost = RetryFacts { lost: true, ..failed(Executed::Unknown) };
+    let lost = RetryInfo { lost: true, ..failed(Executed::Unknown) };
     for (earlier, reserve) in [(None, 1), (Some(lost), 2), (Some(failed(Executed::No)), 1)] {
         let (mut call, budget) = (Call::new(1, true), RetryBudget::new(0, reserve));
         if let Some(earlier) = earlier {
             assert_ne!(call.on_failure(earlier, LONG, &budget, &mut rng()), RetryDecision::GiveUp);
         }
-        let may_lose = call.machine.may_lose_another(&budget);
+        let may_lose = call.machine.can_survive_node_loss(&budget);
         let goes_on = call.on_failure(lost, LONG, &budget, &mut rng()) != RetryDecision::GiveUp;
         assert_eq!((may_lose, goes_on), (earlier.is_none(), earlier.is_none()));
     }

@@ -37,7 +37,7 @@ pub(super) struct Ejection {
     pub(super) cause: Cause,
     /// The number of ejections in a row before this one.
     pub(super) prior_ejections: u32,
-    at: Instant,
+    since: Instant,
     pub(super) until: Instant,
     /// The start time of the probe in flight.
     probe: Option<Instant>,
@@ -47,7 +47,7 @@ impl Ejection {
     pub(super) fn is_active(&self, now: Instant) -> bool {
         // A probe may be a long poll or a stream. Only a node that hangs is worth a long wait.
         let probe_timeout =
-            if self.cause == Cause::Timeouts { MAX_EJECTION } else { self.until - self.at };
+            if self.cause == Cause::Timeouts { MAX_EJECTION } else { self.until - self.since };
         now < self.until || self.probe.is_some_and(|began| now < began + probe_timeout)
     }
 }
@@ -89,7 +89,7 @@ impl Breaker {
         rng: &mut impl Rng,
     ) -> Option<Duration> {
         let is_first = self.last_failure.replace(now).is_none() && cause != Cause::ErrorRate;
-        if is_first || self.ejection.as_ref().is_some_and(|it| began < it.at || now < it.until) {
+        if is_first || self.ejection.as_ref().is_some_and(|it| began < it.since || now < it.until) {
             return None;
         }
         let prior_ejections =
@@ -98,14 +98,14 @@ impl Breaker {
         // Jitter keeps callers from returning simultaneously.
         let duration = duration * rng.random_range(900..=1100) / 1000;
         let ejection =
-            Ejection { cause, prior_ejections, at: now, until: now + duration, probe: None };
+            Ejection { cause, prior_ejections, since: now, until: now + duration, probe: None };
         self.ejection = Some(Box::new(ejection));
         Some(duration)
     }
 
     /// Forgets old failures, and returns whether any remain.
     pub(super) fn expire(&mut self, now: Instant) -> bool {
-        if self.last_failure.is_some_and(|at| now >= at + FAILURE_TTL) {
+        if self.last_failure.is_some_and(|since| now >= since + FAILURE_TTL) {
             *self = Self::default();
         }
         self.has_failed()

@@ -16,7 +16,7 @@ const LOAD_MARGIN: u32 = 2;
 const SLOW_START: Duration = Duration::from_secs(10);
 const INITIAL_SHARE: f64 = 0.1;
 /// The maximum number of calls per interval that are diverted to sample the peers of an instance.
-const MAX_EXPLORED: u32 = 16;
+const MAX_EXPLORATION_CALLS: u32 = 16;
 const EXPLORATION_INTERVAL: Duration = Duration::from_secs(30);
 
 impl HealthTable {
@@ -39,7 +39,7 @@ impl HealthTable {
                     state.map_or((0, false), |state| state.load(candidate.load, now));
             }
             candidate.defer_if(state.is_some_and(|state| state.is_shedding(now)));
-            has_errors |= instance.errors.is_alarming();
+            has_errors |= instance.errors.warrants_exploration();
             has_new |= now < instance.first_seen + SLOW_START;
         }
         if let Policy::StickyBounded(_) = policy {
@@ -57,13 +57,13 @@ impl HealthTable {
 
     /// Whether most calls of the instance fail, and its peers are not known to do better.
     pub(super) fn needs_exploration(&self, node: &NodeId, now: Instant) -> bool {
-        self.errors(node, now).is_alarming()
-            && self.exploration(now).1 < MAX_EXPLORED
+        self.errors(node, now).warrants_exploration()
+            && self.exploration(now).1 < MAX_EXPLORATION_CALLS
             && !self.is_error_outlier(node, now)
     }
 
     fn exploration(&self, now: Instant) -> (Instant, u32) {
-        self.explored.filter(|(since, _)| now < *since + EXPLORATION_INTERVAL).unwrap_or((now, 0))
+        self.exploration_window.filter(|(since, _)| now < *since + EXPLORATION_INTERVAL).unwrap_or((now, 0))
     }
 
     /// Diverts this call from all candidates with many errors, if one of them needs a comparison.
@@ -71,9 +71,9 @@ impl HealthTable {
     pub(in crate::routing) fn explore(&mut self, candidates: &mut [Candidate], now: Instant) {
         if candidates.iter().any(|it| it.is_available() && self.needs_exploration(&it.node, now)) {
             let (since, calls) = self.exploration(now);
-            self.explored = Some((since, calls + 1));
+            self.exploration_window = Some((since, calls + 1));
             for candidate in candidates {
-                candidate.defer_if(self.errors(&candidate.node, now).is_suspicious());
+                candidate.defer_if(self.errors(&candidate.node, now).is_at_least_half_errors());
             }
         }
     }

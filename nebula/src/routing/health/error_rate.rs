@@ -55,7 +55,7 @@ impl ErrorRate {
         self.is_significant() && self.errors >= self.calls * MIN_EXCESS
     }
 
-    pub(super) fn is_suspicious(self) -> bool {
+    pub(super) fn is_at_least_half_errors(self) -> bool {
         self.errors > 1.0 && self.errors >= self.calls * 0.5
     }
 
@@ -64,12 +64,12 @@ impl ErrorRate {
     }
 
     /// Whether the errors justify sampling other instances.
-    pub(super) fn is_alarming(self) -> bool {
+    pub(super) fn warrants_exploration(self) -> bool {
         self.calls >= 2.0 * MIN_WEIGHT && self.is_mostly_errors()
     }
 
     /// A one-sided two-proportion z-test, with a minimum effect size.
-    pub(super) fn is_far_above(self, peers: Self) -> bool {
+    pub(super) fn is_significantly_above(self, peers: Self) -> bool {
         let excess = self.errors / self.calls - peers.errors / peers.calls;
         let pooled = (self.errors + peers.errors) / (self.calls + peers.calls);
         let variance = pooled * (1.0 - pooled) * (self.calls.recip() + peers.calls.recip());

@@ -28,25 +28,25 @@ pub(crate) struct Ticket {
     pub(crate) began: Instant,
     /// Whether the result counts towards the error rate. It does not if the caller chose the node
     /// for its data, because the arguments then differ between nodes.
-    pub(crate) is_comparable: bool,
+    pub(crate) counts_for_error_rate: bool,
     pub(crate) is_local: bool,
     /// Whether the request asks for a load report. The router clears this if none is due.
-    pub(crate) asks_for_load: bool,
+    pub(crate) requests_load: bool,
     pub(in crate::routing) is_counted: bool,
     is_probe: bool,
 }
 
 impl Ticket {
-    pub(crate) fn remote(began: Instant, is_comparable: bool, asks_for_load: bool) -> Self {
-        Self { is_local: false, asks_for_load, ..Self::local(began, is_comparable) }
+    pub(crate) fn remote(began: Instant, counts_for_error_rate: bool, requests_load: bool) -> Self {
+        Self { is_local: false, requests_load, ..Self::local(began, counts_for_error_rate) }
     }
 
-    pub(crate) fn local(began: Instant, is_comparable: bool) -> Self {
+    pub(crate) fn local(began: Instant, counts_for_error_rate: bool) -> Self {
         Self {
             began,
-            is_comparable,
+            counts_for_error_rate,
             is_local: true,
-            asks_for_load: false,
+            requests_load: false,
             is_counted: false,
             is_probe: false,
         }
@@ -59,7 +59,7 @@ pub(in crate::routing) struct Instance {
     pub(super) errors: ErrorRate,
     pub(super) breaker: Breaker,
     /// The start of the call that last ended an ejection.
-    pub(super) recovered: Option<Instant>,
+    pub(super) recovered_at: Option<Instant>,
     /// The methods that were called here.
     pub(super) methods: Vec<MethodState>,
 }
@@ -70,7 +70,7 @@ pub(in crate::routing) struct MethodState {
     /// This caller's calls, including open streams and calls that wait for a connection.
     pub(super) in_flight: u32,
     pub(super) timeouts: Breaker,
-    pub(super) busy_until: Option<Instant>,
+    pub(super) shedding_until: Option<Instant>,
     report_requested_at: Option<Instant>,
     /// The last report, without this caller's calls, and its time.
     report: Option<(LoadReport, Instant)>,
@@ -86,7 +86,7 @@ impl Instance {
             first_seen,
             errors: ErrorRate::default(),
             breaker: Breaker::default(),
-            recovered: None,
+            recovered_at: None,
             methods: Vec::new(),
         }
     }
@@ -128,9 +128,9 @@ impl Instance {
         method.in_flight += 1;
         ticket.is_counted = true;
         ticket.is_probe |= method.timeouts.begin(now);
-        ticket.asks_for_load = ticket.asks_for_load
+        ticket.requests_load = ticket.requests_load
             && method.report_requested_at.is_none_or(|at| now >= at + REPORT_INTERVAL);
-        if ticket.asks_for_load {
+        if ticket.requests_load {
             method.report_requested_at = Some(now);
         }
     }
@@ -173,6 +173,6 @@ impl MethodState {
     }
 
     pub(super) fn is_shedding(&self, now: Instant) -> bool {
-        self.busy_until.is_some_and(|until| now < until)
+        self.shedding_until.is_some_and(|until| now < until)
     }
 }

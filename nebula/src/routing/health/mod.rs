@@ -61,7 +61,7 @@ pub(crate) struct InstanceStatus {
 pub(super) struct HealthTable {
     instances: BTreeMap<NodeId, Instance>,
     /// The start of the current exploration interval, and its calls so far.
-    explored: Option<(Instant, u32)>,
+    exploration_window: Option<(Instant, u32)>,
 }
 
 impl HealthTable {
@@ -80,7 +80,7 @@ impl HealthTable {
     ) -> Option<HealthChange> {
         let began = ticket.began;
         let is_error =
-            ticket.is_comparable && matches!(outcome, Outcome::MethodError | Outcome::Panicked);
+            ticket.counts_for_error_rate && matches!(outcome, Outcome::MethodError | Outcome::Panicked);
         let is_outlier = is_error && {
             self.instance(node, began).errors.add(began, true);
             self.is_error_outlier(node, began)
@@ -92,17 +92,17 @@ impl HealthTable {
             Outcome::Panicked | Outcome::Lost => (&mut instance.breaker, Cause::Failures),
             Outcome::TimedOut => (&mut instance.method(method).timeouts, Cause::Timeouts),
             Outcome::Rejected(retry_after) => {
-                instance.method(method).busy_until = Some(clock() + retry_after.min(MAX_BACKOFF));
+                instance.method(method).shedding_until = Some(clock() + retry_after.min(MAX_BACKOFF));
                 return None;
             }
             Outcome::Dropped | Outcome::Inconclusive => return None,
-            Outcome::Succeeded | Outcome::MethodError | Outcome::Answered => {
+            Outcome::Succeeded | Outcome::MethodError | Outcome::Completed => {
                 if outcome == Outcome::Succeeded {
                     instance.errors.add(began, false);
                 }
                 let had_timeouts = instance.method(method).timeouts.succeed(began);
                 return (instance.breaker.succeed(began) || had_timeouts).then(|| {
-                    instance.recovered = Some(began);
+                    instance.recovered_at = Some(began);
                     HealthChange::Recovered
                 });
             }
@@ -122,7 +122,7 @@ impl HealthTable {
         let peers = self.instances.iter().filter(|(peer, _)| *peer != node);
         let peers = peers.filter_map(|(_, peer)| peer.errors.recent(now));
         let peers = peers.filter(|peer| !peer.is_mostly_errors()).take(MAX_PEERS);
-        rate.may_be_outlier() && rate.is_far_above(peers.sum())
+        rate.may_be_outlier() && rate.is_significantly_above(peers.sum())
     }
 
     pub(super) fn status(&self, node: &NodeId, method: u64, now: Instant) -> InstanceStatus {
@@ -143,7 +143,7 @@ impl HealthTable {
         status.has_failed || status.is_shedding || self.needs_exploration(node, now)
     }
 
-    /// Marks the ejected candidates; those with a high error rate only `with_errors`.
+    /// Marks the ejected candidates; those with a high error rate only `includes_error_rate`.
     ///
     /// If no stable contender is left, the cause is probably overload or the caller's timeout, and
     /// the last node to recover would get all calls. As in Envoy's panic mode, the calls are then
@@ -152,24 +152,24 @@ impl HealthTable {
         &self,
         candidates: &mut [Candidate],
         method: u64,
-        with_errors: bool,
+        includes_error_rate: bool,
         now: Instant,
     ) {
         let mut ejected = Vec::new();
         for (at, candidate) in candidates.iter_mut().enumerate() {
             let Some(instance) = self.instances.get(&candidate.node) else { continue };
             let active = instance.ejections(method).filter(|it| it.is_active(now));
-            let active = active.filter(|it| with_errors || it.cause != Cause::ErrorRate);
+            let active = active.filter(|it| includes_error_rate || it.cause != Cause::ErrorRate);
             if let Some(severity) = active.map(|it| (it.prior_ejections, it.until)).max() {
                 candidate.health = Health::Ejected;
-                ejected.extend(candidate.is_contender().then_some((Reverse(severity), at)));
+                ejected.extend(candidate.is_reachable_within_share().then_some((Reverse(severity), at)));
             }
         }
         let is_stable = |instance: &Instance| {
             instance.ejections(method).next().is_none()
-                && instance.recovered.is_none_or(|at| now >= at + STABLE_AFTER)
+                && instance.recovered_at.is_none_or(|at| now >= at + STABLE_AFTER)
         };
-        let mut contenders = candidates.iter().filter(|candidate| candidate.is_contender());
+        let mut contenders = candidates.iter().filter(|candidate| candidate.is_reachable_within_share());
         let half = contenders.clone().count() / 2;
         if ejected.len() > half
             && !contenders.any(|it| self.instances.get(&it.node).is_none_or(is_stable))

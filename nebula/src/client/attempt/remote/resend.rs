@@ -36,11 +36,11 @@ impl RemoteAttempt {
         match (&response.result, self.request.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
                 match check_replies(samples, plan.method.info(), payload) {
-                    Ok(()) => Ok(Some(NegotiatedEncoding::Names(theirs))),
+                    Ok(()) => Ok(Some(NegotiatedEncoding::FieldNames(theirs))),
                     // Another node behind the bridge may have the caller's types.
                     Err(_) if is_bridged && !self.request.needs_same_types => {
                         self.request.needs_same_types = true;
-                        Ok(Some(NegotiatedEncoding::first(plan.types)))
+                        Ok(Some(NegotiatedEncoding::initial(plan.types_key)))
                     }
                     Err(why) => {
                         if !is_bridged {
@@ -49,20 +49,20 @@ impl RemoteAttempt {
                         }
                         self.report_outcome(Outcome::Inconclusive);
                         let theirs = theirs.unwrap_or(NO_KEY);
-                        Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
+                        Err(self.failed_attempt(Failure::OtherReplies { theirs, why }, plan))
                     }
                 }
             }
             // The nodes behind the bridge have changed their types since they sent samples.
             (
                 Err(RpcError::Incompatible { theirs }),
-                NegotiatedEncoding::Names(Some(sampled))
+                NegotiatedEncoding::FieldNames(Some(sampled))
                 | NegotiatedEncoding::Samples(Some(sampled)),
             ) if is_bridged && *theirs != sampled && self.resends < MAX_RESENDS => {
                 Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
             }
             (Err(failure), encoding) if self.resends < MAX_RESENDS => {
-                Ok(encoding.fallback_after(failure, self.request.key, plan.types))
+                Ok(encoding.fallback_after(failure, self.request.key, plan.types_key))
             }
             _ => Ok(None),
         }
@@ -83,14 +83,14 @@ impl RemoteAttempt {
         let args = self.args.get_or_insert_default();
         let now = (Instant::now(), task.waker());
         self.response_future = self.request.send(plan, (args, payload), false, Some(now))?;
-        self.is_registered = self.response_future.is_sent();
+        self.is_waker_registered = self.response_future.is_sent();
         Ok(())
     }
 
     fn cache_encoding(&self, plan: &CallPlan) {
         let RemoteRequest { local_node, target, encoding, .. } = &self.request;
         if let Some(history) = &self.history {
-            history.set_encoding(&local_node.mesh, target.id, plan.types, *encoding);
+            history.set_encoding(&local_node.mesh, target.id, plan.types_key, *encoding);
         }
     }
 }

@@ -31,7 +31,7 @@ impl RemoteAttempt {
         let Response { result, mut headers, term, load } = response;
         self.request.time_budget = term;
         if let Some(items) = self.response_future.take_items() {
-            self.count_reply(plan, false, payload);
+            self.record_reply(plan, false, payload);
             self.open_stream(items, plan, payload);
             return Ok(headers);
         }
@@ -40,16 +40,16 @@ impl RemoteAttempt {
                 Ok(()) => {
                     let is_error = payload.is_error();
                     self.report_outcome(Outcome::from_reply(is_error));
-                    self.count_reply(plan, is_error, payload);
+                    self.record_reply(plan, is_error, payload);
                     return Ok(headers);
                 }
                 Err(reason) => {
-                    self.report_outcome(Outcome::Answered);
+                    self.report_outcome(Outcome::Completed);
                     Failure::Undecodable(reason)
                 }
             },
             Err(error) => {
-                self.measure_unanswered();
+                self.record_unanswered_latency();
                 // Only an actual reply from the node carries its load.
                 self.report_outcome(Outcome::from_error(&error, load.is_some()));
                 match headers.get(REASON_HEADER).filter(|_| error == RpcError::Draining) {
@@ -58,7 +58,7 @@ impl RemoteAttempt {
                 }
             }
         };
-        Err(self.failed(failure, plan))
+        Err(self.failed_attempt(failure, plan))
     }
 
     /// Maps the request's `RpcError` to a `Failure` of the call.
@@ -82,10 +82,10 @@ impl RemoteAttempt {
             {
                 Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
             }
-            (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
+            (RpcError::Malformed(why), NegotiatedEncoding::FieldNames(theirs)) => {
                 Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
             }
-            (RpcError::Malformed(why), NegotiatedEncoding::OldRelease(_)) => {
+            (RpcError::Malformed(why), NegotiatedEncoding::Legacy(_)) => {
                 Failure::OtherArguments { theirs: NO_KEY, why }
             }
             (error, _) => Failure::Rpc(error),
@@ -110,8 +110,8 @@ impl RemoteAttempt {
             began: self.began,
         };
         let items = OpenedItems::Remote { items, codec: self.request.encoding.codec() };
-        let idle = plan.streams.and_then(|streams| streams.idle);
-        payload.open(&mut Some(OpenedStream { items, origin, idle }));
+        let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
+        payload.open(&mut Some(OpenedStream { items, origin, idle_timeout }));
     }
 
     /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
@@ -128,11 +128,11 @@ impl RemoteAttempt {
             self.request.encoding.codec()
         };
         headers.remove(HEADER);
-        if let Some(history) = self.history.as_ref().filter(|_| self.request.asks_for_run_time) {
+        if let Some(history) = self.history.as_ref().filter(|_| self.request.requests_run_time) {
             let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
             history.router.batcher.set_run_time(micros);
             headers.remove(RUN_TIME_HEADER);
-            if self.request.asks_for_load {
+            if self.request.requests_load {
                 take_load_report(&history.router, &self.request.target.id, headers);
             }
         }
@@ -144,7 +144,7 @@ impl RemoteAttempt {
 
     /// Adds the reply to the statistics and to the latency estimate of the method.
     #[inline]
-    fn count_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
+    fn record_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
         let Some(history) = &self.history else { return };
         // The clock was read when the reply arrived.
         let at = self.response_future.replied().unwrap_or_else(Instant::now);

@@ -26,7 +26,7 @@ impl<T, E> FanoutMachine<T, E> {
 #[test]
 fn fan_out_lists_a_repeated_target_once() {
     let fanout = FanoutMachine::<u8, ()>::new(vec![node(1), node(2), node(1)], None);
-    assert_eq!((fanout.targets, fanout.open), (vec![node(1), node(2)], 2));
+    assert_eq!((fanout.targets, fanout.outstanding), (vec![node(1), node(2)], 2));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn fanout_ignores_a_second_reply_of_a_node() {
     assert_eq!(fanout.on_reply(1, denied, MS, true), None);
     assert_eq!(fanout.on_reply(1, Ok(1), MS, true), None, "duplicate reply");
     assert_eq!(fanout.on_reply(2, Ok(1), MS, true), None, "not a target");
-    assert_eq!((fanout.open, fanout.successes.len()), (1, 0));
+    assert_eq!((fanout.outstanding, fanout.successes.len()), (1, 0));
 }
 
 #[test]
