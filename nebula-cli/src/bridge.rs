@@ -8,7 +8,7 @@ use nebula::{Node, NodeBuilder};
 use nebula_federation::{Bridge, BridgeError, Quota};
 
 use crate::cli::{self, ClusterOptions, NodeOptions};
-use crate::connect::{address_for_cluster, env_var, member_builder};
+use crate::connect::{default_listen_address, env_var, member_builder};
 use crate::error::{CommandError, CommandResult, usage};
 use crate::locate::{CliCertificate, TargetCluster};
 use crate::serve::log_to_stderr;
@@ -102,7 +102,7 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     let outer = outer_node(command, cookie)?;
     log_to_stderr();
     let listen = match command.listen {
-        None => address_for_cluster(&target).await,
+        None => default_listen_address(&target).await,
         listen => listen,
     };
     let inner = member_builder("bridge", &target, &command.node);

@@ -12,7 +12,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::cli::CallCommand;
 use crate::error::{CommandError, CommandResult, command_error};
-use crate::inspect::not_served;
+use crate::inspect::no_provider_error;
 use crate::multicast;
 use crate::output::{self, Output};
 
@@ -20,7 +20,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let name = &call.method;
     let service = match node.cluster().describe(&name.service).await {
         Err(error @ CallError::NoProvider(_)) => {
-            return Err(not_served(node, &name.service, &error).await);
+            return Err(no_provider_error(node, &name.service, &error).await);
         }
         // Nodes of the first release cannot describe their services.
         described => described.ok(),
@@ -31,7 +31,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let is_unknown = service.is_some()
         && method.is_none()
         && node.call_raw(&name.service, &name.method, Value::Null).available_nodes().is_empty();
-    if is_unknown && let Some(error) = crate::why::unknown_method(node, name).await {
+    if is_unknown && let Some(error) = crate::why::unknown_method_error(node, name).await {
         return Err(error);
     }
     let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
@@ -104,14 +104,14 @@ pub(crate) fn parse(
 ) -> Result<Box<RawValue>, String> {
     if let [only] = words
         && let Ok(all @ (Value::Array(_) | Value::Object(_))) = serde_json::from_str(only)
-        && !takes_json(&all, method)
+        && !is_sole_argument_value(&all, method)
     {
         return RawValue::from_string(only.trim().to_owned()).map_err(|error| error.to_string());
     }
     let named: Vec<_> = words.iter().map_while(|text| split_name(text, method)).collect();
     if named.is_empty() || named.len() < words.len() && method.is_none() {
         let ty = |index: usize| method.and_then(|method| Some(&*method.arguments.get(index)?.ty));
-        let values = words.iter().enumerate().map(|(index, text)| value(text, ty(index)));
+        let values = words.iter().enumerate().map(|(index, text)| parse_value(text, ty(index)));
         return to_raw_value(&Vec::from_iter(values)).map_err(|error| error.to_string());
     }
     if named.len() < words.len() {
@@ -123,7 +123,7 @@ pub(crate) fn parse(
         let parameter = arguments
             .and_then(|parameter| parameter.iter().find(|parameter| parameter.name == name));
         if all
-            .insert(name.to_owned(), value(text, parameter.map(|parameter| &*parameter.ty)))
+            .insert(name.to_owned(), parse_value(text, parameter.map(|parameter| &*parameter.ty)))
             .is_some()
         {
             return Err(format!("argument `{name}` is given twice"));
@@ -133,7 +133,7 @@ pub(crate) fn parse(
 }
 
 /// Whether a lone JSON array or object is the value of the method's only argument.
-fn takes_json(value: &Value, method: Option<&MethodDescription>) -> bool {
+fn is_sole_argument_value(value: &Value, method: Option<&MethodDescription>) -> bool {
     let Some([only]) = method.map(|method| &method.arguments[..]) else { return false };
     match value {
         Value::Array(_) => {
@@ -159,7 +159,7 @@ fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(
 }
 
 /// Parses `text` as JSON, falling back to a string.
-fn value(text: &str, ty: Option<&str>) -> Box<RawValue> {
+fn parse_value(text: &str, ty: Option<&str>) -> Box<RawValue> {
     let text_value = || to_raw_value(text).unwrap_or_default();
     match ty {
         Some("String") if !text.starts_with('"') => text_value(),

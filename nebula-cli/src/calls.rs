@@ -33,7 +33,7 @@ pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) ->
         let method = format!("{}.{}", row.service, row.method);
         vec![method, row.node, row.running.to_string(), age(row.oldest_ms / 1000)]
     });
-    section(&["METHOD", "NODE", "RUNNING", "OLDEST"], &[], rows.collect(), "no running calls")?;
+    print_section(&["METHOD", "NODE", "RUNNING", "OLDEST"], &[], rows.collect(), "no running calls")?;
     output::line("")?;
     print_failures(&reports, service)
 }
@@ -45,10 +45,10 @@ fn print_failures(reports: &[NamedReport<'_>], service: Option<&str>) -> Command
         vec![ago, count, row.method, join_limited(&row.nodes, 3), row.error]
     });
     let headings = ["AGE", "FAILED", "METHOD", "CALLERS", "LAST ERROR"];
-    section(&headings, &["CALLERS"], rows.collect(), "no failed calls")
+    print_section(&headings, &["CALLERS"], rows.collect(), "no failed calls")
 }
 
-fn section(
+fn print_section(
     headings: &[&str],
     optional: &[&str],
     rows: Vec<Vec<String>>,
@@ -117,7 +117,7 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
         vec![row.service, row.state, running, row.queued.to_string()]
     });
     output::line("")?;
-    section(&["SERVICE", "STATE", "RUNNING", "QUEUED"], &[], services.collect(), "no services")?;
+    print_section(&["SERVICE", "STATE", "RUNNING", "QUEUED"], &[], services.collect(), "no services")?;
 
     let methods = method_rows(reports, None).into_iter().map(|row| {
         let oldest = if row.running > 0 { age(row.oldest_ms / 1000) } else { "-".to_owned() };
@@ -127,7 +127,7 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
     });
     let headings = ["SERVES", "CALLS/S", "ERRORS/S", "FAILED/S", "P99", "RUNNING", "OLDEST"];
     output::line("")?;
-    section(&headings, &["P99"], methods.collect(), "no recent incoming calls")?;
+    print_section(&headings, &["P99"], methods.collect(), "no recent incoming calls")?;
 
     let outgoing = edges(reports).into_iter().take(MAX_EDGES).map(|edge| {
         let calls = edge.calls;
@@ -140,7 +140,7 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
     });
     let headings = ["CALLS", "ON", "FROM", "CALLS/S", "ERRORS/S", "FAILED/S", "P99"];
     output::line("")?;
-    section(&headings, &["P99", "FROM"], outgoing.collect(), "no recent outgoing calls")?;
+    print_section(&headings, &["P99", "FROM"], outgoing.collect(), "no recent outgoing calls")?;
     output::line("")?;
     print_failures(reports, None)
 }

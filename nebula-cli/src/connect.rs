@@ -38,8 +38,8 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
     let remaining = deadline.map_or(target.connect_timeout, |deadline| {
         deadline.saturating_duration_since(Instant::now())
     });
-    let is_found = || !node.mesh().view().nodes().is_empty();
-    if node.wait_for_nodes(1, remaining).await.is_ok() || is_found() {
+    let has_found_node = || !node.mesh().view().nodes().is_empty();
+    if node.wait_for_nodes(1, remaining).await.is_ok() || has_found_node() {
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await;
         return Ok(node);
     }
@@ -142,7 +142,7 @@ pub(crate) fn member_builder(
 /// Returns a wildcard listen address, so that a new node can reach all others, unless the cluster
 /// is known to be confined to the loopback interface. A cluster that has not started yet may span
 /// machines. By default, a node chooses its address from its seeds alone.
-pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
+pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<SocketAddr> {
     let target = TargetCluster {
         connect_timeout: target.connect_timeout.min(PROBE_TIMEOUT),
         ..target.clone()

@@ -25,7 +25,7 @@ pub(crate) async fn drain(
 ) -> CommandResult {
     let selected = select(node, &options.nodes)?;
     if !options.force {
-        let sole_provided = only_served_by(node, &selected).await;
+        let sole_provided = services_without_other_provider(node, &selected).await;
         if !sole_provided.is_empty() {
             let names = join_limited(&Vec::from_iter(selected.iter().map(NodeInfo::name)), 8);
             let (serves, it) =
@@ -97,7 +97,7 @@ async fn wait_until_visible(node: &Node, peer: &NodeInfo, is_drained: bool) {
 }
 
 /// The services that have no provider or standby on another node.
-async fn only_served_by(node: &Node, selected: &[NodeInfo]) -> Vec<String> {
+async fn services_without_other_provider(node: &Node, selected: &[NodeInfo]) -> Vec<String> {
     let is_selected = |id| selected.iter().any(|peer| peer.id() == id);
     let has_no_other_provider = |name: &&str| {
         node.cluster().instances(name).iter().all(|instance| is_selected(instance.node))

@@ -93,7 +93,7 @@ pub(crate) fn with_timeout_option(message: &str) -> String {
 }
 
 /// Describes a failed call whose timeout the user cannot set, without the library's advice.
-pub(crate) fn without_advice(error: &CallError) -> String {
+pub(crate) fn message_without_advice(error: &CallError) -> String {
     match error {
         CallError::Deadline(_) => "the request timed out".to_owned(),
         error => error.to_string(),

@@ -13,7 +13,7 @@ use crate::rows::{
 use crate::survey::{query_all, reports};
 
 /// Maximum number of lost nodes whose services are listed below the table.
-const MAX_NOTES: usize = 10;
+const MAX_LOST_NODE_NOTES: usize = 10;
 
 /// Which nodes or services a list includes.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -59,7 +59,7 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();
     output::table(&headings, &optional, nodes.iter().map(cells))?;
     let departed = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
-    for node in departed.take(MAX_NOTES) {
+    for node in departed.take(MAX_LOST_NODE_NOTES) {
         output::text(&format!("{} served {}", node.name, join_limited(&node.services, 8)))?;
     }
     if left.is_empty() {
@@ -135,7 +135,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
     let description = match node.cluster().describe(service).await {
         Ok(description) => description,
         Err(error @ CallError::NoProvider(_)) => {
-            return Err(not_served(node, service, &error).await);
+            return Err(no_provider_error(node, service, &error).await);
         }
         Err(error) => return Err(request_error(&error)),
     };
@@ -149,7 +149,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
 }
 
 /// Builds the error for a service without a provider, naming its last provider.
-pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) -> CommandError {
+pub(crate) async fn no_provider_error(node: &Node, service: &str, error: &CallError) -> CommandError {
     let departures = node.cluster().history().await.departures;
     let served =
         departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::KeysCommand;
 use crate::error::{CommandError, CommandResult};
-use crate::inspect::not_served;
+use crate::inspect::no_provider_error;
 use crate::output::{self, Output, age, pluralize, truncate};
 use crate::rows::{ActorRow, sort_actors};
 use crate::survey::MAX_CONCURRENT_QUERIES;
@@ -16,7 +16,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     let KeysCommand { service, key, limit } = command;
     match node.cluster().describe(service).await {
         Err(error @ CallError::NoProvider(_)) => {
-            return Err(not_served(node, service, &error).await);
+            return Err(no_provider_error(node, service, &error).await);
         }
         Ok(described) if !described.keyed => {
             return Err(CommandError::NotRun(format!(

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::signals::{Signal, SignalListener};
 use crate::cli;
 use crate::error::{CommandError, CommandResult};
-use crate::voters::absent_voters;
+use crate::voters::absent_voters_message;
 
 /// Grace period for the child to exit when the lock is lost. Another node acquires the lock one
 /// second after the loss.
@@ -40,20 +40,20 @@ pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResul
         _ = signals.next() => return Err(not_run("interrupted while waiting for the lock".into())),
     };
     let started = Instant::now();
-    let mut guarded = GuardedProcess::start(&options.command, &lock)?;
+    let mut process_tree = ProcessTree::start(&options.command, &lock)?;
     let mut is_interrupted = false;
     let status = loop {
         tokio::select! {
             biased;
-            status = guarded.child.wait() => break status,
+            status = process_tree.child.wait() => break status,
             () = lock.lost() => {
-                guarded.stop().await;
+                process_tree.stop().await;
                 let text = format!("lock `{}` was lost, and the command was stopped", lock.name());
                 return Err(CommandError::MayHaveRun(text));
             }
             signal = signals.next() => {
                 is_interrupted = true;
-                guarded.forward(signal);
+                process_tree.forward(signal);
             }
         }
     };
@@ -88,7 +88,7 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
         Ok(None) => node.cluster().leader(name).await.ok().flatten().map(|holder| holder.node),
         Err(LockError::Timeout { holder: holder @ Some(_), .. }) => holder,
         Err(error @ LockError::NoVoters) => {
-            let reason = absent_voters(node).await.unwrap_or_else(|| error.to_string());
+            let reason = absent_voters_message(node).await.unwrap_or_else(|| error.to_string());
             return Err(CommandError::NotRun(reason));
         }
         Err(error) => return Err(CommandError::NotRun(error.to_string())),
@@ -112,14 +112,14 @@ fn exit_code(status: ExitStatus) -> u8 {
 }
 
 /// The child process and its descendants.
-struct GuardedProcess {
+struct ProcessTree {
     child: Child,
     /// The child's process group id. `None` on a terminal, where the child stays in the CLI's group
     /// so that it can read input.
     group: Option<u32>,
 }
 
-impl GuardedProcess {
+impl ProcessTree {
     fn start(command_line: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
         let (program, arguments) = command_line
             .split_first()

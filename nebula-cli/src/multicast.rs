@@ -177,7 +177,7 @@ async fn call_concurrently(
             }
             Err(error) => return not_run(&error),
         },
-        None => results.follow(call.stream()).await.map(|()| None)?,
+        None => results.add_stream(call.stream()).await.map(|()| None)?,
     };
     if results.names.is_empty() {
         return not_run(&eligibility);

@@ -44,11 +44,11 @@ pub(crate) fn table(
     optional: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> CommandResult {
-    line(&render_table(headings, optional, rows, width()).join("\n"))
+    line(&render_table(headings, optional, rows, terminal_width()).join("\n"))
 }
 
 /// The terminal width, unless `COLUMNS` overrides it.
-fn width() -> usize {
+fn terminal_width() -> usize {
     let from_env = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     let terminal_size = || terminal::size().ok().filter(|_| io::stdout().is_terminal());
     let width = from_env.or_else(|| terminal_size().map(|(columns, _)| columns.into()));
@@ -157,8 +157,8 @@ pub(crate) fn line(text: &str) -> CommandResult {
 }
 
 /// Maximum cell length in characters: for the last column, and for the other columns.
-const MAX_LAST_CELL: usize = 1000;
-const MAX_CELL: usize = 64;
+const MAX_LAST_CELL_CHARS: usize = 1000;
+const MAX_CELL_CHARS: usize = 64;
 /// Columns shrink to `NARROW_COLUMN_WIDTH` before any are dropped, and then to `MIN_COLUMN_WIDTH`.
 const NARROW_COLUMN_WIDTH: usize = 28;
 const MIN_COLUMN_WIDTH: usize = 8;
@@ -179,9 +179,9 @@ pub(crate) fn render_table(
         let cells = row.into_iter().enumerate();
         Vec::from_iter(cells.map(|(index, cell)| {
             if index == last {
-                truncate(&cell, MAX_LAST_CELL)
+                truncate(&cell, MAX_LAST_CELL_CHARS)
             } else {
-                elide_middle(&truncate(&cell, MAX_LAST_CELL), MAX_CELL)
+                elide_middle(&truncate(&cell, MAX_LAST_CELL_CHARS), MAX_CELL_CHARS)
             }
         }))
     };
@@ -199,8 +199,8 @@ pub(crate) fn render_table(
             columns.retain(|(index, _)| headings[*index] != *heading);
         }
     }
-    let fits = |max: &usize| table_width(&columns, *max) <= width;
-    let max = (MIN_COLUMN_WIDTH..=MAX_LAST_CELL).rev().find(fits).unwrap_or(MIN_COLUMN_WIDTH);
+    let fits_width = |max: &usize| table_width(&columns, *max) <= width;
+    let max = (MIN_COLUMN_WIDTH..=MAX_LAST_CELL_CHARS).rev().find(fits_width).unwrap_or(MIN_COLUMN_WIDTH);
     let mut lines = Vec::new();
     for row in &rows {
         let mut line = String::new();
@@ -235,13 +235,13 @@ fn elide_middle(text: &str, width: usize) -> String {
         return text.to_owned();
     }
     let take = |chars: &mut dyn Iterator<Item = char>, mut remaining: usize| {
-        let fits = |c: &char| {
+        let fits_width = |c: &char| {
             remaining
                 .checked_sub(display_width(c.encode_utf8(&mut [0; 4])))
                 .map(|rest| remaining = rest)
                 .is_some()
         };
-        Vec::from_iter(chars.take_while(fits))
+        Vec::from_iter(chars.take_while(fits_width))
     };
     let head = take(&mut text.chars(), width / 2);
     let tail = take(&mut text.chars().rev(), width.saturating_sub(1) / 2);
@@ -364,8 +364,8 @@ mod tests {
         {
             for width in 18..200 {
                 let lines = lines(&name, width);
-                let fits = |line: &String| display_width(line) <= width && !line.contains('\u{1b}');
-                assert!(lines.iter().all(fits), "{width}: {lines:#?}");
+                let fits_width = |line: &String| display_width(line) <= width && !line.contains('\u{1b}');
+                assert!(lines.iter().all(fits_width), "{width}: {lines:#?}");
             }
         }
         let expected =

@@ -11,14 +11,14 @@ use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::{self, ClusterOptions, MethodName};
-use crate::connect::{address_for_cluster, join};
+use crate::connect::{default_listen_address, join};
 use crate::error::{CommandError, CommandResult};
 use crate::events::is_published;
 use crate::host_check::check_host;
 use crate::locate::TargetCluster;
 use crate::output::escaped;
 use crate::rows::others;
-use crate::why::unknown_method;
+use crate::why::unknown_method_error;
 
 pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
     log_to_stderr();
@@ -75,7 +75,7 @@ pub(crate) async fn gateway(
     let listener = bind(gateway.listen).await?;
     let target = TargetCluster::find(options)?;
     let listen = match gateway.node_listen {
-        None => address_for_cluster(&target).await,
+        None => default_listen_address(&target).await,
         listen => listen,
     };
     let set_listen = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
@@ -122,7 +122,7 @@ async fn warn_of_unknown_names(node: &Node, methods: &[MethodName], events: &[St
         return eprintln!("nebula: no other node of this realm has been found yet");
     }
     for method in methods {
-        if let Some(error) = unknown_method(node, method).await {
+        if let Some(error) = unknown_method_error(node, method).await {
             eprintln!("nebula: {}", escaped(error.text().unwrap_or_default()));
         }
     }

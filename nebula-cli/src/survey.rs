@@ -13,7 +13,7 @@ use nebula_voter::VoterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::error::without_advice;
+use crate::error::message_without_advice;
 use crate::rows::{
     IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows, others,
     served_rows, service_rows, voter_rows,
@@ -24,7 +24,7 @@ pub(crate) const MAX_CONCURRENT_QUERIES: usize = 32;
 /// Minimum number of nodes for showing a progress bar.
 const MIN_NODES_FOR_PROGRESS: usize = 32;
 /// Maximum time for the CLI to learn that a node has left.
-const DEPARTURE_DELAY: Duration = Duration::from_millis(1500);
+const DEPARTURE_PROPAGATION_DELAY: Duration = Duration::from_millis(1500);
 /// Maximum time for the voters to elect a new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a live view polls for departed nodes.
@@ -45,13 +45,13 @@ pub(crate) struct ReportResponse {
 
 /// A snapshot of the whole cluster.
 #[derive(Debug)]
-pub(crate) struct Survey {
+pub(crate) struct ClusterSnapshot {
     /// Live and departed nodes.
     pub(crate) nodes: Vec<NodeRow>,
     pub(crate) departures: Vec<Departure>,
     /// Whether any node reported the departures.
-    pub(crate) knows_departures: bool,
-    /// One response for each node that was live when the survey began.
+    pub(crate) has_departure_reports: bool,
+    /// One response for each node that was live when the snapshot began.
     pub(crate) responses: Vec<ReportResponse>,
     pub(crate) services: Vec<ServiceRow>,
     pub(crate) incidents: Vec<IncidentRow>,
@@ -59,7 +59,7 @@ pub(crate) struct Survey {
     /// The held locks, or why the voters cannot list them.
     pub(crate) locks: Result<Vec<HeldLock>, String>,
     /// The number of distinct topologies.
-    pub(crate) topologies: usize,
+    pub(crate) topology_count: usize,
 }
 
 /// How many times an unresponsive node or voter is queried.
@@ -69,12 +69,12 @@ pub(crate) enum Attempts {
     Two,
 }
 
-impl Survey {
+impl ClusterSnapshot {
     pub(crate) async fn take(node: &Node, attempts: Attempts) -> Self {
         let query_nodes = async {
             let mut responses = query_all(node).await;
             if attempts == Attempts::Two && responses.iter().any(|it| it.report.is_err()) {
-                sleep(DEPARTURE_DELAY).await;
+                sleep(DEPARTURE_PROPAGATION_DELAY).await;
                 let unresponsive = responses.extract_if(.., |response| response.report.is_err());
                 let to_retry =
                     unresponsive.filter_map(|response| node.nodes().get(response.id)).collect();
@@ -99,10 +99,10 @@ impl Survey {
         responses.retain(|response| node.nodes().get(response.id).is_some());
         let view = node.mesh().view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
-        let topologies = BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
+        let topology_count = BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
         let nodes = node_rows(node, &history.departures);
-        let survey = Self::new(nodes, served_rows(node), responses, history, voters);
-        Self { locks, topologies, ..survey }
+        let snapshot = Self::new(nodes, served_rows(node), responses, history, voters);
+        Self { locks, topology_count, ..snapshot }
     }
 
     pub(crate) fn new(
@@ -116,11 +116,11 @@ impl Survey {
         Self {
             services: service_rows(served, &reports, &history.departures),
             incidents: incident_rows(&reports, &history),
-            voters: or_lost_voters(voters, &history.departures),
-            knows_departures: history.witnesses > 0,
+            voters: voters_or_departed(voters, &history.departures),
+            has_departure_reports: history.witnesses > 0,
             departures: history.departures,
             locks: Ok(Vec::new()),
-            topologies: 0,
+            topology_count: 0,
             nodes,
             responses,
         }
@@ -129,7 +129,7 @@ impl Survey {
 
 /// Falls back to departed voters: if no voter is running, the departures are the only evidence that
 /// the cluster had voters.
-pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
+pub(crate) fn voters_or_departed(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
     let departed =
         departures.iter().filter(|departed| departed.was_voter && !departed.is_forgotten);
     if voters.is_empty() {
@@ -180,7 +180,7 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
             let id = peer.id();
             let name = peer.name().to_owned();
             let started = Instant::now();
-            let report = node.cluster().report(id).await.map_err(|error| without_advice(&error));
+            let report = node.cluster().report(id).await.map_err(|error| message_without_advice(&error));
             progress.inc(1);
             ReportResponse {
                 id,
@@ -199,7 +199,7 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
 }
 
 /// Keeps the list of departed nodes up to date until all receivers are dropped.
-pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
+pub(crate) fn watch_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
     let node = node.clone();
     let (sender, departures) = watch::channel(Vec::new());
     tokio::spawn(async move {

@@ -16,7 +16,7 @@ use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 use crate::error::CommandResult;
 use crate::output::{age, latency, natural_order, pluralize, truncate};
 use crate::rows::{MemberState, NodeRow, actor_rows, failure_rows, method_rows, node_rows};
-use crate::survey::follow_departures;
+use crate::survey::watch_departures;
 use crate::tui::{move_cursor, run};
 
 /// Length of the call history, in seconds.
@@ -46,35 +46,35 @@ const COLUMNS: [(&str, u16, u16); 12] = [
 /// View state that persists between frames.
 #[derive(Default)]
 struct TopView {
-    sort: usize,
+    sort_column: usize,
     selected: usize,
     /// The id of the selected node, so that the selection survives reordering.
     selected_id: Option<String>,
     /// Index of the first visible node.
     scroll: usize,
     /// Whether the details of the selected node are shown.
-    has_details: bool,
-    calls: VecDeque<u64>,
-    second: Option<u64>,
+    shows_details: bool,
+    call_rate_history: VecDeque<u64>,
+    last_sample_second: Option<u64>,
 }
 
 impl TopView {
     fn new() -> Self {
         // Sort by call rate, highest first.
-        Self { sort: 4, ..Self::default() }
+        Self { sort_column: 4, ..Self::default() }
     }
 
     /// Sorts the nodes and handles a key press.
     fn update(&mut self, nodes: &mut [NodeRow], key: Option<KeyCode>, page: usize) {
         match key {
             Some(KeyCode::Left) => {
-                self.sort = self.sort.checked_sub(1).unwrap_or(COLUMNS.len() - 1)
+                self.sort_column = self.sort_column.checked_sub(1).unwrap_or(COLUMNS.len() - 1)
             }
-            Some(KeyCode::Right) => self.sort = (self.sort + 1) % COLUMNS.len(),
-            Some(KeyCode::Enter) => self.has_details = !self.has_details,
+            Some(KeyCode::Right) => self.sort_column = (self.sort_column + 1) % COLUMNS.len(),
+            Some(KeyCode::Enter) => self.shows_details = !self.shows_details,
             _ => {}
         }
-        sort(nodes, COLUMNS[self.sort].0);
+        sort(nodes, COLUMNS[self.sort_column].0);
         let id = self.selected_id.as_ref();
         let position = id.and_then(|id| nodes.iter().position(|node| node.id == *id));
         let position = move_cursor(position.unwrap_or(self.selected), key, page);
@@ -87,18 +87,18 @@ impl TopView {
 
     /// Appends the total call rate to the history, once per second.
     fn record_call_rate(&mut self, nodes: &[NodeRow], second: u64) {
-        if self.second.replace(second) == Some(second) {
+        if self.last_sample_second.replace(second) == Some(second) {
             return;
         }
         let metrics = nodes.iter().filter_map(|node| node.metrics.as_ref());
-        self.calls.push_back(metrics.map(|metrics| u64::from(metrics.calls_per_second)).sum());
-        if self.calls.len() > HISTORY_SECONDS {
-            self.calls.pop_front();
+        self.call_rate_history.push_back(metrics.map(|metrics| u64::from(metrics.calls_per_second)).sum());
+        if self.call_rate_history.len() > HISTORY_SECONDS {
+            self.call_rate_history.pop_front();
         }
     }
 
     fn draw(&mut self, frame: &mut Frame<'_>, nodes: &[NodeRow], report: Option<&ReportResult>) {
-        let details = Constraint::Percentage(if self.has_details { 50 } else { 0 });
+        let details = Constraint::Percentage(if self.shows_details { 50 } else { 0 });
         let areas = Layout::vertical([
             Constraint::Length(3),
             Constraint::Min(3),
@@ -108,7 +108,7 @@ impl TopView {
         let [head, list, details, help] = areas.areas(frame.area());
         self.draw_totals(frame, head, nodes);
         self.draw_nodes(frame, list, nodes);
-        if let (true, Some(node)) = (self.has_details, nodes.get(self.selected)) {
+        if let (true, Some(node)) = (self.shows_details, nodes.get(self.selected)) {
             draw_details(frame, details, node, report);
         }
         let keys = "↑ ↓ select   ← → sort   enter details   q quit";
@@ -134,8 +134,8 @@ impl TopView {
         ];
         frame.render_widget(Paragraph::new(lines), text);
         let width = usize::from(history.width);
-        let skipped = self.calls.len().saturating_sub(width);
-        let shown: Vec<u64> = self.calls.iter().skip(skipped).copied().collect();
+        let skipped = self.call_rate_history.len().saturating_sub(width);
+        let shown: Vec<u64> = self.call_rate_history.iter().skip(skipped).copied().collect();
         frame.render_widget(Sparkline::default().data(shown).cyan(), history);
     }
 
@@ -144,7 +144,7 @@ impl TopView {
         let shown: Vec<usize> = (0..COLUMNS.len()).filter(is_shown).collect();
         let headings = shown.iter().map(|index| {
             let highlight =
-                if *index == self.sort { Modifier::REVERSED } else { Modifier::empty() };
+                if *index == self.sort_column { Modifier::REVERSED } else { Modifier::empty() };
             Line::from(COLUMNS[*index].0).style(Style::new().bold().add_modifier(highlight))
         });
         // Build only the visible rows.
@@ -256,9 +256,9 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
 pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
     let mut top = TopView::new();
-    let mut queried = None;
+    let mut last_query = None;
     let started = std::time::Instant::now();
-    let departures = follow_departures(node);
+    let departures = watch_departures(node);
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
         let mut nodes = node_rows(node, &departures.borrow());
         nodes.retain(|node| node.state != MemberState::Left);
@@ -267,9 +267,9 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
         top.record_call_rate(&nodes, second);
         let selected = nodes.get(top.selected).filter(|node| node.is_live());
         let selected = selected.map(|node| node.id.clone());
-        if top.has_details
+        if top.shows_details
             && let Some(id) = &selected
-            && queried.replace((id.clone(), second / 2)) != Some((id.clone(), second / 2))
+            && last_query.replace((id.clone(), second / 2)) != Some((id.clone(), second / 2))
         {
             query(node, id, &reports);
         }
@@ -388,14 +388,14 @@ mod tests {
     fn arrow_keys_select_column_and_node() {
         let (mut top, mut nodes) = (TopView::new(), vec![node(1), node(2), node(3)]);
         top.update(&mut nodes, Some(KeyCode::Left), 10);
-        assert_eq!(COLUMNS[top.sort].0, "MEMORY");
+        assert_eq!(COLUMNS[top.sort_column].0, "MEMORY");
         top.update(&mut nodes, Some(KeyCode::Right), 10);
         (0..5).for_each(|_| top.update(&mut nodes, Some(KeyCode::Down), 10));
         assert_eq!((top.selected, &*nodes[2].name), (2, "node-1"));
         nodes.push(node(0));
         nodes.push(node(9));
         top.update(&mut nodes, Some(KeyCode::Enter), 10);
-        assert!(top.has_details && nodes[top.selected].name == "node-1");
+        assert!(top.shows_details && nodes[top.selected].name == "node-1");
         assert!(drawn(&mut top, &[node(1)], (80, 20)).contains("q quit"));
     }
 }

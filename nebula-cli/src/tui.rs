@@ -12,7 +12,7 @@ use crate::error::{CommandError, CommandResult};
 /// Redraw interval when no key is pressed.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the input thread checks whether the view has exited.
-const KEY_TIMEOUT: Duration = Duration::from_millis(100);
+const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Redraws every second and after each key press, until the user presses `q`, escape or ctrl-c.
 /// `draw` receives each key press once.
@@ -62,7 +62,7 @@ async fn event_loop(
 
 fn read_events(events: &mpsc::Sender<Event>) {
     while !events.is_closed() {
-        match event::poll(KEY_TIMEOUT) {
+        match event::poll(INPUT_POLL_INTERVAL) {
             Ok(false) => {}
             Ok(true) => {
                 let read = event::read().map(|event| events.blocking_send(event));

@@ -18,7 +18,7 @@ const MAX_DEPTH: usize = 16;
 pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
     let definitions = &service.definitions;
     let mut lines = Vec::new();
-    for (name, schema) in definitions.iter().filter(|(name, _)| !is_wrapper(definitions, name)) {
+    for (name, schema) in definitions.iter().filter(|(name, _)| !is_variant_wrapper(definitions, name)) {
         let line = format!("  {} = {}", Safe(name), render(definitions, schema, 0));
         if line.chars().count() <= MAX_LINE_WIDTH {
             lines.push(line);
@@ -48,7 +48,7 @@ pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
 
 /// Whether a definition is only the externally tagged wrapper of an enum variant. Such a wrapper is
 /// inlined into its enum.
-fn is_wrapper(definitions: &SchemaDefinitions, name: &str) -> bool {
+fn is_variant_wrapper(definitions: &SchemaDefinitions, name: &str) -> bool {
     let schema = definitions.get(name).unwrap_or(&Value::Null);
     name.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with("Variant")
         && schema["additionalProperties"] == false
@@ -63,7 +63,7 @@ fn render(definitions: &SchemaDefinitions, schema: &Value, depth: usize) -> Stri
     if let Some(name) = schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
         // Inline only within the enum, so that mutually recursive wrappers are not expanded
         // repeatedly.
-        return match definitions.get(name).filter(|_| depth <= 1 && is_wrapper(definitions, name)) {
+        return match definitions.get(name).filter(|_| depth <= 1 && is_variant_wrapper(definitions, name)) {
             Some(wrapper) => render_nested(wrapper),
             None => Safe(name).to_string(),
         };

@@ -11,7 +11,7 @@ use crate::doctor::voters::check_voters;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited, size};
 use crate::rows::{VoterRow, incident_rows, voter_rows};
-use crate::survey::{or_lost_voters, query_all, query_voters, reports};
+use crate::survey::{voters_or_departed, query_all, query_voters, reports};
 use crate::why::REPORTS_TIMEOUT;
 
 const RECOVERY_WARNING: &str = "\
@@ -30,7 +30,7 @@ pub(crate) async fn voters(
     }
     let (voters, locks) = query_voters(node).await;
     let history = node.cluster().history().await;
-    let voters = or_lost_voters(voters, &history.departures);
+    let voters = voters_or_departed(voters, &history.departures);
     // Only the nodes' reports show whether a copy of its key has displaced a missing voter.
     let is_any_missing = voters.iter().any(|voter| voter.state == VoterState::Missing);
     let responses = if is_any_missing && output == Output::Table {
@@ -157,8 +157,8 @@ fn command_error(error: VoterError) -> CommandError {
 }
 
 /// If no voter is running, returns a message that lists the voters that ran in the last day.
-pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
-    let departed = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
+pub(crate) async fn absent_voters_message(node: &Node) -> Option<String> {
+    let departed = voters_or_departed(Vec::new(), &node.cluster().history().await.departures);
     let names = Vec::from_iter(departed.iter().map(|voter| &voter.name));
     (!names.is_empty()).then(|| format!("no voter is running; restart {}", join_limited(&names, 8)))
 }
@@ -168,7 +168,7 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     let unavailable = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
     let (voters, locks) = query_voters(node).await;
     if voters.is_empty()
-        && let Some(reason) = absent_voters(node).await
+        && let Some(reason) = absent_voters_message(node).await
     {
         return Err(CommandError::NotRun(reason));
     }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::cli::MethodName;
 use crate::error::{CommandError, CommandResult};
-use crate::inspect::not_served;
+use crate::inspect::no_provider_error;
 use crate::output::{self, Output, join_limited};
 use crate::rows::{NodeRow, others};
 use crate::survey::{ReportResponse, query_all};
@@ -24,11 +24,11 @@ pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns an error if no node serves the method. The name may be a typo, so the error suggests
 /// alternatives.
-pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<CommandError> {
+pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Option<CommandError> {
     let service = match node.cluster().describe(&name.service).await {
         Ok(service) => service,
         Err(error @ CallError::NoProvider(_)) => {
-            return Some(not_served(node, &name.service, &error).await);
+            return Some(no_provider_error(node, &name.service, &error).await);
         }
         // The service has a provider, but cannot be described.
         Err(_) => return None,
@@ -74,7 +74,7 @@ pub(crate) async fn why(
         let response = responses.binary_search_by_key(&peer, |response| &response.name).ok();
         let response = response.map(|index| &responses[index]);
         if reason != ELIGIBLE_LABEL {
-            let withdrawal = response.and_then(|response| why_withdrawn(response, &method.service));
+            let withdrawal = response.and_then(|response| unavailable_reason(response, &method.service));
             excluded.push((peer.to_owned(), withdrawal.unwrap_or_else(|| reason.to_owned())));
             continue;
         }
@@ -87,7 +87,7 @@ pub(crate) async fn why(
         .map(NodeRow::departed)
         .map(|row| (row.name.clone(), format!("former provider; {}", row.state_text())));
     excluded.extend(departed);
-    let unknown = if eligible.is_empty() { unknown_method(node, method).await } else { None };
+    let unknown = if eligible.is_empty() { unknown_method_error(node, method).await } else { None };
     if output == Output::Json {
         let others =
             excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
@@ -135,7 +135,7 @@ fn is_overloaded(response: &ReportResponse, method: &str) -> bool {
 }
 
 /// Why a node that has the service does not accept calls for it.
-fn why_withdrawn(response: &ReportResponse, service: &str) -> Option<String> {
+fn unavailable_reason(response: &ReportResponse, service: &str) -> Option<String> {
     let services = &response.report.as_ref().ok()?.services;
     let service = services.iter().find(|it| it.name == service && !it.takes_calls)?;
     Some(match &*service.state {

@@ -5,7 +5,7 @@ use nebula::{Node, Selector};
 use serde_json::json;
 
 use crate::cli::MethodName;
-use crate::error::{CommandError, CommandResult, without_advice};
+use crate::error::{CommandError, CommandResult, message_without_advice};
 use crate::output::{self, Output, join_limited, latency};
 use crate::rows::others;
 
@@ -27,7 +27,7 @@ pub(crate) async fn why_from(
         node.cluster().report(caller.id())
     );
     let view = view.map_err(|error| {
-        let error = without_advice(&error);
+        let error = message_without_advice(&error);
         let hint = "`--from` needs a reachable node of a release after 0.1.0";
         CommandError::NotRun(format!("cannot get the view of {from}: {error}; {hint}"))
     })?;

@@ -57,6 +57,6 @@ fn matches(pattern: &str, cluster: &str) -> bool {
 }
 
 /// The reason with which a cluster outside the audience is denied.
-pub(crate) fn denial(cluster: &str) -> String {
+pub(crate) fn denial_reason(cluster: &str) -> String {
     format!("not exported to cluster `{cluster}`")
 }

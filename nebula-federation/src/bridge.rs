@@ -15,7 +15,7 @@ use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_tag, is_cluster_name};
 use crate::peering::{Exports, IMPORTS_METADATA, announced_imports};
-use crate::quota::{Quota, Usages};
+use crate::quota::{Quota, UsageTable};
 use crate::state::{BridgeState, bridge_marker};
 
 /// Default grace period for in-flight calls at shutdown.
@@ -142,7 +142,7 @@ impl BridgeBuilder {
             }
             services.check(&cluster)?;
             events.check(&cluster)?;
-            let events = events.without_first_versions();
+            let events = events.strip_default_versions();
             let inner = start_node("inner", inner, &cluster, None).await?;
             let stop_inner = shutdown_guard(&inner);
             // The seeds and certificates in the environment belong to the inner cluster.
@@ -160,14 +160,14 @@ impl BridgeBuilder {
                 tokio::join!(stop_inner, stop_outer);
                 return Err(error);
             }
-            warn_of_unproved_audiences(&outer, [&services, &events]);
-            let usages = Usages::new(quota, nebula::bridging::has_overload_protection(&inner));
+            warn_if_audience_unauthenticated(&outer, [&services, &events]);
+            let usages = UsageTable::new(quota, nebula::bridging::has_overload_protection(&inner));
             let state = Arc::new(BridgeState {
                 cluster,
                 inner,
                 outer,
                 usages,
-                closing: CancellationToken::new(),
+                shutdown_requested: CancellationToken::new(),
                 stopping: CancellationToken::new(),
             });
             let stop_tasks = state.stopping.clone().drop_guard();
@@ -211,7 +211,7 @@ fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeEr
     }
 }
 
-fn warn_of_unproved_audiences(outer: &Node, lists: [&AllowList; 2]) {
+fn warn_if_audience_unauthenticated(outer: &Node, lists: [&AllowList; 2]) {
     let mut exports = lists.into_iter().flat_map(|list| &list.exports);
     let restricted = exports.find(|(_, audience)| !audience.includes_all());
     if let Some((export, _)) = restricted.filter(|_| !outer.mesh().requires_certificates()) {
@@ -337,7 +337,7 @@ impl Bridge {
             let inner = self.inner().mesh();
             let outer = self.outer().mesh();
             // Events are handed over first, because a draining node rejects the calls for that.
-            self.state.closing.cancel();
+            self.state.shutdown_requested.cancel();
             self.watcher_stopped.clone().await;
             inner.drain();
             outer.drain();

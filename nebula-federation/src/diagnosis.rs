@@ -19,7 +19,7 @@ use crate::state::{BridgeState, bridge_marker};
 /// Startup grace period, during which missing imports and exports are not logged or reported.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The maximum number of exports that a reason lists.
-const MAX_LISTED: usize = 5;
+const MAX_LISTED_EXPORTS: usize = 5;
 
 /// Maps a service of the outer realm and its cluster to the name in an allowlist.
 type NameMapper = for<'v> fn(&'v str, &str) -> Option<&'v str>;
@@ -28,24 +28,24 @@ type MissingImports = BTreeMap<String, (IncidentCause, String)>;
 
 pub(crate) struct Diagnosis {
     bridge: Arc<BridgeState>,
-    started: Instant,
+    started_at: Instant,
     /// The exports and imports that were already logged as missing.
-    unserved: BTreeSet<String>,
+    logged_unserved: BTreeSet<String>,
     unpublished: BTreeSet<String>,
     missing: MissingImports,
     /// The missing service imports in the marker of the inner node.
-    announced: BTreeMap<String, String>,
+    announced_reasons: BTreeMap<String, String>,
 }
 
 impl Diagnosis {
     pub(crate) fn new(bridge: Arc<BridgeState>) -> Self {
         Self {
             bridge,
-            started: Instant::now(),
-            unserved: BTreeSet::new(),
+            started_at: Instant::now(),
+            logged_unserved: BTreeSet::new(),
             unpublished: BTreeSet::new(),
             missing: BTreeMap::new(),
-            announced: BTreeMap::new(),
+            announced_reasons: BTreeMap::new(),
         }
     }
 
@@ -56,13 +56,13 @@ impl Diagnosis {
         sources: &[Source<'_>],
         unpublished: impl Iterator<Item = &'n str>,
     ) {
-        if self.started.elapsed() < STARTUP_GRACE_PERIOD {
+        if self.started_at.elapsed() < STARTUP_GRACE_PERIOD {
             return;
         }
         let served = BTreeSet::from_iter(sources.iter().map(|source| source.name));
-        self.unserved.retain(|name| !served.contains(name.as_str()));
+        self.logged_unserved.retain(|name| !served.contains(name.as_str()));
         for name in services.exports.keys().filter(|name| !served.contains(name.as_str())) {
-            if self.unserved.insert(name.clone()) {
+            if self.logged_unserved.insert(name.clone()) {
                 tracing::warn!(
                     target: "nebula_federation::directory",
                     service = name,
@@ -92,7 +92,7 @@ impl Diagnosis {
     ) {
         let mut missing = self.missing_imports(services, offers::service_name);
         self.announce(&missing);
-        if self.started.elapsed() < STARTUP_GRACE_PERIOD {
+        if self.started_at.elapsed() < STARTUP_GRACE_PERIOD {
             return;
         }
         missing.extend(self.missing_imports(events, event_name));
@@ -107,14 +107,14 @@ impl Diagnosis {
 
     fn missing_imports(
         &self,
-        (list, sources): (&AllowList, &[Source<'_>]),
+        (allowlist, sources): (&AllowList, &[Source<'_>]),
         map_name: NameMapper,
     ) -> MissingImports {
         let found =
-            sources.iter().filter_map(|source| list.matching_import(source.name, source.cluster));
+            sources.iter().filter_map(|source| allowlist.matching_import(source.name, source.cluster));
         let found = BTreeSet::from_iter(found);
         let view = self.bridge.outer.mesh().view();
-        let missing = list.distinct_imports().filter(|import| !found.contains(import));
+        let missing = allowlist.distinct_imports().filter(|import| !found.contains(import));
         missing
             .map(|import| (import.to_owned(), self.missing_reason(import, &view, map_name)))
             .collect()
@@ -138,7 +138,7 @@ impl Diagnosis {
         let source_cluster = import.split_once('@').map_or("", |(_, cluster)| cluster);
         let mut clusters = BTreeSet::new();
         let mut exports = BTreeSet::new();
-        for record in offers::serving(view).filter(|it| !outer.peer(&it.node).suspect) {
+        for record in offers::serving_records(view).filter(|it| !outer.peer(&it.node).suspect) {
             let Some(cluster) =
                 self.bridge.cluster_of(record).filter(|it| *it != self.bridge.cluster)
             else {
@@ -179,7 +179,7 @@ impl Diagnosis {
                 let reason = &reason[..reason.floor_char_boundary(MAX_METADATA_VALUE_BYTES)];
                 (import.clone(), reason.replace(is_hidden, " "))
             }));
-        if reasons == self.announced {
+        if reasons == self.announced_reasons {
             return;
         }
         let mesh = self.bridge.inner.mesh();
@@ -192,16 +192,16 @@ impl Diagnosis {
         if let Err(error) = mesh.serve(marker).or_else(|_| mesh.serve(base_marker())) {
             self.bridge.report_missing(BRIDGE_METHOD.0, &error.to_string());
         }
-        self.announced = reasons;
+        self.announced_reasons = reasons;
     }
 }
 
 /// Formats a hint such as ` (exported: Stock, Till)`, or nothing without names.
 fn format_hint(label: &str, names: &BTreeSet<&str>) -> String {
-    let shown = Vec::from_iter(names.iter().copied().take(MAX_LISTED)).join(", ");
+    let shown = Vec::from_iter(names.iter().copied().take(MAX_LISTED_EXPORTS)).join(", ");
     match names.len() {
         0 => String::new(),
-        1..=MAX_LISTED => format!(" ({label}: {shown})"),
+        1..=MAX_LISTED_EXPORTS => format!(" ({label}: {shown})"),
         _ => format!(" ({label}: {shown}, …)"),
     }
 }

@@ -29,7 +29,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 struct OfferTable {
     desired: BTreeMap<String, Offer>,
     /// Why an offer could not be served, by name.
-    failed: BTreeMap<String, String>,
+    errors: BTreeMap<String, String>,
 }
 
 impl OfferTable {
@@ -45,9 +45,9 @@ impl OfferTable {
         let mesh = bridge.caller_side(direction).mesh();
         let _batch_guard = mesh.hold_services();
         let previous = std::mem::replace(&mut self.desired, desired);
-        let failed = std::mem::take(&mut self.failed);
+        let errors = std::mem::take(&mut self.errors);
         let is_unchanged = |name: &String| {
-            previous.get(name) == self.desired.get(name) && !failed.contains_key(name)
+            previous.get(name) == self.desired.get(name) && !errors.contains_key(name)
         };
         for name in previous.keys().filter(|name| !is_unchanged(name)) {
             mesh.remove_service(name);
@@ -57,7 +57,7 @@ impl OfferTable {
         new.sort_by_key(|(name, _)| name.contains('@'));
         for (name, offer) in new {
             if let Err(error) = mesh.serve(forward::service(bridge, direction, name, offer)) {
-                if !failed.contains_key(name) {
+                if !errors.contains_key(name) {
                     tracing::warn!(
                         target: "nebula_federation::directory",
                         service = name,
@@ -65,7 +65,7 @@ impl OfferTable {
                         "cannot offer service through bridge"
                     );
                 }
-                self.failed.insert(name.clone(), error.to_string());
+                self.errors.insert(name.clone(), error.to_string());
             }
         }
     }
@@ -123,7 +123,7 @@ impl DirectoryWatcher {
         while !inner.is_draining() && !outer.is_draining() {
             tokio::select! {
                 biased;
-                () = bridge.closing.cancelled() => break,
+                () = bridge.shutdown_requested.cancelled() => break,
                 _ = ticks.tick() => self.update(true),
                 Ok(()) = inner_views.changed() => self.update(false),
                 Ok(()) = outer_views.changed() => self.update(false),
@@ -183,7 +183,7 @@ impl DirectoryWatcher {
             );
             self.diagnosis.check_imports((&self.services, &imported), (&self.events, &feeds));
             self.imports
-                .failed
+                .errors
                 .iter()
                 .for_each(|(name, reason)| bridge.report_missing(name, reason));
         }
@@ -191,7 +191,7 @@ impl DirectoryWatcher {
 
     /// Probes providers. The mesh marks a node that does not respond as suspect.
     fn ping(&mut self, mesh: &Mesh, sources: &[Source<'_>]) {
-        for node in offers::to_ping(sources, |node| mesh.peer(node).suspect) {
+        for node in offers::nodes_to_ping(sources, |node| mesh.peer(node).suspect) {
             let mesh = mesh.clone();
             self.pings.spawn(async move { mesh.probe(node).await }.boxed());
         }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::audience::{self, AUDIENCE_METADATA};
-use crate::names::{Via, routing_loop_message};
+use crate::names::{CallPath, routing_loop_message};
 use crate::offers::Offer;
 use crate::quota::{Flow, Permit};
 use crate::route::Route;
@@ -61,7 +61,7 @@ impl Route {
     ) -> Result<BridgedCall, HandlerError> {
         let Incoming { method, body, headers, caller, .. } = call;
         let local_cluster = &self.bridge.cluster;
-        let via = Via::read(headers.get(VIA_HEADER));
+        let via = CallPath::from_header(headers.get(VIA_HEADER));
         let version = headers.get(VERSION_HEADER).map(str::parse::<VersionRequirement>).transpose();
         let version = version.map_err(|error| HandlerError::Malformed(error.to_string()))?;
         let mut usage = None;
@@ -72,7 +72,7 @@ impl Route {
                 {
                     return Err(denied(routing_loop_message(visited)));
                 }
-                let via = via.leave(local_cluster).map_err(denied)?;
+                let via = via.append_hop(local_cluster).map_err(denied)?;
                 let inserted = headers.insert(VIA_HEADER, &via);
                 inserted.map_err(|full| HandlerError::Malformed(full.to_string()))?;
             }
@@ -81,13 +81,13 @@ impl Route {
                 // The record of a new bridge may not have arrived yet.
                 let cluster_usage = self.bridge.with_cluster_of(caller.node, |from| {
                     if !self.audience.includes(from) {
-                        return Err(audience::denial(from));
+                        return Err(audience::denial_reason(from));
                     }
-                    via.enter(from, local_cluster)
+                    via.validate_inbound(from, local_cluster)
                         .map(|()| self.bridge.usages.for_cluster(from, now))
                 });
                 let cluster_usage = cluster_usage.ok_or(HandlerError::Draining)?.map_err(denied)?;
-                let id = self.ids(*method).next().map_or(0, |(_, id)| id);
+                let id = self.method_ids(*method).next().map_or(0, |(_, id)| id);
                 let permit = cluster_usage.admit(Flow::Calls(id), body.len(), now);
                 let permit =
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
@@ -98,7 +98,7 @@ impl Route {
                 headers.remove(TURNS_HEADER);
             }
         }
-        let via = Via::read(headers.get(VIA_HEADER));
+        let via = CallPath::from_header(headers.get(VIA_HEADER));
         let targets = self.targets(*method, key, via, version.as_ref());
         Ok(BridgedCall { route: Arc::clone(self), method: *method, targets, usage })
     }
@@ -125,7 +125,7 @@ impl Hop for BridgedCall {
 
     /// Names the cluster, but none of its nodes.
     fn location(&self, target: &Target) -> String {
-        let cluster = self.route.ids(self.method).find(|(_, id)| *id == target.method);
+        let cluster = self.route.method_ids(self.method).find(|(_, id)| *id == target.method);
         let cluster = cluster.map_or("", |(cluster, _)| cluster);
         match self.route.direction {
             Direction::Import => format!("en route to cluster `{cluster}`"),

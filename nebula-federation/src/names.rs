@@ -38,14 +38,14 @@ pub(crate) fn cluster_tag(cluster: &str) -> String {
     format!("cluster.{cluster}")
 }
 
-/// The cluster of a bridge in the outer realm. With `needs_proof`, the bridge must have its tag.
-pub(crate) fn outer_cluster_of(record: &NodeRecord, needs_proof: bool) -> Option<&str> {
-    cluster_of(record).filter(|cluster| !needs_proof || record.tags.contains(&cluster_tag(cluster)))
+/// The cluster of a bridge in the outer realm. With certificates, the bridge must have its tag.
+pub(crate) fn outer_cluster_of(record: &NodeRecord, requires_certificates: bool) -> Option<&str> {
+    cluster_of(record).filter(|cluster| !requires_certificates || record.tags.contains(&cluster_tag(cluster)))
 }
 
 /// Whether a service or event may cross a bridge. Imported names contain an `@` or are internal, so
 /// they are never re-exported.
-fn may_cross(name: &str) -> bool {
+fn is_bridgeable(name: &str) -> bool {
     let is_forbidden = |c: char| c.is_whitespace() || is_hidden(c) || "@/*".contains(c);
     (1..=MAX_NAME_BYTES).contains(&name.len())
         && !name.contains(is_forbidden)
@@ -69,14 +69,14 @@ impl AllowList {
     }
 
     pub(crate) fn check(&self, local_cluster: &str) -> Result<(), BridgeError> {
-        if let Some(name) = self.exports.keys().find(|name| !may_cross(name)) {
+        if let Some(name) = self.exports.keys().find(|name| !is_bridgeable(name)) {
             return Err(BridgeError::Export(name.clone()));
         }
         if let Some(pattern) = self.exports.values().find_map(Audience::invalid_pattern) {
             return Err(BridgeError::Cluster(pattern.clone()));
         }
         let is_valid = |(name, cluster): (&str, &str)| {
-            may_cross(name)
+            is_bridgeable(name)
                 && (cluster == ANY_CLUSTER || is_cluster_name(cluster))
                 && cluster != local_cluster
         };
@@ -87,7 +87,7 @@ impl AllowList {
     }
 
     /// Removes `:1` and `:0` from event names, since an event's first version has no suffix.
-    pub(crate) fn without_first_versions(self) -> Self {
+    pub(crate) fn strip_default_versions(self) -> Self {
         let strip = |entry: String| {
             let (name, cluster) = entry.split_at(entry.find('@').unwrap_or(entry.len()));
             let name = name.strip_suffix(":1").or(name.strip_suffix(":0")).unwrap_or(name);
@@ -117,10 +117,10 @@ impl AllowList {
 
 /// The path of a call: the clusters that it has passed through, starting with its origin.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Via<'h>(&'h str);
+pub(crate) struct CallPath<'h>(&'h str);
 
-impl<'h> Via<'h> {
-    pub(crate) fn read(header: Option<&'h str>) -> Self {
+impl<'h> CallPath<'h> {
+    pub(crate) fn from_header(header: Option<&'h str>) -> Self {
         Self(header.unwrap_or_default())
     }
 
@@ -134,7 +134,7 @@ impl<'h> Via<'h> {
 
     /// Returns the header value for a call that leaves `cluster`. Fails if the hop limit is
     /// reached.
-    pub(crate) fn leave(self, cluster: &str) -> Result<Cow<'_, str>, String> {
+    pub(crate) fn append_hop(self, cluster: &str) -> Result<Cow<'_, str>, String> {
         match self.clusters().count() {
             0 => Ok(cluster.into()),
             MAX_HOPS.. => {
@@ -145,7 +145,7 @@ impl<'h> Via<'h> {
     }
 
     /// Checks that a call from a bridge of the cluster `from` may enter `cluster`.
-    pub(crate) fn enter(self, from: &str, cluster: &str) -> Result<(), String> {
+    pub(crate) fn validate_inbound(self, from: &str, cluster: &str) -> Result<(), String> {
         if self.contains(cluster) {
             return Err(routing_loop_message(cluster));
         }
@@ -198,13 +198,13 @@ mod tests {
 
     #[test]
     fn call_is_rejected_on_loop_hop_limit_or_wrong_origin() {
-        let via = |text| Via::read(Some(text));
-        assert_eq!(Via::read(None).leave("a").unwrap(), "a");
-        assert_eq!(via("a,b,c").leave("d").unwrap(), "a,b,c,d");
-        assert!(via("a,b,c,d").leave("e").is_err());
-        assert!(via("a,b,c,d").enter("d", "e").is_ok());
+        let via = |text| CallPath::from_header(Some(text));
+        assert_eq!(CallPath::from_header(None).append_hop("a").unwrap(), "a");
+        assert_eq!(via("a,b,c").append_hop("d").unwrap(), "a,b,c,d");
+        assert!(via("a,b,c,d").append_hop("e").is_err());
+        assert!(via("a,b,c,d").validate_inbound("d", "e").is_ok());
         for text in ["e,d", "", "d,a", "a,b,c,f,d", "a b,d"] {
-            assert!(via(text).enter("d", "e").is_err(), "{text}");
+            assert!(via(text).validate_inbound("d", "e").is_err(), "{text}");
         }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Source<'v> {
 }
 
 /// The records of the nodes that accept calls.
-pub(crate) fn serving(view: &View) -> impl Iterator<Item = &NodeRecord> {
+pub(crate) fn serving_records(view: &View) -> impl Iterator<Item = &NodeRecord> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     records.filter(|record| record.status == NodeStatus::Serving)
 }
@@ -39,11 +39,11 @@ pub(crate) fn exported<'v>(
     inner: &'v View,
     local_node: NodeId,
     cluster: &'v str,
-    list: &AllowList,
+    allowlist: &AllowList,
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
-    for record in serving(inner).filter(|record| record.node != local_node) {
-        for service in record.services.iter().filter(|it| list.exports.contains_key(&it.name)) {
+    for record in serving_records(inner).filter(|record| record.node != local_node) {
+        for service in record.services.iter().filter(|it| allowlist.exports.contains_key(&it.name)) {
             sources.push(Source { node: record.node, cluster, name: &service.name, service });
         }
     }
@@ -53,18 +53,18 @@ pub(crate) fn exported<'v>(
 /// The imported instances on the bridges of other clusters. `map_name` maps a remote service name
 /// and its cluster to the name in the allowlist.
 pub(crate) fn imported<'v>(
-    (outer, needs_proof): (&'v View, bool),
+    (outer, requires_certificates): (&'v View, bool),
     local_cluster: &str,
-    list: &AllowList,
+    allowlist: &AllowList,
     map_name: impl Fn(&'v str, &str) -> Option<&'v str>,
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
-    for record in serving(outer) {
-        let cluster = outer_cluster_of(record, needs_proof);
+    for record in serving_records(outer) {
+        let cluster = outer_cluster_of(record, requires_certificates);
         let Some(cluster) = cluster.filter(|it| *it != local_cluster) else { continue };
         for service in record.services.iter().filter(|it| is_offered_to(it, local_cluster)) {
             let name = map_name(&service.name, cluster);
-            if let Some(name) = name.filter(|name| list.matching_import(name, cluster).is_some()) {
+            if let Some(name) = name.filter(|name| allowlist.matching_import(name, cluster).is_some()) {
                 sources.push(Source { node: record.node, cluster, name, service });
             }
         }
@@ -147,9 +147,9 @@ impl KnownClusters {
     /// The maximum number of clusters per service.
     const MAX: usize = 4096;
 
-    pub(crate) fn new(list: &AllowList) -> Self {
+    pub(crate) fn new(allowlist: &AllowList) -> Self {
         let mut known = Self::default();
-        for (name, cluster) in list.imports.iter().filter_map(|import| import.split_once('@')) {
+        for (name, cluster) in allowlist.imports.iter().filter_map(|import| import.split_once('@')) {
             if is_cluster_name(cluster) {
                 known.insert(name, cluster);
             }
@@ -190,10 +190,10 @@ pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap
 }
 
 /// The offers for the exported `sources`, by name.
-pub(crate) fn exports(sources: &[Source<'_>], list: &AllowList) -> BTreeMap<String, Offer> {
+pub(crate) fn exports(sources: &[Source<'_>], allowlist: &AllowList) -> BTreeMap<String, Offer> {
     let mut offers = offers(sources, false);
     for offer in offers.values_mut() {
-        let audience = offer.targets.values().find_map(|name| list.exports.get(name));
+        let audience = offer.targets.values().find_map(|name| allowlist.exports.get(name));
         offer.audience = audience.cloned().unwrap_or_default();
     }
     offers
@@ -217,7 +217,7 @@ pub(crate) fn remove_colliding_ids(offers: &mut BTreeMap<String, Offer>, view: &
 
 /// The nodes to ping: for each service of each cluster, a few responsive and a few unresponsive
 /// ones.
-pub(crate) fn to_ping(
+pub(crate) fn nodes_to_ping(
     sources: &[Source<'_>],
     is_unresponsive: impl Fn(&NodeId) -> bool,
 ) -> BTreeSet<NodeId> {

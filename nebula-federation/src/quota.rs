@@ -10,10 +10,10 @@ use macula::sync::Mutex;
 use nebula::bridging::method_id;
 use tokio::time::{Instant, sleep};
 
-use self::bandwidth::Bandwidth;
+use self::bandwidth::BandwidthLimiter;
 
 /// Dynamic threshold: a flow gets another slot only while it has fewer than this many per free slot.
-const SLOTS_PER_FREE_SLOT: u32 = 8;
+const DYNAMIC_THRESHOLD_FACTOR: u32 = 8;
 /// Retry delay suggested to a cluster that exceeds its concurrency limit.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -71,7 +71,7 @@ impl Flow {
 pub(crate) struct Usage {
     is_fair: bool,
     slots: Mutex<Slots>,
-    bandwidth: Mutex<Bandwidth>,
+    bandwidth: Mutex<BandwidthLimiter>,
 }
 
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Usage {
         Self {
             is_fair,
             slots: Mutex::new(Slots { free: quota.calls, used: BTreeMap::new() }),
-            bandwidth: Mutex::new(Bandwidth::new(quota.bytes_per_second, is_fair, now)),
+            bandwidth: Mutex::new(BandwidthLimiter::new(quota.bytes_per_second, is_fair, now)),
         }
     }
 
@@ -125,7 +125,7 @@ impl Usage {
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow) -> Option<Permit> {
         let Slots { free, used } = &mut *self.slots.lock();
         let used = used.entry(flow).or_default();
-        if *free == 0 || (self.is_fair && *used >= free.saturating_mul(SLOTS_PER_FREE_SLOT)) {
+        if *free == 0 || (self.is_fair && *used >= free.saturating_mul(DYNAMIC_THRESHOLD_FACTOR)) {
             return None;
         }
         *used += 1;
@@ -154,13 +154,13 @@ impl Usage {
 
 /// The quota usage of all remote clusters.
 #[derive(Debug)]
-pub(crate) struct Usages {
+pub(crate) struct UsageTable {
     quota: Quota,
     is_fair: bool,
     clusters: Mutex<BTreeMap<String, Arc<Usage>>>,
 }
 
-impl Usages {
+impl UsageTable {
     pub(crate) fn new(quota: Quota, is_fair: bool) -> Self {
         Self { quota, is_fair, clusters: Mutex::default() }
     }
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn call_is_rejected_until_bandwidth_quota_refills() {
         let (usages, now) =
-            (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }, true), Instant::now());
+            (UsageTable::new(Quota { calls: 9, bytes_per_second: 1000 }, true), Instant::now());
         assert!(usages.for_cluster("us", now).admit(FLOW, 3000, now).is_ok());
         usages.evict_idle(now + SECOND);
         assert_eq!(usages.for_cluster("us", now).admit(FLOW, 1, now + SECOND).unwrap_err(), SECOND);

@@ -9,7 +9,7 @@ use nebula::bridging::{DrainGuard, Forwarder, Target, forwarder, method_id, vers
 use nebula::{NodeId, VersionRequirement};
 
 use crate::audience::Audience;
-use crate::names::Via;
+use crate::names::CallPath;
 use crate::offers::Offer;
 use crate::state::{BridgeState, Direction};
 
@@ -21,14 +21,14 @@ pub(crate) struct Route {
     pub(crate) audience: Audience,
     pub(crate) forwarder: Forwarder,
     /// For each method, its wire id in each of the clusters.
-    ids: Vec<Vec<u64>>,
+    method_ids: Vec<Vec<u64>>,
     /// A route is dropped once its offer is withdrawn and its last call has finished.
     _drain: DrainGuard,
 }
 
 impl Route {
     pub(crate) fn new(bridge: &Arc<BridgeState>, direction: Direction, offer: &Offer) -> Self {
-        let ids = |method: &&str| offer.targets.values().map(|it| method_id(it, method)).collect();
+        let method_ids = |method: &&str| offer.targets.values().map(|it| method_id(it, method)).collect();
         let methods = Vec::from_iter(offer.methods.keys().map(String::as_str));
         let service = offer.targets.values().next().map_or("", String::as_str);
         let is_last_hop = direction == Direction::Export;
@@ -38,7 +38,7 @@ impl Route {
             clusters: offer.targets.keys().cloned().collect(),
             audience: offer.audience.clone(),
             forwarder: forwarder(bridge.provider_side(direction), service, &methods, is_last_hop),
-            ids: methods.iter().map(ids).collect(),
+            method_ids: methods.iter().map(method_ids).collect(),
             _drain: DrainGuard::new(&bridge.inner),
         }
     }
@@ -49,8 +49,8 @@ impl Route {
     }
 
     /// The clusters, each with the wire id that the method with this index has there.
-    pub(crate) fn ids(&self, method: usize) -> impl Iterator<Item = (&String, u64)> {
-        self.clusters.iter().zip(self.ids.get(method).into_iter().flatten().copied())
+    pub(crate) fn method_ids(&self, method: usize) -> impl Iterator<Item = (&String, u64)> {
+        self.clusters.iter().zip(self.method_ids.get(method).into_iter().flatten().copied())
     }
 
     /// The providers of a method in a cluster. Any node of the outer realm can announce the
@@ -73,18 +73,18 @@ impl Route {
         &self,
         method: usize,
         key: [u8; 8],
-        via: Via<'_>,
+        via: CallPath<'_>,
         version: Option<&VersionRequirement>,
     ) -> Vec<Target> {
         let mesh = self.mesh();
         let view = &*mesh.view();
         // If the type key matches no provider's signature, it identifies the caller's own types.
         // Only a node that has those types can validate it, so every provider is a candidate.
-        let is_signature = (self.ids(method))
+        let is_signature = (self.method_ids(method))
             .any(|(cluster, id)| self.providers(view, cluster, id).any(|it| it.key == key));
         let mut targets = Vec::new();
-        let mut distances = Vec::new();
-        for (cluster, method) in self.ids(method).filter(|(cluster, _)| !via.contains(cluster)) {
+        let mut cluster_rtts = Vec::new();
+        for (cluster, method) in self.method_ids(method).filter(|(cluster, _)| !via.contains(cluster)) {
             let nodes = (self.providers(view, cluster, method))
                 .filter(|it| it.node != mesh.id() && (!is_signature || it.key == key))
                 .map(|it| it.node)
@@ -96,12 +96,12 @@ impl Route {
             if self.clusters.len() > 1 {
                 let round_trips =
                     targets[start..].iter().filter_map(|it| mesh.peer(&it.node).round_trip);
-                distances.push((round_trips.min().unwrap_or(Duration::MAX), start..targets.len()));
+                cluster_rtts.push((round_trips.min().unwrap_or(Duration::MAX), start..targets.len()));
             }
         }
-        distances.sort_by_key(|(distance, _)| *distance);
-        for (distance, nodes) in &distances {
-            let nearer = distances.partition_point(|(other, _)| other < distance);
+        cluster_rtts.sort_by_key(|(rtt, _)| *rtt);
+        for (rtt, nodes) in &cluster_rtts {
+            let nearer = cluster_rtts.partition_point(|(other, _)| other < rtt);
             let preference = u8::try_from(nearer).unwrap_or(u8::MAX);
             targets[nodes.clone()].iter_mut().for_each(|target| target.preference = preference);
         }

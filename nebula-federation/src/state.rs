@@ -11,7 +11,7 @@ use nebula::{Node, NodeId};
 use tokio_util::sync::CancellationToken;
 
 use crate::names::outer_cluster_of;
-use crate::quota::Usages;
+use crate::quota::UsageTable;
 
 /// The direction in which a call crosses the bridge.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -28,9 +28,9 @@ pub(crate) struct BridgeState {
     pub(crate) cluster: String,
     pub(crate) inner: Node,
     pub(crate) outer: Node,
-    pub(crate) usages: Usages,
+    pub(crate) usages: UsageTable,
     /// Cancelled to begin the shutdown.
-    pub(crate) closing: CancellationToken,
+    pub(crate) shutdown_requested: CancellationToken,
     /// Cancelled once the events are handed over and new calls are rejected.
     pub(crate) stopping: CancellationToken,
 }

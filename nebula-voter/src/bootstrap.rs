@@ -28,14 +28,14 @@ const LOG_DELAY: Duration = Duration::from_secs(5);
 pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
     let client = VoterExchangeClient::new(&node);
     let started_at = Instant::now();
-    let mut logged = None;
+    let mut logged_reason = None;
     let mut has_checked_names = false;
     let mut is_expelled = false;
-    let mut listed = node.cluster().watch(|cluster| {
+    let mut voter_nodes = node.cluster().watch(|cluster| {
         cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
     });
     // Other voters, if any, are unknown until the node has joined.
-    let _ = timeout(JOIN_TIMEOUT, joined(&node)).await;
+    let _ = timeout(JOIN_TIMEOUT, wait_until_joined(&node)).await;
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
         let Ok(is_initialized) = engine.raft.is_initialized().await else { return };
         let others = describe_others(&node, &client, &among).await;
@@ -46,13 +46,13 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
             let health = info.health.as_ref().filter(|health| health.has_stopped)?;
             Some((info.id, health.problem.clone()?))
         });
-        engine.failures.send_replace(failures.collect());
+        engine.peer_failures.send_replace(failures.collect());
         let local =
             VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
         // A voter that is being added has a term before it has received the membership.
         if is_initialized && !has_checked_names && !local.voters.is_empty() {
             has_checked_names = true;
-            let names = names(&local);
+            let names = format_voter_names(&local);
             if names != among.join(", ") {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
@@ -69,7 +69,7 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
                 node.name()
             ))
         } else if is_initialized {
-            older_group(&local, &others)
+            detect_older_group(&local, &others)
         } else {
             match initial_voters(node.name(), &local, &others) {
                 Ok(voters) => {
@@ -85,14 +85,14 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
                 Err(reason) => Some(reason),
             }
         };
-        if logged != unavailable_reason && (is_initialized || started_at.elapsed() > LOG_DELAY) {
+        if logged_reason != unavailable_reason && (is_initialized || started_at.elapsed() > LOG_DELAY) {
             if let Some(reason) = &unavailable_reason {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
                     "voter cannot grant locks: {reason}"
                 );
             }
-            logged.clone_from(&unavailable_reason);
+            logged_reason.clone_from(&unavailable_reason);
         }
         if engine.failure.get().is_none() {
             let replace = |old: &mut _| {
@@ -104,13 +104,13 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
         tokio::select! {
             () = sleep(if is_initialized { WATCH_INTERVAL } else { BOOTSTRAP_POLL_INTERVAL }) => {}
             // A newly listed voter may belong to another group.
-            Some(_) = listed.changed(), if is_initialized => {}
+            Some(_) = voter_nodes.changed(), if is_initialized => {}
         }
     }
 }
 
 /// Waits until the node has joined its cluster and has a complete membership view.
-async fn joined(node: &Node) {
+async fn wait_until_joined(node: &Node) {
     let mut joining = node.mesh().joining();
     let mut views = node.mesh().watch_view();
     let _ = joining.wait_for(|joining| joining.joined && !node.mesh().is_standalone()).await;
@@ -135,7 +135,7 @@ async fn describe_others(
 
 /// Detects an older Raft group that excludes this voter. Both groups would grant the same locks, so
 /// the younger group stops.
-fn older_group(local: &VoterInfo, others: &FoundVoters) -> Option<String> {
+fn detect_older_group(local: &VoterInfo, others: &FoundVoters) -> Option<String> {
     let infos = others.values().flatten().flatten();
     let older = infos
         // Ignore a group that includes this voter: after a recovery, a survivor learns the earlier
@@ -147,12 +147,12 @@ fn older_group(local: &VoterInfo, others: &FoundVoters) -> Option<String> {
     Some(format!(
         "the cluster has an older Raft group with the voters {}; stop this voter, delete \
          its data directory, and add it with `nebula voters add` or `set_voters`",
-        names(older)
+        format_voter_names(older)
     ))
 }
 
 /// Formats the voter names in `info`.
-fn names(info: &VoterInfo) -> String {
+fn format_voter_names(info: &VoterInfo) -> String {
     let names: BTreeSet<_> = info.voters.values().map(String::as_str).collect();
     Vec::from_iter(names).join(", ")
 }
@@ -173,7 +173,7 @@ fn initial_voters(
             None => format!(
                 "{name} is not a voter yet: its data directory is new and the voters {} \
                  already exist; run `nebula voters {}`, or call `set_voters` on one of them",
-                names(info),
+                format_voter_names(info),
                 if info.voters.values().any(|voter| voter == name) {
                     format!("replace {name} {name}")
                 } else {
@@ -243,7 +243,7 @@ mod tests {
             [(7, 5, true), (5, 7, false), (5, 5, false), (0, 5, false), (5, 0, false)]
         {
             assert_eq!(
-                older_group(&group(local), &others(other)).is_some(),
+                detect_older_group(&group(local), &others(other)).is_some(),
                 stops,
                 "{local} {other}"
             );

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::VoterEngine;
 use crate::exchange::{
-    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, listed_voters, supports_new_commands,
-    voter_on,
+    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, discovered_voters, supports_new_commands,
+    voter_id_on_node,
 };
 
 /// Timeout for new voters to catch up on the log.
@@ -25,9 +25,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A voter counts as live if it was fully caught up within this time.
 const LIVENESS_WINDOW: Duration = Duration::from_secs(1);
 /// Timeout for a membership correction, which is retried later.
-const CORRECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks whether the membership needs correcting.
-const CORRECTION_INTERVAL: Duration = Duration::from_secs(1);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Voter names by id.
 type VoterNames = BTreeMap<u64, String>;
@@ -70,7 +70,7 @@ impl VoterEngine {
             // This voter led the change that removed it, and briefly remains leader.
             return Err(ChangeRefused::NotLeading);
         }
-        let find = |name: &str| voter_on(&self.node, name);
+        let find = |name: &str| voter_id_on_node(&self.node, name);
         let new = new_voters(&current, change, find).map_err(ChangeRefused::Failed)?;
         if new.keys().eq(current.keys()) {
             return Ok(());
@@ -87,8 +87,8 @@ impl VoterEngine {
                 "{name} was expelled in a recovery; start it with an empty data directory"
             )));
         }
-        let listed = listed_voters(&self.node);
-        let is_old = |id: &u64| !listed.get(id).is_some_and(supports_new_commands);
+        let discovered = discovered_voters(&self.node);
+        let is_old = |id: &u64| !discovered.get(id).is_some_and(supports_new_commands);
         if self.state.borrow().table.has_new_commands()
             && let Some((_, name)) = added.iter().find(|(id, _)| is_old(id))
         {
@@ -107,7 +107,7 @@ impl VoterEngine {
             return Err(rejection);
         }
         let changed = self.raft.change_membership(new.into_keys().collect::<BTreeSet<_>>(), false);
-        changed.await.map_err(rejection)?;
+        changed.await.map_err(to_rejection)?;
         if is_leaving {
             self.transfer_leadership(|_| true).await;
         }
@@ -119,12 +119,12 @@ impl VoterEngine {
     async fn catch_up_learners(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
         for (id, name) in added {
             let learner = self.raft.add_learner(*id, name.clone(), false);
-            learner.await.map_err(rejection)?;
+            learner.await.map_err(to_rejection)?;
         }
         let mut metrics = self.raft.metrics();
         while !added.is_empty() {
             // Write a no-op entry: only learners that are live now will replicate it.
-            let entry = self.raft.client_write(Vec::new()).await.map_err(rejection)?;
+            let entry = self.raft.client_write(Vec::new()).await.map_err(to_rejection)?;
             let all_caught_up = |metrics: &RaftMetrics<u64, String>| {
                 let is_caught_up = |id| {
                     let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
@@ -153,7 +153,7 @@ impl VoterEngine {
                     "cannot correct Raft membership; retrying"
                 );
             }
-            sleep(CORRECTION_INTERVAL).await;
+            sleep(RECONCILE_INTERVAL).await;
         }
     }
 
@@ -180,9 +180,9 @@ impl VoterEngine {
         if !learners.is_empty() {
             corrections.push(ChangeMembers::RemoveNodes(learners));
         }
-        let listed = listed_voters(&self.node);
+        let discovered = discovered_voters(&self.node);
         let new_name = |id: &u64| {
-            let name = &*listed.get(id)?.node_name;
+            let name = &*discovered.get(id)?.node_name;
             (membership.get_node(id)? != name).then(|| (*id, name.to_owned()))
         };
         let renamed: VoterNames = voters.iter().filter_map(new_name).collect();
@@ -190,9 +190,9 @@ impl VoterEngine {
             corrections.push(ChangeMembers::SetNodes(renamed));
         }
         for correction in corrections {
-            match timeout(CORRECTION_TIMEOUT, self.raft.change_membership(correction, false)).await
+            match timeout(RECONCILE_TIMEOUT, self.raft.change_membership(correction, false)).await
             {
-                Ok(corrected) => drop(corrected.map_err(rejection)?),
+                Ok(corrected) => drop(corrected.map_err(to_rejection)?),
                 Err(_) => return Err(failed("a majority of the voters is unresponsive")),
             }
         }
@@ -210,7 +210,7 @@ fn failed(reason: impl Into<String>) -> ChangeRefused {
     ChangeRefused::Failed(reason.into())
 }
 
-fn rejection(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefused {
+fn to_rejection(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefused {
     match error {
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             failed(error.to_string())

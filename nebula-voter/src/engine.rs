@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, listed_voters, supports_new_commands};
+use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, discovered_voters, supports_new_commands};
 use crate::pre_vote::LastLeaderContact;
 use crate::role::VoterRole;
 use crate::session_times::SessionTimes;
@@ -25,7 +25,7 @@ use crate::writer::UnsyncedEntries;
 /// Maximum number of requests queued for the log or for a leadership confirmation.
 const QUEUE_CAPACITY: usize = 1024;
 /// Maximum number of commands batched into one log entry.
-const MAX_COMMANDS: usize = 256;
+const MAX_COMMANDS_PER_ENTRY: usize = 256;
 
 /// A command queued for the log, and the channel for its outcome.
 type PendingCommand = (Command, oneshot::Sender<Outcome>);
@@ -55,12 +55,12 @@ pub(crate) struct VoterEngine {
     /// Why this voter has stopped voting while its node keeps running.
     pub(crate) failure: OnceLock<String>,
     /// Why other voters have stopped voting, by voter id.
-    pub(crate) failures: watch::Sender<BTreeMap<u64, String>>,
-    pub(crate) disk: watch::Sender<DiskUsage>,
+    pub(crate) peer_failures: watch::Sender<BTreeMap<u64, String>>,
+    pub(crate) disk_stats: watch::Sender<DiskUsage>,
     pub(crate) started_at: Instant,
     pub(crate) session_times: Mutex<SessionTimes>,
     /// The latest membership change reported by another voter.
-    last_change: Mutex<Option<VoterInfo>>,
+    reported_membership: Mutex<Option<VoterInfo>>,
     /// Cancelled when the voter stops.
     pub(crate) stopped: CancellationToken,
 }
@@ -99,11 +99,11 @@ impl VoterEngine {
             unavailable_reason: watch::Sender::default(),
             was_initialized: AtomicBool::new(false),
             failure: OnceLock::new(),
-            failures: watch::Sender::default(),
-            disk: watch::Sender::default(),
+            peer_failures: watch::Sender::default(),
+            disk_stats: watch::Sender::default(),
             started_at: Instant::now(),
             session_times: Mutex::default(),
-            last_change: Mutex::default(),
+            reported_membership: Mutex::default(),
             stopped: CancellationToken::new(),
         };
         (Arc::new(engine), EngineQueues { commands: command_queue, reads: read_queue })
@@ -212,11 +212,11 @@ impl VoterEngine {
     pub(crate) fn not_leading(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
             // Without a majority there is no election, so the role can be stale.
-            VoterRole::Follower(leader) => Some(leader).filter(|_| self.hears_leader()),
+            VoterRole::Follower(leader) => Some(leader).filter(|_| self.has_leader_contact()),
             VoterRole::Leader(_) | VoterRole::NoLeader => None,
         };
         let unavailable_reason = self.unavailable_reason.borrow().clone();
-        let reason = unavailable_reason.unwrap_or_else(|| self.missing_voters());
+        let reason = unavailable_reason.unwrap_or_else(|| self.describe_missing_voters());
         NotLeading { leader, reason }
     }
 
@@ -229,16 +229,16 @@ impl VoterEngine {
         };
         // Prefer a later membership reported by another voter, because a removed voter receives no
         // further log entries.
-        match self.last_change.lock().as_ref().filter(is_later) {
+        match self.reported_membership.lock().as_ref().filter(is_later) {
             Some(last) => last.voters.clone(),
-            None => names(&membership),
+            None => voter_names(&membership),
         }
     }
 
     /// Adopts another voter's membership if it reflects a later change.
     pub(crate) fn adopt_membership(&self, other: &VoterInfo) {
         if self.may_share_group(other) {
-            let mut last = self.last_change.lock();
+            let mut last = self.reported_membership.lock();
             if last.as_ref().is_none_or(|last| last.changed < other.changed) {
                 *last = Some(other.clone());
             }
@@ -248,7 +248,7 @@ impl VoterEngine {
     /// Whether `other` may belong to the same Raft group. After a restart, this voter does not know
     /// its Raft group's creation timestamp.
     fn may_share_group(&self, other: &VoterInfo) -> bool {
-        let began = self.state.borrow().table.began();
+        let began = self.state.borrow().table.token_base();
         began == 0 || began == other.began
     }
 
@@ -259,27 +259,27 @@ impl VoterEngine {
     /// may join.
     pub(crate) fn all_support_new_commands(&self) -> bool {
         let were_supported = self.state.borrow().table.has_new_commands();
-        let listed = listed_voters(&self.node);
+        let discovered = discovered_voters(&self.node);
         let membership = self.raft.metrics().borrow().membership_config.clone();
         // This voter may not be listed yet.
         let supports = |id: &u64| {
-            *id == self.id || listed.get(id).map_or(were_supported, supports_new_commands)
+            *id == self.id || discovered.get(id).map_or(were_supported, supports_new_commands)
         };
         membership.nodes().all(|(id, _)| supports(id))
-            && (were_supported || listed.values().all(supports_new_commands))
+            && (were_supported || discovered.values().all(supports_new_commands))
     }
 
     /// Returns this voter's `VoterInfo`, without the bootstrap voter list.
     pub(crate) fn describe(&self) -> VoterInfo {
         let (began, expelled, committed) = {
             let state = self.state.borrow();
-            (state.table.began(), state.table.expelled().to_vec(), *state.membership.log_id())
+            (state.table.token_base(), state.table.expelled().to_vec(), *state.membership.log_id())
         };
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
         let changed = changed.map_or(0, |entry| entry.index);
         let among = Vec::new();
-        let voters = names(&membership);
+        let voters = voter_names(&membership);
         let health = Some(self.health());
         VoterInfo { id: self.id, among, voters, began, changed, expelled, health }
     }
@@ -293,11 +293,11 @@ impl VoterEngine {
         let role = self.role.borrow().clone();
         VoterHealth {
             leads: matches!(role, VoterRole::Leader(_)) && unavailable_reason.is_none(),
-            follows: matches!(role, VoterRole::Follower(_)) && self.hears_leader(),
+            follows: matches!(role, VoterRole::Follower(_)) && self.has_leader_contact(),
             has_stopped: self.failure.get().is_some(),
             problem: self.failure.get().cloned().or(unavailable_reason),
             last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),
-            disk: *self.disk.borrow(),
+            disk: *self.disk_stats.borrow(),
         }
     }
 
@@ -307,11 +307,11 @@ impl VoterEngine {
         &self,
         voters: &'v BTreeMap<u64, String>,
     ) -> BTreeMap<&'v str, Option<String>> {
-        let listed = listed_voters(&self.node);
-        let mut failures = self.failures.borrow().clone();
+        let discovered = discovered_voters(&self.node);
+        let mut failures = self.peer_failures.borrow().clone();
         failures.extend(self.failure.get().map(|reason| (self.id, reason.clone())));
         let absent = voters.iter().filter_map(|(id, name)| {
-            if listed.contains_key(id) {
+            if discovered.contains_key(id) {
                 Some((name.as_str(), Some(failures.remove(id)?)))
             } else {
                 Some((name.as_str(), None))
@@ -321,7 +321,7 @@ impl VoterEngine {
     }
 
     /// Describes which voters are not voting.
-    fn missing_voters(&self) -> String {
+    fn describe_missing_voters(&self) -> String {
         let voters = self.voters();
         let absent = self.absent_voters(&voters);
         let majority = voters.len() / 2 + 1;
@@ -346,7 +346,7 @@ impl VoterEngine {
     /// entry.
     async fn write_commands(&self, mut queue: mpsc::Receiver<PendingCommand>) {
         let mut waiting = Vec::new();
-        while queue.recv_many(&mut waiting, MAX_COMMANDS).await > 0 {
+        while queue.recv_many(&mut waiting, MAX_COMMANDS_PER_ENTRY).await > 0 {
             let (commands, senders): (Vec<_>, Vec<_>) = waiting.drain(..).unzip();
             let Ok(leader) = self.leader() else { continue };
             let write = async {
@@ -418,7 +418,7 @@ impl VoterEngine {
 }
 
 /// Returns the names of the voters in `membership`, by id.
-fn names(membership: &StoredMembership<u64, String>) -> BTreeMap<u64, String> {
+fn voter_names(membership: &StoredMembership<u64, String>) -> BTreeMap<u64, String> {
     let membership = membership.membership();
     let name = |id| membership.get_node(&id).cloned().unwrap_or_default();
     membership.voter_ids().map(|id| (id, name(id))).collect()

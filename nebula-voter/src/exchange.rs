@@ -266,8 +266,8 @@ impl VoterPeer {
         let network = &self.network;
         let not_found = || Unreachable::new(&ExchangeError::NotFound(self.name.clone()));
         let cached = network.voter_nodes.lock().get(&self.id).copied();
-        let listed = || listed_voters(&network.node).get(&self.id).map(|voter| voter.node);
-        let target = cached.or_else(listed).ok_or_else(not_found)?;
+        let discovered = || discovered_voters(&network.node).get(&self.id).map(|voter| voter.node);
+        let target = cached.or_else(discovered).ok_or_else(not_found)?;
         let message = postcard::to_stdvec(request).map_err(|error| NetworkError::new(&error))?;
         let call = network.client.send(self.id, message.into()).to(target).no_wait();
         let response = match call.timeout(timeout).await {
@@ -354,7 +354,7 @@ pub(crate) fn supports_new_commands(voter: &ServiceInstance) -> bool {
 
 /// Returns the voters in the service directory, by id. Just after a restart, a voter's old node may
 /// still be listed; the newer node wins.
-pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
+pub(crate) fn discovered_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
     let mut voters = BTreeMap::<_, ServiceInstance>::new();
     for instance in node.cluster().instances(SERVICE) {
         let id = instance.metadata.get(ID_METADATA).and_then(|id| u64::from_str_radix(id, 16).ok());
@@ -368,8 +368,8 @@ pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
 
 /// Returns the id of the voter on the node called `name`. If several nodes have that name, the
 /// newest wins.
-pub(crate) fn voter_on(node: &Node, name: &str) -> Option<u64> {
+pub(crate) fn voter_id_on_node(node: &Node, name: &str) -> Option<u64> {
     let voters =
-        listed_voters(node).into_iter().filter(|(_, instance)| *instance.node_name == *name);
+        discovered_voters(node).into_iter().filter(|(_, instance)| *instance.node_name == *name);
     voters.max_by_key(|(_, instance)| instance.started).map(|(id, _)| id)
 }

@@ -73,7 +73,7 @@ pub(crate) enum OpenError {
 pub(crate) struct Journal<D = DiskFile> {
     disk: D,
     length: usize,
-    compact_at: usize,
+    compaction_threshold: usize,
     content: JournalContent,
 }
 
@@ -90,7 +90,7 @@ impl<D: JournalDisk> Journal<D> {
     pub(crate) fn read(disk: D, bytes: &[u8]) -> Result<Self, OpenError> {
         let content = format::recover(bytes)?;
         let mut journal =
-            Self { disk, length: bytes.len(), compact_at: MIN_COMPACTION_BYTES, content };
+            Self { disk, length: bytes.len(), compaction_threshold: MIN_COMPACTION_BYTES, content };
         // This also drops a torn tail, and syncs what a killed process may have left unsynced.
         journal.compact()?;
         Ok(journal)
@@ -111,7 +111,7 @@ impl<D: JournalDisk> Journal<D> {
         let record = format::encode_record(&changes)?;
         changes.into_iter().for_each(|change| self.content.apply(change));
         self.length += record.len();
-        if self.length > self.compact_at {
+        if self.length > self.compaction_threshold {
             return self.compact();
         }
         self.disk.append(&record)?;
@@ -124,7 +124,7 @@ impl<D: JournalDisk> Journal<D> {
         let file = format::encode_file(&self.content)?;
         self.disk.replace(&file)?;
         self.length = file.len();
-        self.compact_at = MIN_COMPACTION_BYTES.max(2 * file.len());
+        self.compaction_threshold = MIN_COMPACTION_BYTES.max(2 * file.len());
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::engine::VoterEngine;
-use crate::exchange::{self, VoterExchangeClient, listed_voters, supports_new_commands};
+use crate::exchange::{self, VoterExchangeClient, discovered_voters, supports_new_commands};
 
 /// Timeout for each step: finishing in-flight writes, and waiting for the other voters' responses.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,8 +27,8 @@ impl VoterEngine {
     /// If this voter is the leader, transfers leadership to a voter for which `may_lead` is true.
     /// Returns whether a successor was asked to take over.
     pub(crate) async fn transfer_leadership(&self, may_lead: impl Fn(u64) -> bool) -> bool {
-        let listed = listed_voters(&self.node);
-        let is_suitable = |id| listed.get(&id).is_some_and(supports_new_commands) && may_lead(id);
+        let discovered = discovered_voters(&self.node);
+        let is_suitable = |id| discovered.get(&id).is_some_and(supports_new_commands) && may_lead(id);
         // Finds the most up-to-date follower and its last log index. There are no followers unless
         // this voter is the leader.
         let find_successor = |metrics: &RaftMetrics<u64, String>| {
@@ -60,7 +60,7 @@ impl VoterEngine {
         let client = VoterExchangeClient::new(&self.node);
         // Spawned because this voter is notified too, and the caller may be cancelled when it loses
         // leadership.
-        let announcement = announce_successor(client, step_down_message, listed, voters, successor);
+        let announcement = announce_successor(client, step_down_message, discovered, voters, successor);
         self.node.runtime().spawn(announcement).await.unwrap_or(false)
     }
 }
@@ -69,7 +69,7 @@ impl VoterEngine {
 async fn announce_successor(
     client: VoterExchangeClient,
     step_down_message: Bytes,
-    listed: BTreeMap<u64, ServiceInstance>,
+    discovered: BTreeMap<u64, ServiceInstance>,
     voters: BTreeSet<u64>,
     successor: u64,
 ) -> bool {
@@ -84,7 +84,7 @@ async fn announce_successor(
     };
     let mut others = JoinSet::new();
     for id in voters.iter().filter(|id| **id != successor) {
-        if let Some(voter) = listed.get(id) {
+        if let Some(voter) = discovered.get(id) {
             others.spawn(notify(*id, voter.node));
         }
     }
@@ -96,7 +96,7 @@ async fn announce_successor(
         missing -= usize::from(notified.unwrap_or(false));
     }
     others.detach_all();
-    match listed.get(&successor) {
+    match discovered.get(&successor) {
         Some(voter) => notify(successor, voter.node).await,
         None => false,
     }

@@ -37,7 +37,7 @@ impl LockService {
     ) -> Result<(), NotLeading> {
         let engine = &self.0;
         let leader = engine.leader()?;
-        let next = engine.waiters.next(change);
+        let next = engine.waiters.subscribe(change);
         if has_happened(&engine.state.borrow().table) {
             return Ok(());
         }
@@ -137,7 +137,7 @@ impl LockVoters for LockService {
         known: Option<u64>,
     ) -> Result<Option<LockHolder>, NotLeading> {
         let has_changed = |table: &LockTable| table.lock(&name).map(|lock| lock.token) != known;
-        self.wait_for(AwaitedChange::Change(name.clone()), has_changed).await?;
+        self.wait_for(AwaitedChange::HolderChange(name.clone()), has_changed).await?;
         Ok(self.0.state.borrow().table.holder(&name))
     }
 

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::VoterEngine;
-use crate::exchange::{VoterExchangeClient, listed_voters, supports_new_commands};
+use crate::exchange::{VoterExchangeClient, discovered_voters, supports_new_commands};
 
 /// A follower considers the leader lost after this long without contact. `openraft` rejects other
 /// candidates for the same duration.
@@ -42,14 +42,14 @@ impl LastLeaderContact {
 
 impl VoterEngine {
     /// Whether this voter is the leader, or has recently heard from the leader.
-    pub(crate) fn hears_leader(&self) -> bool {
+    pub(crate) fn has_leader_contact(&self) -> bool {
         self.leader_contact.is_recent() || self.is_leader()
     }
 
     /// Whether this voter would vote for a candidate whose log ends with `last_entry`.
     pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
         let local_last_entry = self.raft.data_metrics().borrow().last_log;
-        let may_vote = self.failure.get().is_none() && !self.hears_leader();
+        let may_vote = self.failure.get().is_none() && !self.has_leader_contact();
         may_vote && local_last_entry <= last_entry
     }
 
@@ -57,9 +57,9 @@ impl VoterEngine {
     pub(crate) async fn run_elections(&self) {
         loop {
             sleep(PRE_VOTE_INTERVAL).await;
-            let would_win = !self.hears_leader() && self.majority_would_elect().await;
+            let would_win = !self.has_leader_contact() && self.majority_would_elect().await;
             // This voter may have voted for another candidate in the meantime.
-            if would_win && !self.hears_leader() {
+            if would_win && !self.has_leader_contact() {
                 // An error means that `openraft` has stopped.
                 let _ = self.raft.trigger().elect().await;
                 sleep(rand::random_range(ELECTION_TIMEOUT..2 * ELECTION_TIMEOUT)).await;
@@ -72,7 +72,7 @@ impl VoterEngine {
         let last_entry = self.raft.data_metrics().borrow().last_log;
         let client = VoterExchangeClient::new(&self.node);
         let mut responses = JoinSet::new();
-        for (id, voter) in listed_voters(&self.node) {
+        for (id, voter) in discovered_voters(&self.node) {
             let is_other = id != self.id && membership.voter_ids().any(|other| other == id);
             if is_other {
                 let client = client.clone();

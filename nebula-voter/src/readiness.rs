@@ -9,7 +9,7 @@ use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceError, api, plugin, service};
 
 use crate::engine::VoterEngine;
-use crate::exchange::listed_voters;
+use crate::exchange::discovered_voters;
 
 /// Local-only service that gates readiness: a node is ready when all its services accept calls.
 #[service(name = "nebula.voter")]
@@ -47,7 +47,7 @@ struct ReadinessGate {
 impl Plugin for ReadinessGate {
     async fn ready(&self, _: &Host) -> Result<(), String> {
         let engine = &self.engine;
-        if self.has_voted.load(Ordering::Relaxed) || engine.hears_leader() {
+        if self.has_voted.load(Ordering::Relaxed) || engine.has_leader_contact() {
             self.has_voted.store(true, Ordering::Relaxed);
             return Ok(());
         }
@@ -58,8 +58,8 @@ impl Plugin for ReadinessGate {
             return Ok(());
         }
         if engine.node.mesh().view().is_complete() {
-            let listed = listed_voters(&engine.node);
-            let reachable = voters.keys().filter(|id| listed.contains_key(id)).count();
+            let discovered = discovered_voters(&engine.node);
+            let reachable = voters.keys().filter(|id| discovered.contains_key(id)).count();
             if reachable <= voters.len() / 2 {
                 // The rollout may not start the remaining voters until this node is ready.
                 return Ok(());

@@ -34,7 +34,7 @@ impl VoterEngine {
         // By this deadline, the leases of all locks that these voters know of have expired.
         let deadline = Instant::now() + EXPIRES_AFTER;
         while Instant::now() < deadline {
-            if self.hears_leader() {
+            if self.has_leader_contact() {
                 return reject("the voters have a leader; remove or replace voters as usual");
             }
             sleep(LEADER_CHECK_INTERVAL).await;

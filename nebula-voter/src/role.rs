@@ -119,7 +119,7 @@ impl VoterEngine {
         }
         // Only now does the table reflect all committed entries. At bootstrap, `Begin` has set the
         // token.
-        let is_first_start = self.state.borrow().table.began() == token;
+        let is_first_start = self.state.borrow().table.token_base() == token;
         is_first_start
             || !self.all_support_new_commands()
             || self.commit_initial(Command::RaiseToken { above: token }).await

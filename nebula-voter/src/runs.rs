@@ -26,17 +26,17 @@ pub(crate) struct KeptRun {
 
 impl KeptRun {
     /// Returns the run with its current age. `since_applied` is the time since `voter` applied the
-    /// entry, or zero if unknown. `was_prompt` is whether the entry was applied just after it was
+    /// entry, or zero if unknown. `applied_without_lag` means that it was applied just after it was
     /// written.
-    fn aged(
+    fn with_current_age(
         &self,
         wall_clock_ms: u64,
         voter: u64,
         since_applied: Duration,
-        was_prompt: bool,
+        applied_without_lag: bool,
     ) -> JobRun {
         let since_applied = u64::try_from(since_applied.as_millis()).unwrap_or(u64::MAX);
-        let elapsed = if was_prompt && self.by != voter {
+        let elapsed = if applied_without_lag && self.by != voter {
             // Use only the monotonic clock, because wall clocks may be skewed between voters.
             since_applied
         } else {
@@ -52,7 +52,7 @@ impl KeptRun {
 /// on restart.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTimes {
-    times: BTreeMap<String, RunTime>,
+    times: BTreeMap<String, AppliedRun>,
     /// A commit index that is not applied yet, and when it was observed.
     pending_commit: Option<(u64, Instant)>,
     /// The latest applied commit index, and when it was observed.
@@ -60,13 +60,13 @@ pub(crate) struct RunTimes {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct RunTime {
+struct AppliedRun {
     /// The index of the run's log entry.
     entry: u64,
     applied: Instant,
     /// Whether the run was applied just after it was written. Otherwise, this voter may have been
     /// offline at the time.
-    was_prompt: bool,
+    applied_without_lag: bool,
 }
 
 impl RunTimes {
@@ -76,7 +76,7 @@ impl RunTimes {
             // The other jobs fall back to the wall clock.
             self.times.clear();
         }
-        self.times.insert(name.to_owned(), RunTime { entry, applied: now, was_prompt: true });
+        self.times.insert(name.to_owned(), AppliedRun { entry, applied: now, applied_without_lag: true });
     }
 
     /// Records that the commit index is now `committed`. This voter has applied the log up to
@@ -105,7 +105,7 @@ impl RunTimes {
         let last_caught_up = last.map_or(0, |(entry, _)| entry);
         let late =
             self.times.values_mut().filter(|run| last_caught_up < run.entry && run.entry <= entry);
-        late.for_each(|run| run.was_prompt = false);
+        late.for_each(|run| run.applied_without_lag = false);
     }
 
     /// Returns a run of job `name` with its current age, as seen by `voter`.
@@ -119,9 +119,9 @@ impl RunTimes {
     ) -> JobRun {
         let applied = self.times.get(name);
         let applied =
-            applied.map(|run| (now.saturating_duration_since(run.applied), run.was_prompt));
-        let (since_applied, was_prompt) = applied.unwrap_or_default();
-        stored.aged(wall_clock_ms, voter, since_applied, was_prompt)
+            applied.map(|run| (now.saturating_duration_since(run.applied), run.applied_without_lag));
+        let (since_applied, applied_without_lag) = applied.unwrap_or_default();
+        stored.with_current_age(wall_clock_ms, voter, since_applied, applied_without_lag)
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
 
     /// Whether the run in entry 5 counts as new after these steps, each with its time in seconds.
     #[expect(clippy::disallowed_methods, reason = "any instant works")]
-    fn was_prompt(steps: impl IntoIterator<Item = (u64, Step)>) -> bool {
+    fn applied_without_lag(steps: impl IntoIterator<Item = (u64, Step)>) -> bool {
         let (start, mut times, mut applied) = (Instant::now(), RunTimes::default(), 4);
         for (seconds, step) in steps {
             let now = start + Duration::from_secs(seconds);
@@ -151,38 +151,38 @@ mod tests {
                 }
             }
         }
-        times.times["job"].was_prompt
+        times.times["job"].applied_without_lag
     }
 
     #[test]
     fn run_is_new_only_if_the_voter_was_caught_up() {
         use Step::{Applies, Committed};
-        assert!(was_prompt([
+        assert!(applied_without_lag([
             (10, Committed(4)),
             (12, Applies(5)),
             (13, Committed(5)),
             (14, Committed(5))
         ]));
         // The voter replays its log after a restart, and then catches up.
-        assert!(!was_prompt([(9, Applies(5)), (10, Committed(5)), (11, Committed(5))]));
-        assert!(!was_prompt([(9, Committed(5)), (10, Applies(5)), (11, Committed(5))]));
+        assert!(!applied_without_lag([(9, Applies(5)), (10, Committed(5)), (11, Committed(5))]));
+        assert!(!applied_without_lag([(9, Committed(5)), (10, Applies(5)), (11, Committed(5))]));
         // The run is written as soon as the voter has caught up.
-        assert!(was_prompt([(9, Committed(4)), (10, Applies(5)), (11, Committed(5))]));
+        assert!(applied_without_lag([(9, Committed(4)), (10, Applies(5)), (11, Committed(5))]));
         // The voter was offline when the run was written, or before, or after.
-        assert!(!was_prompt([(10, Committed(4)), (69_999, Applies(5)), (70_000, Committed(5))]));
-        assert!(!was_prompt([
+        assert!(!applied_without_lag([(10, Committed(4)), (69_999, Applies(5)), (70_000, Committed(5))]));
+        assert!(!applied_without_lag([
             (10, Committed(4)),
             (70_000, Committed(5)),
             (70_000, Applies(5)),
             (70_001, Committed(5))
         ]));
-        assert!(was_prompt([
+        assert!(applied_without_lag([
             (10, Committed(4)),
             (70_000, Committed(4)),
             (70_002, Applies(5)),
             (70_003, Committed(5))
         ]));
-        assert!(was_prompt([
+        assert!(applied_without_lag([
             (10, Committed(4)),
             (11, Applies(5)),
             (12, Committed(5)),
@@ -190,7 +190,7 @@ mod tests {
         ]));
         // Writes are continuous, so the voter always lags slightly.
         let load = (5..50).flat_map(|entry| [(entry, Committed(entry)), (entry, Applies(entry))]);
-        assert!(was_prompt([(4, Committed(4))].into_iter().chain(load)));
+        assert!(applied_without_lag([(4, Committed(4))].into_iter().chain(load)));
     }
 
     #[test]
@@ -198,7 +198,7 @@ mod tests {
         const HOUR: u64 = 3_600_000;
         let (now, run) = (500_000 * HOUR, JobRun { began: 5, ago: 100 });
         let minute = Duration::from_secs(60);
-        for (by, ahead, since_applied, was_prompt, ago) in [
+        for (by, ahead, since_applied, applied_without_lag, ago) in [
             (2, 0, minute, true, 60_100),
             // The writer's clock is behind or ahead.
             (2, -2, minute, true, 60_100),
@@ -214,11 +214,11 @@ mod tests {
         ] {
             let written = now.saturating_add_signed(ahead * HOUR.cast_signed());
             let stored = KeptRun { run, written, by };
-            let aged = stored.aged(now, 1, since_applied, was_prompt);
+            let aged = stored.with_current_age(now, 1, since_applied, applied_without_lag);
             assert_eq!(
                 aged,
                 JobRun { began: 5, ago },
-                "{stored:?}, {since_applied:?}, {was_prompt}"
+                "{stored:?}, {since_applied:?}, {applied_without_lag}"
             );
         }
     }

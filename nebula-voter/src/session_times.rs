@@ -33,18 +33,18 @@ impl SessionTimes {
         self.renewed_at.insert(session, now);
     }
 
-    /// Returns the sessions in `open`, which must be sorted, that this leader has not heard from
+    /// Returns the `open_sessions`, which must be sorted, that this leader has not heard from
     /// for `timeout`. A session seen for the first time counts as renewed now.
     pub(crate) fn expired(
         &mut self,
-        open: &[SessionId],
+        open_sessions: &[SessionId],
         now: Duration,
         timeout: Duration,
     ) -> Vec<SessionId> {
-        self.renewed_at.retain(|session, _| open.binary_search(session).is_ok());
+        self.renewed_at.retain(|session, _| open_sessions.binary_search(session).is_ok());
         let mut is_expired =
             |session: &SessionId| now >= *self.renewed_at.entry(*session).or_insert(now) + timeout;
-        open.iter().filter(|session| is_expired(session)).copied().collect()
+        open_sessions.iter().filter(|session| is_expired(session)).copied().collect()
     }
 }
 

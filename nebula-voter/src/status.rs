@@ -83,7 +83,7 @@ impl fmt::Display for VoterState {
 
 /// A voter listed in the service directory.
 #[derive(Clone, Debug)]
-pub(crate) struct ListedVoter {
+pub(crate) struct DiscoveredVoter {
     pub(crate) id: u64,
     pub(crate) name: String,
     /// `None` if the voter did not respond.
@@ -92,8 +92,8 @@ pub(crate) struct ListedVoter {
 
 /// Returns the most authoritative view of the membership: from the oldest group, and within it the
 /// latest change.
-pub(crate) fn most_authoritative(listed: &[ListedVoter]) -> Option<&VoterInfo> {
-    let infos = listed.iter().filter_map(|voter| voter.info.as_ref());
+pub(crate) fn most_authoritative(discovered: &[DiscoveredVoter]) -> Option<&VoterInfo> {
+    let infos = discovered.iter().filter_map(|voter| voter.info.as_ref());
     let is_expelled = |id| infos.clone().any(|info| info.expelled.contains(&id));
     let members = infos.clone().filter(|info| !info.voters.is_empty() && !is_expelled(info.id));
     // After a restart, a voter does not know its Raft group's creation timestamp.
@@ -102,15 +102,15 @@ pub(crate) fn most_authoritative(listed: &[ListedVoter]) -> Option<&VoterInfo> {
 }
 
 /// Returns the status of all voters, sorted by name.
-pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
-    let voters = most_authoritative(listed).map(|info| info.voters.clone()).unwrap_or_default();
-    let members = listed.iter().filter(|voter| voters.contains_key(&voter.id));
-    let longest = members.filter_map(|voter| voter.info.as_ref()?.last_entry()).max();
-    let is_listed = |id: &u64| listed.iter().any(|voter| voter.id == *id);
+pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
+    let voters = most_authoritative(discovered).map(|info| info.voters.clone()).unwrap_or_default();
+    let members = discovered.iter().filter(|voter| voters.contains_key(&voter.id));
+    let latest_entry = members.filter_map(|voter| voter.info.as_ref()?.last_entry()).max();
+    let is_discovered = |id: &u64| discovered.iter().any(|voter| voter.id == *id);
     let mut absent: Vec<_> =
-        voters.iter().filter(|(id, _)| !is_listed(id)).map(|(_, name)| name).collect();
+        voters.iter().filter(|(id, _)| !is_discovered(id)).map(|(_, name)| name).collect();
     let mut statuses = Vec::new();
-    for ListedVoter { id, name, info } in listed {
+    for DiscoveredVoter { id, name, info } in discovered {
         let health = info.as_ref().and_then(|info| info.health.as_ref());
         let is_new = info.as_ref().is_some_and(|info| info.voters.is_empty());
         let state = match (info, health) {
@@ -131,9 +131,9 @@ pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
         statuses.push(VoterStatus {
             name: name.clone(),
             state,
-            behind: longest
+            behind: latest_entry
                 .zip(last_entry)
-                .map(|((_, longest), (_, last_entry))| longest.saturating_sub(last_entry)),
+                .map(|((_, latest_index), (_, index))| latest_index.saturating_sub(index)),
             file_bytes: health.and_then(|health| health.disk.file_bytes),
             free_bytes: health.and_then(|health| health.disk.free_bytes),
             problem: health.and_then(|health| health.problem.clone()),
@@ -161,18 +161,18 @@ mod tests {
         id: u64,
         name: &str,
         change: impl FnOnce(&mut VoterInfo, &mut VoterHealth),
-    ) -> ListedVoter {
+    ) -> DiscoveredVoter {
         let voters = (1..).zip(["a", "b", "c"].map(str::to_owned)).collect();
         let mut info = VoterInfo { id, voters, began: 7, changed: 1, ..VoterInfo::default() };
         let mut health = VoterHealth { last_entry: (1, 10), ..VoterHealth::default() };
         change(&mut info, &mut health);
         info.health = Some(health);
-        ListedVoter { id, name: name.to_owned(), info: Some(info) }
+        DiscoveredVoter { id, name: name.to_owned(), info: Some(info) }
     }
 
-    fn summary(listed: &[ListedVoter]) -> String {
+    fn summary(discovered: &[DiscoveredVoter]) -> String {
         let show = |it: VoterStatus| format!("{} {} {:?}", it.name, it.state, it.behind);
-        Vec::from_iter(summarize(listed).into_iter().map(show)).join(", ")
+        Vec::from_iter(summarize(discovered).into_iter().map(show)).join(", ")
     }
 
     #[test]
@@ -186,11 +186,11 @@ mod tests {
 
         let stopped = voter(2, "b", |_, health| health.has_stopped = true);
         let is_new = |info: &mut VoterInfo, _: &mut _| *info = VoterInfo::default();
-        let listed =
+        let discovered =
             [voter(1, "a", |_, _| ()), stopped, voter(8, "c", is_new), voter(9, "d", is_new)];
         let expected =
             "a no leader Some(0), b stopped Some(0), c lost its directory None, d no vote None";
-        assert_eq!(summary(&listed), expected);
+        assert_eq!(summary(&discovered), expected);
 
         let (mut old, mut silent) = (voter(2, "b", |_, _| ()), voter(3, "c", |_, _| ()));
         old.info.iter_mut().for_each(|info| info.health = None);

@@ -63,7 +63,7 @@ pub(crate) struct VoterLogStore {
     id: u64,
     memory: Arc<Mutex<InMemoryLog>>,
     pub(crate) unsynced: Arc<UnsyncedEntries>,
-    disk: JournalWriter,
+    writer: JournalWriter,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ pub(crate) struct TableStore {
     pub(crate) waiters: Arc<LockWaiters>,
     snapshot: Arc<Mutex<Option<Snapshot<VoterTypes>>>>,
     unsynced: Arc<UnsyncedEntries>,
-    disk: JournalWriter,
+    writer: JournalWriter,
 }
 
 fn storage_error(reason: impl Display) -> StoreError {
@@ -157,18 +157,18 @@ fn stores(
     memory: InMemoryLog,
     state: CommittedState,
     snapshot: Option<Snapshot<VoterTypes>>,
-    disk: JournalWriter,
+    writer: JournalWriter,
 ) -> (VoterLogStore, TableStore) {
     let unsynced = Arc::new(UnsyncedEntries::default());
     let log = VoterLogStore {
         id,
         memory: Arc::new(Mutex::new(memory)),
         unsynced: Arc::clone(&unsynced),
-        disk: disk.clone(),
+        writer: writer.clone(),
     };
     let state = Arc::new(watch::Sender::new(state));
     let snapshot = Arc::new(Mutex::new(snapshot));
-    (log, TableStore { state, waiters: Arc::default(), snapshot, unsynced, disk })
+    (log, TableStore { state, waiters: Arc::default(), snapshot, unsynced, writer })
 }
 
 /// A read-only view of a voter's log. Unlike the store, it does not keep the file open.
@@ -235,7 +235,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StoreError> {
-        self.disk.write_durably(vec![value_change("vote", vote)?]).await.map_err(storage_error)?;
+        self.writer.write_durably(vec![value_change("vote", vote)?]).await.map_err(storage_error)?;
         self.memory.lock().vote = Some(*vote);
         Ok(())
     }
@@ -270,18 +270,18 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
         memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
         if memory.is_leader(self.id) && !changes_voters {
             let unsynced = Arc::clone(&self.unsynced);
-            unsynced.begin(first, previous);
-            self.disk.write(changes, Box::new(move |result| unsynced.end(result)));
+            unsynced.begin_batch(first, previous);
+            self.writer.write(changes, Box::new(move |result| unsynced.complete_batch(result)));
             flushed.log_io_completed(Ok(()));
         } else {
-            self.disk.write(changes, Box::new(|result| flushed.log_io_completed(result)));
+            self.writer.write(changes, Box::new(|result| flushed.log_io_completed(result)));
         }
         Ok(())
     }
 
     async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StoreError> {
         drop(self.memory.lock().entries.split_off(&from.index));
-        self.disk.write_durably(vec![Change::Truncate(from.index)]).await.map_err(storage_error)
+        self.writer.write_durably(vec![Change::Truncate(from.index)]).await.map_err(storage_error)
     }
 
     async fn purge(&mut self, last: LogId<u64>) -> Result<(), StoreError> {
@@ -291,7 +291,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
             memory.purged = Some(last);
         }
         let changes = vec![value_change("purged", &last)?, Change::Purge(last.index)];
-        self.disk.write_durably(changes).await.map_err(storage_error)
+        self.writer.write_durably(changes).await.map_err(storage_error)
     }
 }
 
@@ -309,7 +309,7 @@ impl TableStore {
                 return Ok(());
             }
             *last = Some(snapshot);
-            self.disk.write_durably(vec![stored])
+            self.writer.write_durably(vec![stored])
         };
         written.await.map_err(storage_error)
     }

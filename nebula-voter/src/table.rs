@@ -195,7 +195,7 @@ impl LockTable {
             Command::Acquire { claim, name, wait } => {
                 return self.acquire(*claim, name, *wait, changed);
             }
-            Command::Release { claim, name } => self.withdraw(name, *claim, changed),
+            Command::Release { claim, name } => self.remove_claim(name, *claim, changed),
             Command::Close { session } => self.close(*session, changed),
             Command::Expire { session, by } if *by == from => self.close(*session, changed),
             Command::Expire { .. } => {}
@@ -265,7 +265,7 @@ impl LockTable {
     }
 
     /// The base value of the fencing tokens, or 0 if not set yet. Unique to this Raft group.
-    pub(crate) fn began(&self) -> u64 {
+    pub(crate) fn token_base(&self) -> u64 {
         self.began
     }
 
@@ -361,7 +361,7 @@ impl LockTable {
 
     /// Removes a claim from a lock. If the claim was the holder, the next waiter gets the lock with
     /// a new fencing token.
-    fn withdraw(&mut self, name: &str, claim: Claim, changed: &mut Vec<ChangedLock>) {
+    fn remove_claim(&mut self, name: &str, claim: Claim, changed: &mut Vec<ChangedLock>) {
         if let Some(session) = self.sessions.get_mut(&claim.session) {
             session.claims.remove(&(name.to_owned(), claim.ticket));
         }
@@ -383,7 +383,7 @@ impl LockTable {
 
     fn close(&mut self, session: SessionId, changed: &mut Vec<ChangedLock>) {
         for (name, ticket) in self.claims(session) {
-            self.withdraw(&name, Claim { session, ticket }, changed);
+            self.remove_claim(&name, Claim { session, ticket }, changed);
         }
         self.sessions.remove(&session);
     }
@@ -466,7 +466,7 @@ mod tests {
             assert_eq!(apply(&mut table, LEADER, &acquire(1, token, false)), Outcome::Held(token));
             let claim = Claim { session: 1, ticket: token };
             apply(&mut table, LEADER, &Command::Release { claim, name: "x".into() });
-            assert_eq!(table.began(), 100);
+            assert_eq!(table.token_base(), 100);
         }
     }
 

@@ -274,7 +274,7 @@ impl VoterExchange for VoterService {
     }
 
     async fn hears_leader(&self) -> bool {
-        self.engine.hears_leader()
+        self.engine.has_leader_contact()
     }
 
     async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {

@@ -14,9 +14,9 @@ use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::exchange::{
     ChangeRefused, EARLY_REJECTION_WINDOW, SERVICE, VoterChange, VoterExchangeClient, VoterInfo,
-    listed_voters,
+    discovered_voters,
 };
-use crate::status::{ListedVoter, VoterState, VoterStatus, most_authoritative, summarize};
+use crate::status::{DiscoveredVoter, VoterState, VoterStatus, most_authoritative, summarize};
 
 /// Maximum number of voters.
 const MAX_VOTERS: usize = 7;
@@ -128,23 +128,23 @@ impl Voters {
     ///
     /// Dropping the future cancels the recovery, unless it has already taken effect.
     pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
-        let listed = self.query_all().await;
-        let mut status = summarize(&listed).into_iter();
+        let discovered = self.query_all().await;
+        let mut status = summarize(&discovered).into_iter();
         if let Some(leader) = status.find(|voter| voter.state == VoterState::Leads) {
             let reason =
                 format!("{} is the leader; remove or replace voters as usual", leader.name);
             return Err(VoterError::NotChanged(reason));
         }
         let voters =
-            most_authoritative(&listed).map(|info| info.voters.clone()).unwrap_or_default();
+            most_authoritative(&discovered).map(|info| info.voters.clone()).unwrap_or_default();
         let is_survivor = |info: &&VoterInfo| {
             let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
             voters.contains_key(&info.id) && !has_stopped
         };
         let survivors: Vec<_> =
-            listed.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
+            discovered.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
         let longest = survivors.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
-        let instances = listed_voters(&self.node);
+        let instances = discovered_voters(&self.node);
         let Some(target) = longest.and_then(|(_, id)| instances.get(&id)) else {
             let reason = "no voter eligible for recovery responded: it must have its data \
              directory, free disk space, and a release newer than 0.1.0-beta";
@@ -163,14 +163,14 @@ impl Voters {
         }
     }
 
-    async fn query_all(&self) -> Vec<ListedVoter> {
+    async fn query_all(&self) -> Vec<DiscoveredVoter> {
         let client = VoterExchangeClient::new(&self.node);
         let mut responses = JoinSet::new();
-        for (id, voter) in listed_voters(&self.node) {
+        for (id, voter) in discovered_voters(&self.node) {
             let client = client.clone();
             let query = async move {
                 let info = client.describe().to(voter.node).no_wait().timeout(STATUS_TIMEOUT);
-                ListedVoter { id, name: voter.node_name, info: info.await.ok() }
+                DiscoveredVoter { id, name: voter.node_name, info: info.await.ok() }
             };
             responses.spawn_on(query, self.node.runtime());
         }

@@ -14,7 +14,7 @@ pub(crate) enum AwaitedChange {
     /// The claim is granted its lock.
     Grant(Claim),
     /// The named lock changes holder.
-    Change(String),
+    HolderChange(String),
     /// Any lock is released and has no waiters.
     AnyFree,
 }
@@ -27,7 +27,7 @@ pub(crate) struct LockWaiters(Mutex<BTreeMap<AwaitedChange, Vec<oneshot::Sender<
 impl LockWaiters {
     /// Returns a receiver that resolves on the next such change. To avoid a lost wakeup, check the
     /// table after calling this and before awaiting.
-    pub(crate) fn next(&self, change: AwaitedChange) -> oneshot::Receiver<()> {
+    pub(crate) fn subscribe(&self, change: AwaitedChange) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().entry(change).or_default().push(sender);
         receiver
@@ -38,7 +38,7 @@ impl LockWaiters {
         let mut calls = self.0.lock();
         for ChangedLock { name, holder } in changed {
             // Dropping the senders wakes the receivers.
-            calls.remove(&AwaitedChange::Change(name));
+            calls.remove(&AwaitedChange::HolderChange(name));
             calls.remove(&holder.map_or(AwaitedChange::AnyFree, AwaitedChange::Grant));
         }
     }

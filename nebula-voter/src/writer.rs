@@ -16,9 +16,9 @@ use crate::journal::{Change, Journal};
 
 /// A leader suspends heartbeats if an entry is still unsynced after this time. This has no effect
 /// if the write completes shortly afterwards.
-const SLOW_WRITE_TIME: Duration = Duration::from_millis(250);
+const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(250);
 /// The disk counts as hung if an entry is still unsynced after this time.
-const MAX_WRITE_TIME: Duration = Duration::from_secs(1);
+const HUNG_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Prefix of the write error when the disk is full.
 pub(crate) const DISK_FULL: &str = "its disk is full";
 /// Maximum number of writes per fsync.
@@ -73,7 +73,7 @@ impl JournalWriter {
     /// Returns a writer, and the queue that the caller must drive to perform its writes.
     pub(crate) fn with_queue<D: JournalDisk>(journal: Journal<D>) -> (Self, JournalWriteQueue<D>) {
         let (sender, writes) = mpsc::unbounded_channel();
-        (Self(Some(sender)), JournalWriteQueue { writes, journal, failed: None })
+        (Self(Some(sender)), JournalWriteQueue { writes, journal, write_error: None })
     }
 
     pub(crate) fn write(&self, changes: Vec<Change>, callback: WriteCallback) {
@@ -112,7 +112,7 @@ pub(crate) struct JournalWriteQueue<D> {
     pub(crate) writes: mpsc::UnboundedReceiver<PendingWrite>,
     journal: Journal<D>,
     /// Nothing is written after a failed write, because the on-disk state is then unknown.
-    failed: Option<String>,
+    write_error: Option<String>,
 }
 
 impl<D: JournalDisk> JournalWriteQueue<D> {
@@ -126,8 +126,8 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
             changes.extend(more);
             callbacks.push(callback);
         }
-        if self.failed.is_none() {
-            self.failed = self.journal.write(changes).err().map(|error| match error.kind() {
+        if self.write_error.is_none() {
+            self.write_error = self.journal.write(changes).err().map(|error| match error.kind() {
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
                     format!("{DISK_FULL}: {error}")
                 }
@@ -135,7 +135,7 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
             });
         }
         for callback in callbacks {
-            callback(self.failed.clone().map_or(Ok(()), |error| Err(io::Error::other(error))));
+            callback(self.write_error.clone().map_or(Ok(()), |error| Err(io::Error::other(error))));
         }
     }
 }
@@ -158,45 +158,45 @@ struct UnsyncedBatches {
     /// In log order.
     batches: VecDeque<UnsyncedBatch>,
     /// The write error, if these batches can no longer become durable.
-    failed: Option<String>,
+    write_error: Option<String>,
 }
 
 #[derive(Debug)]
 struct UnsyncedBatch {
     first: u64,
-    since: Instant,
+    queued_at: Instant,
     /// The entry before `first`, which is durable unless it belongs to an earlier batch.
     previous: Option<LogId<u64>>,
 }
 
 impl UnsyncedEntries {
     /// Records that the entries from index `first` on are being written.
-    pub(crate) fn begin(&self, first: u64, previous: Option<LogId<u64>>) {
-        let batch = UnsyncedBatch { first, since: Instant::now(), previous };
+    pub(crate) fn begin_batch(&self, first: u64, previous: Option<LogId<u64>>) {
+        let batch = UnsyncedBatch { first, queued_at: Instant::now(), previous };
         self.0.send_modify(|unsynced| unsynced.batches.push_back(batch));
     }
 
     /// Records that the oldest batch is durable, or that its write failed.
-    pub(crate) fn end(&self, written: io::Result<()>) {
+    pub(crate) fn complete_batch(&self, written: io::Result<()>) {
         self.0.send_modify(|unsynced| match written {
             Ok(()) => drop(unsynced.batches.pop_front()),
-            Err(error) => unsynced.failed = Some(error.to_string()),
+            Err(error) => unsynced.write_error = Some(error.to_string()),
         });
     }
 
     /// Whether the disk is hung, in which case another voter should become the leader.
     pub(crate) fn is_hung(&self) -> bool {
-        self.oldest_age() > MAX_WRITE_TIME
+        self.oldest_age() > HUNG_WRITE_THRESHOLD
     }
 
     /// Whether the disk is so slow that it may be hung.
     pub(crate) fn is_slow(&self) -> bool {
-        self.oldest_age() > SLOW_WRITE_TIME
+        self.oldest_age() > SLOW_WRITE_THRESHOLD
     }
 
     fn oldest_age(&self) -> Duration {
         let unsynced = self.0.borrow();
-        unsynced.batches.front().map_or(Duration::ZERO, |batch| batch.since.elapsed())
+        unsynced.batches.front().map_or(Duration::ZERO, |batch| batch.queued_at.elapsed())
     }
 
     /// Waits until the entry at this index is durable.
@@ -206,10 +206,10 @@ impl UnsyncedEntries {
         };
         let mut batches = self.0.subscribe();
         let decided =
-            batches.wait_for(|unsynced| is_durable(unsynced) || unsynced.failed.is_some()).await;
+            batches.wait_for(|unsynced| is_durable(unsynced) || unsynced.write_error.is_some()).await;
         match decided.map_err(io::Error::other)? {
             unsynced if is_durable(&unsynced) => Ok(()),
-            unsynced => Err(io::Error::other(unsynced.failed.clone().unwrap_or_default())),
+            unsynced => Err(io::Error::other(unsynced.write_error.clone().unwrap_or_default())),
         }
     }
 

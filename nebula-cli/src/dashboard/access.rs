@@ -59,7 +59,7 @@ impl AccessRules {
 }
 
 /// The value of a query parameter. Tokens are not percent-encoded.
-fn parameter<'q>(query: &'q str, name: &str) -> Option<&'q str> {
+fn query_parameter<'q>(query: &'q str, name: &str) -> Option<&'q str> {
     query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn check(
                 .into_response()
         };
     }
-    if let Some(token) = request.uri().query().and_then(|query| parameter(query, "token")) {
+    if let Some(token) = request.uri().query().and_then(|query| query_parameter(query, "token")) {
         if !access.is_valid_token(token) {
             return (StatusCode::FORBIDDEN, "invalid access token").into_response();
         }

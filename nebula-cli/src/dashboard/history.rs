@@ -17,7 +17,7 @@ use crate::survey::MAX_CONCURRENT_QUERIES;
 const MAX_STEPS: usize = 960;
 const RETENTION: Duration = PastFigures::STEP.saturating_mul(MAX_STEPS as u32);
 /// Time to live of the cached response, which all browsers share.
-const MAX_AGE: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// Cluster-wide metrics, oldest first. Only the steps since the last query are fetched again, so
 /// older steps still include the calls of nodes that have since been lost.
@@ -35,13 +35,13 @@ impl ClusterMetrics {
     pub(super) async fn get(&self, node: &Node) -> Value {
         let mut cached = self.0.lock().await;
         let now = Instant::now();
-        let is_due = cached.as_ref().is_none_or(|cached| now - cached.queried_at >= MAX_AGE);
+        let is_expired = cached.as_ref().is_none_or(|cached| now - cached.queried_at >= CACHE_TTL);
         let cached = cached.get_or_insert_with(|| CachedMetrics {
             steps: VecDeque::new(),
             last_step_start: now,
             queried_at: now,
         });
-        if is_due {
+        if is_expired {
             let elapsed_steps =
                 (now - cached.last_step_start).div_duration_f64(PastFigures::STEP) as u32;
             let span =

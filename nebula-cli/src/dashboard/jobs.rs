@@ -1,4 +1,4 @@
-//! Queries the runners of each background job queue. Separate from the survey, because their
+//! Queries the runners of each background job queue. Separate from the snapshot, because their
 //! database may be slow.
 
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use crate::jobs::fetch_counts;
 
 /// How long a response is cached for all browsers, since counting scans the whole table.
-const MAX_AGE: Duration = Duration::from_secs(4);
+const CACHE_TTL: Duration = Duration::from_secs(4);
 /// Maximum number of failed jobs per queue in a response.
-const MAX_FAILED: u32 = 50;
+const MAX_FAILED_JOBS: u32 = 50;
 
 #[derive(Default)]
 pub(super) struct JobsCache(Mutex<Option<(Instant, Value)>>);
@@ -24,7 +24,7 @@ impl JobsCache {
     pub(super) async fn get(&self, node: &Node) -> Value {
         let mut cached = self.0.lock().await;
         if let Some((_, queues)) =
-            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < MAX_AGE)
+            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
         {
             return queues.clone();
         }
@@ -40,7 +40,7 @@ async fn queue_json(node: &Node, queue: KnownQueue) -> Value {
             return Ok((counts, Vec::new()));
         }
         let filter =
-            JobFilter { state: Some(JobState::Failed), limit: MAX_FAILED, ..JobFilter::default() };
+            JobFilter { state: Some(JobState::Failed), limit: MAX_FAILED_JOBS, ..JobFilter::default() };
         let failed = queue.client(node)?.list(filter).await.map_err(|error| error.to_string())?;
         Ok::<_, String>((counts, failed))
     };

@@ -26,15 +26,15 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::access::AccessRules;
 use self::history::ClusterMetrics;
 use self::jobs::JobsCache;
-use self::summary::SurveyCache;
+use self::summary::SnapshotCache;
 use crate::cli;
 use crate::error::{CommandError, CommandResult};
 use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
-use crate::survey::follow_departures;
+use crate::survey::watch_departures;
 
 /// Content Security Policy: the page loads no external resources and runs only its own scripts.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Embeds scripts as pairs of URL path and source.
@@ -53,7 +53,7 @@ struct Dashboard {
     node: Node,
     realm: String,
     departures: watch::Receiver<Vec<Departure>>,
-    survey: SurveyCache,
+    snapshot: SnapshotCache,
     metrics: ClusterMetrics,
     jobs: JobsCache,
 }
@@ -78,8 +78,8 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
     let dashboard = Arc::new(Dashboard {
         node: node.clone(),
         realm: realm.to_owned(),
-        departures: follow_departures(node),
-        survey: SurveyCache::default(),
+        departures: watch_departures(node),
+        snapshot: SnapshotCache::default(),
         metrics: ClusterMetrics::default(),
         jobs: JobsCache::default(),
     });
@@ -107,7 +107,7 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
 async fn file(content_type: &'static str, content: &'static str) -> Response {
     let headers = [
         (CONTENT_TYPE, HeaderValue::from_static(content_type)),
-        (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP)),
         // A different release may serve the same address later.
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
     ];
@@ -115,16 +115,16 @@ async fn file(content_type: &'static str, content: &'static str) -> Response {
 }
 
 async fn get_summary(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
-    let Dashboard { node, realm, survey, .. } = &*dashboard;
-    Json(summary::cluster_json(node, realm, &*survey.get(node).await))
+    let Dashboard { node, realm, snapshot, .. } = &*dashboard;
+    Json(summary::cluster_json(node, realm, &*snapshot.get(node).await))
 }
 
 async fn get_service(
     State(dashboard): State<Arc<Dashboard>>,
     Path(name): Path<String>,
 ) -> Json<Value> {
-    let Dashboard { node, survey, .. } = &*dashboard;
-    Json(summary::service_json(node, &name, &*survey.get(node).await).await)
+    let Dashboard { node, snapshot, .. } = &*dashboard;
+    Json(summary::service_json(node, &name, &*snapshot.get(node).await).await)
 }
 
 async fn get_jobs(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
@@ -152,13 +152,13 @@ fn node_response(response: Result<Value, String>) -> Response {
     response.map(Json).map_err(|error| (StatusCode::BAD_GATEWAY, error)).into_response()
 }
 
-const LIVE_INTERVAL: Duration = Duration::from_secs(1);
+const LIVE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Streams the metrics of all nodes once per second.
 async fn nodes(
     State(dashboard): State<Arc<Dashboard>>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
-    let mut ticks = interval(LIVE_INTERVAL);
+    let mut ticks = interval(LIVE_UPDATE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let first = (dashboard, ticks, Value::Null);
     let messages = stream::unfold(first, |(dashboard, mut ticks, sent_services)| async move {

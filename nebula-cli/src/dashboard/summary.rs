@@ -15,38 +15,38 @@ use crate::events::event_rows;
 use crate::rows::{
     actor_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows,
 };
-use crate::survey::{Attempts, Survey, reports};
+use crate::survey::{Attempts, ClusterSnapshot, reports};
 
-/// How long a survey is cached for all browsers.
-const MAX_AGE: Duration = Duration::from_secs(4);
+/// How long a snapshot is cached for all browsers.
+const CACHE_TTL: Duration = Duration::from_secs(4);
 /// Maximum number of incidents in a response.
 const MAX_INCIDENTS: usize = 500;
 
-/// Caches the latest survey.
+/// Caches the latest snapshot.
 #[derive(Default)]
-pub(super) struct SurveyCache(Mutex<Option<(Instant, Arc<Survey>)>>);
+pub(super) struct SnapshotCache(Mutex<Option<(Instant, Arc<ClusterSnapshot>)>>);
 
-impl SurveyCache {
-    pub(super) async fn get(&self, node: &Node) -> Arc<Survey> {
-        // Concurrent requests wait for the same survey.
+impl SnapshotCache {
+    pub(super) async fn get(&self, node: &Node) -> Arc<ClusterSnapshot> {
+        // Concurrent requests wait for the same snapshot.
         let mut cached = self.0.lock().await;
-        if let Some((_, survey)) =
-            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < MAX_AGE)
+        if let Some((_, snapshot)) =
+            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
         {
-            return Arc::clone(survey);
+            return Arc::clone(snapshot);
         }
-        let survey = Arc::new(Survey::take(node, Attempts::One).await);
-        *cached = Some((Instant::now(), Arc::clone(&survey)));
-        survey
+        let snapshot = Arc::new(ClusterSnapshot::take(node, Attempts::One).await);
+        *cached = Some((Instant::now(), Arc::clone(&snapshot)));
+        snapshot
     }
 }
 
-pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
-    let reports = reports(&survey.responses);
-    let mut findings = diagnose(survey);
+pub(super) fn cluster_json(node: &Node, realm: &str, snapshot: &ClusterSnapshot) -> Value {
+    let reports = reports(&snapshot.responses);
+    let mut findings = diagnose(snapshot);
     findings.retain(|finding| finding.remedy.is_some());
     findings.sort_by_key(|finding| !finding.is_problem);
-    let locks = match &survey.locks {
+    let locks = match &snapshot.locks {
         Ok(locks) => locks
             .iter()
             .map(|lock| json!({ "lock": lock.name, "node": lock.leader.node, "waiting": lock.waiting }))
@@ -57,16 +57,16 @@ pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
         json!({ "name": name, "version": version, "published": row.published,
                 "publishers": row.publishers.len(), "subscribers": row.subscribers.len() })
     });
-    let unresponsive = survey.responses.iter().filter(|response| response.report.is_err());
+    let unresponsive = snapshot.responses.iter().filter(|response| response.report.is_err());
     json!({
         "realm": realm,
         "findings": findings,
-        "services": Vec::from_iter(survey.services.iter().filter(|row| !row.is_retired)),
+        "services": Vec::from_iter(snapshot.services.iter().filter(|row| !row.is_retired)),
         "methods": method_rows(&reports, None),
         "failures": failure_rows(&reports, None),
-        "incidents": Vec::from_iter(survey.incidents.iter().take(MAX_INCIDENTS)),
+        "incidents": Vec::from_iter(snapshot.incidents.iter().take(MAX_INCIDENTS)),
         "graph": graph_rows(&reports),
-        "voters": survey.voters,
+        "voters": snapshot.voters,
         "events": Vec::from_iter(events),
         "locks": locks,
         "has_jobs": !nebula_jobs::admin::queues(node).is_empty(),
@@ -74,11 +74,11 @@ pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
     })
 }
 
-pub(super) async fn service_json(node: &Node, name: &str, survey: &Survey) -> Value {
-    let reports = reports(&survey.responses);
+pub(super) async fn service_json(node: &Node, name: &str, snapshot: &ClusterSnapshot) -> Value {
+    let reports = reports(&snapshot.responses);
     let mut instances = instance_rows(&reports);
     instances.retain(|instance| instance.service == name);
-    let incidents = survey.incidents.iter().filter(|incident| incident.is_about(name));
+    let incidents = snapshot.incidents.iter().filter(|incident| incident.is_about(name));
     // Without a provider, `describe` would wait for one.
     let description = if node.cluster().instances(name).is_empty() {
         None

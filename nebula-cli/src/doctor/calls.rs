@@ -9,14 +9,14 @@ use super::finding::{Finding, notice, passed};
 use super::ids::FindingId;
 use crate::output::{age, join_limited, truncate};
 use crate::rows::{Edge, ServiceHealth, edges};
-use crate::survey::{Survey, reports};
+use crate::survey::{ClusterSnapshot, reports};
 
 /// A server's own count is evidence from this many calls.
 const MIN_SERVED_CALLS: u64 = 10;
 /// A node's errors stand out if they are this many percent of its calls, and this many times the
 /// rate of its peers.
 const MIN_ERROR_PERCENT: u64 = 25;
-const ERROR_RATIO: u64 = 5;
+const OUTLIER_ERROR_RATIO: u64 = 5;
 const MAX_MESSAGE_CHARS: usize = 300;
 
 /// The failing edges of one method that share a cause.
@@ -28,20 +28,20 @@ struct FailingMethod<'r> {
     last: &'r Symptom,
 }
 
-pub(super) fn check_calls(survey: &Survey) -> Vec<Finding> {
-    let all_edges = live_edges(survey);
+pub(super) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let all_edges = live_edges(snapshot);
     let failing = failing_methods(&all_edges);
-    let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, survey));
+    let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, snapshot));
     // Only the deepest failure of a chain is a finding, unless the chain is a cycle.
     let is_root = |method: &&FailingMethod<'_>| {
-        let causes = |other: &FailingMethod<'_>| callers_of(other, &failing).contains(&method.name);
-        let is_cycle = callers_of(method, &failing).contains(&method.name);
+        let causes = |other: &FailingMethod<'_>| blocked_callers(other, &failing).contains(&method.name);
+        let is_cycle = blocked_callers(method, &failing).contains(&method.name);
         is_cycle || !failing.iter().any(causes)
     };
     let mut findings: Vec<_> =
         reported.filter(is_root).map(|method| describe(method, &failing, &all_edges)).collect();
-    findings.extend(error_outliers(survey, &all_edges));
-    findings.extend(failing_for_unknown_callers(survey, &all_edges));
+    findings.extend(error_outliers(snapshot, &all_edges));
+    findings.extend(failing_for_unknown_callers(snapshot, &all_edges));
     if findings.is_empty() {
         let text = "no method keeps failing, and no node returns more errors than its peers";
         findings.push(passed("calls", text));
@@ -50,9 +50,9 @@ pub(super) fn check_calls(survey: &Survey) -> Vec<Finding> {
 }
 
 /// The edges, without those to nodes that are gone, which other checks report.
-pub(super) fn live_edges(survey: &Survey) -> Vec<Edge<'_>> {
-    let live: BTreeSet<_> = survey.responses.iter().map(|response| response.id).collect();
-    let mut all_edges = edges(&reports(&survey.responses));
+pub(super) fn live_edges(snapshot: &ClusterSnapshot) -> Vec<Edge<'_>> {
+    let live: BTreeSet<_> = snapshot.responses.iter().map(|response| response.id).collect();
+    let mut all_edges = edges(&reports(&snapshot.responses));
     all_edges.retain(|edge| edge.calls.node_id.is_none_or(|id| live.contains(&id)));
     all_edges
 }
@@ -73,14 +73,14 @@ fn failing_methods<'r>(edges: &[Edge<'r>]) -> Vec<FailingMethod<'r>> {
     methods.into_values().collect()
 }
 
-fn is_reported_elsewhere(method: &FailingMethod<'_>, survey: &Survey) -> bool {
+fn is_reported_elsewhere(method: &FailingMethod<'_>, snapshot: &ClusterSnapshot) -> bool {
     match method.cause {
         FailureCause::NoProvider => {
-            let mut services = survey.services.iter();
+            let mut services = snapshot.services.iter();
             services.any(|row| row.service == method.service && row.state == ServiceHealth::NoNode)
         }
         FailureCause::Overloaded => {
-            let mut incidents = survey.incidents.iter();
+            let mut incidents = snapshot.incidents.iter();
             incidents.any(|it| it.kind == IncidentKind::Overloaded && it.subject == method.name)
         }
         _ => false,
@@ -88,7 +88,7 @@ fn is_reported_elsewhere(method: &FailingMethod<'_>, survey: &Survey) -> bool {
 }
 
 /// The methods that time out because they wait for `method`, directly or through others.
-fn callers_of(method: &FailingMethod<'_>, failing: &[FailingMethod<'_>]) -> BTreeSet<String> {
+fn blocked_callers(method: &FailingMethod<'_>, failing: &[FailingMethod<'_>]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut pending = vec![method];
     while let Some(callee) = pending.pop() {
@@ -110,19 +110,19 @@ fn describe(
     all_edges: &[Edge<'_>],
 ) -> Finding {
     let FailingMethod { name, cause, edges, last, .. } = method;
-    let nodes = names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
-    let callers = names(edges.iter().map(|edge| edge.from));
+    let nodes = unique_names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
+    let callers = unique_names(edges.iter().map(|edge| edge.from));
     let is_healthy = |edge: &&Edge<'_>| {
         let is_other_node = edges.iter().all(|it| it.calls.node_id != edge.calls.node_id);
         edge.method() == *name && is_other_node && edge.calls.calls > edge.calls.failed
     };
     let healthy =
-        names(all_edges.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
+        unique_names(all_edges.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
     let total = |count: fn(&Edge<'_>) -> u64| edges.iter().map(count).fold(0, u64::saturating_add);
     let failed = total(|edge| edge.calls.failed);
     let calls = total(|edge| edge.calls.calls);
 
-    let mut text = format!("`{name}` {}", verb(*cause));
+    let mut text = format!("`{name}` {}", failure_phrase(*cause));
     if !nodes.is_empty() {
         text += &format!(" on {}", join_limited(&nodes, 4));
     }
@@ -135,7 +135,7 @@ fn describe(
         (0, _) => format!("; calls from {callers_text} are retried or use other nodes"),
         _ => format!("; {failed} of {calls} recent calls from {callers_text} failed"),
     };
-    let mut upstream = callers_of(method, failing);
+    let mut upstream = blocked_callers(method, failing);
     upstream.remove(name);
     if !upstream.is_empty() {
         let upstream = Vec::from_iter(upstream.iter().map(|name| format!("`{name}`")));
@@ -149,7 +149,7 @@ fn describe(
     Finding { is_problem: failed > 0 && *cause != FailureCause::Denied, ..finding }
 }
 
-fn names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
+fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
     Vec::from_iter(BTreeSet::from_iter(names))
 }
 
@@ -165,7 +165,7 @@ fn last_error(method: &str, last: &Symptom) -> String {
     )
 }
 
-fn verb(cause: FailureCause) -> &'static str {
+fn failure_phrase(cause: FailureCause) -> &'static str {
     match cause {
         FailureCause::NoProvider => "finds no eligible node",
         FailureCause::Unreachable => "is unreachable",
@@ -218,9 +218,9 @@ fn remedy(method: &FailingMethod<'_>, caller: &str, drain_candidate: Option<&str
 }
 
 /// The application's methods, each with the nodes that serve it.
-pub(super) fn served_methods(survey: &Survey) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
+pub(super) fn served_methods(snapshot: &ClusterSnapshot) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
     let mut methods = BTreeMap::<_, Vec<_>>::new();
-    for (node, report) in reports(&survey.responses) {
+    for (node, report) in reports(&snapshot.responses) {
         for method in report.methods.iter().filter(|it| !is_internal_service(&it.service)) {
             let name = format!("{}.{}", method.service, method.method);
             methods.entry(name).or_default().push((node, method));
@@ -230,13 +230,13 @@ pub(super) fn served_methods(survey: &Survey) -> BTreeMap<String, Vec<(&str, &Me
 }
 
 /// Reports the nodes on which a method returns `Err` far more often than on other nodes.
-fn error_outliers(survey: &Survey, all_edges: &[Edge<'_>]) -> Vec<Finding> {
+fn error_outliers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut by_target = BTreeMap::<_, Vec<&Edge<'_>>>::new();
     for edge in all_edges {
         by_target.entry((edge.method(), edge.calls.node.as_deref())).or_default().push(edge);
     }
-    for (name, nodes) in served_methods(survey) {
+    for (name, nodes) in served_methods(snapshot) {
         let add = |(calls, errors): (u64, u64), (_, it): &(_, &MethodReport)| {
             (calls.saturating_add(it.calls), errors.saturating_add(it.errors))
         };
@@ -254,7 +254,7 @@ fn error_outliers(survey: &Survey, all_edges: &[Edge<'_>]) -> Vec<Finding> {
             let last = last.min_by_key(|error| error.age);
             let is_outlier = *errors >= MIN_SERVED_CALLS
                 && peer_calls >= MIN_SERVED_CALLS
-                && node_percent >= MIN_ERROR_PERCENT.max(ERROR_RATIO * peer_percent)
+                && node_percent >= MIN_ERROR_PERCENT.max(OUTLIER_ERROR_RATIO * peer_percent)
                 && last.is_none_or(|last| last.consecutive > 0 || last.age.as_secs() <= 10);
             if !is_ejected && !is_outlier {
                 continue;
@@ -280,15 +280,15 @@ fn error_outliers(survey: &Survey, all_edges: &[Edge<'_>]) -> Vec<Finding> {
 }
 
 /// Reports failing methods whose callers have no statistics: hidden nodes and older releases.
-fn failing_for_unknown_callers(survey: &Survey, all_edges: &[Edge<'_>]) -> Vec<Finding> {
+fn failing_for_unknown_callers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Finding> {
     let failing = all_edges.iter().filter(|edge| edge.calls.last_failure.is_some());
     let known: BTreeSet<_> = failing.map(Edge::method).collect();
     let is_failing_now = |name: &str| {
-        let mut nodes = survey.nodes.iter().filter(|node| node.name == name);
+        let mut nodes = snapshot.nodes.iter().filter(|node| node.name == name);
         nodes.any(|node| node.metric("FAILED/S").is_some_and(|rate| rate > 0))
     };
     let mut findings = Vec::new();
-    for (name, nodes) in served_methods(survey).into_iter().filter(|(it, _)| !known.contains(it)) {
+    for (name, nodes) in served_methods(snapshot).into_iter().filter(|(it, _)| !known.contains(it)) {
         for (node, method) in nodes {
             // Rejections are reported as overload.
             let failed = method.failed.saturating_sub(method.refused);

@@ -198,8 +198,8 @@ async fn check_failed(
     );
     let mut keys = Vec::new();
     if jobs_in(JobState::Blocked) > 0 {
-        let failed = keys_in(node, queue, JobState::Failed).await?;
-        let blocked = keys_in(node, queue, JobState::Blocked).await?;
+        let failed = keys_in_state(node, queue, JobState::Failed).await?;
+        let blocked = keys_in_state(node, queue, JobState::Blocked).await?;
         keys.extend(failed.intersection(&blocked).map(|key| format!("`{key}`")));
     }
     if keys.is_empty() {
@@ -211,7 +211,7 @@ async fn check_failed(
 }
 
 /// The keys of the oldest jobs in this state.
-async fn keys_in(
+async fn keys_in_state(
     node: &Node,
     queue: &KnownQueue,
     state: JobState,

@@ -28,10 +28,10 @@ use crate::error::{CommandError, CommandResult};
 use crate::locate::TargetCluster;
 use crate::output::{self, Output, join_limited, pluralize, truncate};
 use crate::rows::{NodeRow, wait_for_metrics};
-use crate::survey::{Attempts, Survey};
+use crate::survey::{Attempts, ClusterSnapshot};
 
 /// Maximum number of findings that a check lists. Further findings are only counted, per id.
-const MAX_LINES: usize = 6;
+const MAX_FINDINGS_PER_CHECK: usize = 6;
 
 pub(crate) async fn doctor(
     options: &ClusterOptions,
@@ -43,12 +43,12 @@ pub(crate) async fn doctor(
     match connect(&target, "nebula-cli").await {
         Ok(node) => {
             wait_for_metrics(&node).await;
-            let (survey, jobs) =
-                tokio::join!(Survey::take(&node, Attempts::Two), jobs::check_jobs(&node));
-            findings.push(passed("cluster", describe_cluster(&target, &survey)));
+            let (snapshot, jobs) =
+                tokio::join!(ClusterSnapshot::take(&node, Attempts::Two), jobs::check_jobs(&node));
+            findings.push(passed("cluster", describe_cluster(&target, &snapshot)));
             findings.extend(check_cli_seeds(&node));
             findings.extend(bridges::check_bridges(&node));
-            findings.extend(run_checks(&survey));
+            findings.extend(run_checks(&snapshot));
             findings.extend(jobs);
             let _ = node.shutdown().await;
         }
@@ -76,33 +76,33 @@ pub(crate) async fn doctor(
 }
 
 /// Runs all cluster checks, and truncates their findings.
-pub(crate) fn diagnose(survey: &Survey) -> Vec<Finding> {
-    summarize(run_checks(survey), &[])
+pub(crate) fn diagnose(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    summarize(run_checks(snapshot), &[])
 }
 
 /// Runs all cluster checks. Causes are listed before their symptoms.
-fn run_checks(survey: &Survey) -> Vec<Finding> {
+fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let checks = [
-        nodes::check_responses(survey),
-        nodes::check_departures(survey),
-        symptoms::check_crash_loops(survey),
-        symptoms::check_links(survey),
-        nodes::check_load(survey),
-        setup::check_names(survey),
-        setup::check_addresses(survey),
-        setup::check_duplicate_addresses(survey),
-        setup::check_versions(survey),
-        setup::check_clocks(survey),
-        setup::check_contracts(survey),
-        symptoms::check_signatures(survey),
-        setup::check_topology(survey),
-        trust::check_trust(survey),
-        symptoms::check_stuck_calls(survey),
-        symptoms::check_slow_errors(survey),
-        warnings::check_warnings(survey),
-        voters::check_voters(&survey.voters, &survey.locks, &survey.incidents),
-        nodes::check_services(survey),
-        calls::check_calls(survey),
+        nodes::check_responses(snapshot),
+        nodes::check_departures(snapshot),
+        symptoms::check_crash_loops(snapshot),
+        symptoms::check_links(snapshot),
+        nodes::check_load(snapshot),
+        setup::check_names(snapshot),
+        setup::check_addresses(snapshot),
+        setup::check_duplicate_addresses(snapshot),
+        setup::check_versions(snapshot),
+        setup::check_clocks(snapshot),
+        setup::check_contracts(snapshot),
+        symptoms::check_signatures(snapshot),
+        setup::check_topology(snapshot),
+        trust::check_trust(snapshot),
+        symptoms::check_stuck_calls(snapshot),
+        symptoms::check_slow_errors(snapshot),
+        warnings::check_warnings(snapshot),
+        voters::check_voters(&snapshot.voters, &snapshot.locks, &snapshot.incidents),
+        nodes::check_services(snapshot),
+        calls::check_calls(snapshot),
     ];
     checks.concat()
 }
@@ -119,9 +119,9 @@ fn summarize(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
 /// Truncates the findings of one check, and counts the rest per id. Problems take priority.
 fn truncate_findings(mut findings: Vec<Finding>) -> Vec<Finding> {
     const REMEDY: &str = "see `nebula history`, `nodes`, `services` and `calls` for the full list";
-    if findings.len() > MAX_LINES {
+    if findings.len() > MAX_FINDINGS_PER_CHECK {
         findings.sort_by_key(|finding| !finding.is_problem);
-        let mut rest = findings.split_off(MAX_LINES - 1);
+        let mut rest = findings.split_off(MAX_FINDINGS_PER_CHECK - 1);
         rest.sort_by_key(|finding| finding.id);
         findings.extend(rest.chunk_by(|a, b| a.id == b.id).map(|group| match group {
             [only] => only.clone(),
@@ -156,8 +156,8 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
     Ok(())
 }
 
-fn describe_cluster(target: &TargetCluster, survey: &Survey) -> String {
-    let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
+fn describe_cluster(target: &TargetCluster, snapshot: &ClusterSnapshot) -> String {
+    let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
     let nodes = pluralize(live_nodes.count(), "node");
     let hosts = pluralize(hosts.len(), "machine");

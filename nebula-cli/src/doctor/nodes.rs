@@ -10,7 +10,7 @@ use super::ids::FindingId;
 use super::warnings::is_displaced;
 use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceCause, ServiceHealth};
-use crate::survey::{Survey, reports};
+use crate::survey::{ClusterSnapshot, reports};
 
 /// How long a lost node is still mentioned if it needs no attention (see `Departure::is_missed`).
 const NOTICE_RETENTION: Duration = Duration::from_secs(15 * 60);
@@ -18,13 +18,13 @@ const NOTICE_RETENTION: Duration = Duration::from_secs(15 * 60);
 const SATURATION_PERMILLE: u32 = 950;
 
 /// Reports cluster members that do not respond.
-pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
-    let live_nodes = || survey.nodes.iter().filter(|node| node.is_live());
+pub(super) fn check_responses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let live_nodes = || snapshot.nodes.iter().filter(|node| node.is_live());
     let has_relay = live_nodes().any(|node| node.is_relay() && node.state != MemberState::Silent);
     let rows: BTreeMap<_, _> = live_nodes().map(|node| (&node.id, node)).collect();
     let mut unresponsive = BTreeMap::<_, (Vec<_>, _)>::new();
     let mut behind_nat = Vec::new();
-    for response in &survey.responses {
+    for response in &snapshot.responses {
         let Err(error) = &response.report else { continue };
         match rows.get(&response.id.to_string()) {
             // A node rejects all calls while it shuts down.
@@ -56,7 +56,7 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
             format!("no relay is running for nodes behind a NAT: {}", join_limited(&behind_nat, 8));
         findings.push(problem(FindingId::NodeNeedsRelay, text, super::warnings::RELAY_REMEDY));
     }
-    let reports = reports(&survey.responses);
+    let reports = reports(&snapshot.responses);
     let forwarded = reports.iter().filter(|(_, report)| report.through.is_some());
     let forwarded: Vec<_> = forwarded.map(|(name, _)| name).collect();
     if !forwarded.is_empty() {
@@ -66,7 +66,7 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
             "to call them from here, check `advertise`, open their UDP ports or run a relay";
         findings.push(notice(FindingId::NodeIndirect, text, remedy));
     }
-    if survey.responses.is_empty() {
+    if snapshot.responses.is_empty() {
         findings.push(problem(
             FindingId::NoResponse,
             "no node responds",
@@ -76,7 +76,7 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
     }
     if findings.is_empty() {
         let slowest =
-            survey.responses.iter().map(|response| response.elapsed).max().unwrap_or_default();
+            snapshot.responses.iter().map(|response| response.elapsed).max().unwrap_or_default();
         let text = format!("all nodes respond, the slowest in {} ms", slowest.as_millis());
         findings.push(passed("reach", text));
     }
@@ -84,16 +84,16 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports lost nodes, grouped by machine, and drained nodes.
-pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut lost_by_host = BTreeMap::<String, Vec<&Departure>>::new();
-    for departure in survey
+    for departure in snapshot
         .departures
         .iter()
-        .filter(|it| it.is_missed() && !is_displaced(&survey.incidents, &it.name))
+        .filter(|it| it.is_missed() && !is_displaced(&snapshot.incidents, &it.name))
     {
         lost_by_host.entry(NodeRow::departed(departure).host()).or_default().push(departure);
     }
-    let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
+    let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
     // A node that exits within its first second has not announced its host name.
     let direct = live_nodes.clone().filter(|node| !node.is_relayed());
@@ -110,7 +110,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
             && !departure.is_forgotten
             && departure.ago < NOTICE_RETENTION
     };
-    let exited = survey.departures.iter().filter(is_recent_exit).map(|departure| match &departure
+    let exited = snapshot.departures.iter().filter(is_recent_exit).map(|departure| match &departure
         .replaced_by
     {
         Some(new) => format!("{} (replaced by {new})", departure.name),
@@ -122,7 +122,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
         let remedy = "unless it was a crash, call `node.shutdown().await` before the program exits";
         findings.push(notice(FindingId::NodeExited, text, remedy));
     }
-    if !survey.knows_departures {
+    if !snapshot.has_departure_reports {
         let remedy = "try again, or upgrade: nodes of 0.1.0-beta do not track lost nodes";
         findings.push(notice(
             FindingId::DeparturesUnknown,
@@ -177,12 +177,12 @@ fn lost_nodes_finding(host: &str, lost: &[&Departure], has_live_nodes: bool) -> 
 }
 
 /// Reports services without a provider.
-pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_services(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut by_reason = BTreeMap::<_, Vec<String>>::new();
-    for row in survey.services.iter().filter(|row| row.state == ServiceHealth::NoNode) {
+    for row in snapshot.services.iter().filter(|row| row.state == ServiceHealth::NoNode) {
         if !row.is_retired {
             let is_on_standby = row.causes.contains(&ServiceCause::Standby);
-            let key = (!row.is_missed, row.problem.as_deref().unwrap_or_default(), is_on_standby);
+            let key = (!row.is_unexpectedly_down, row.problem.as_deref().unwrap_or_default(), is_on_standby);
             by_reason.entry(key).or_default().push(format!("`{}`", row.service));
         }
     }
@@ -207,10 +207,10 @@ pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports saturated machines: one line for CPU and one for memory.
-pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_load(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut cpu = BTreeSet::new();
     let mut memory = BTreeSet::new();
-    for node in &survey.nodes {
+    for node in &snapshot.nodes {
         let Some(metrics) = &node.metrics else { continue };
         cpu.extend((u32::from(metrics.cpu_permille) >= SATURATION_PERMILLE).then(|| node.host()));
         memory.extend((metrics.memory_permille >= SATURATION_PERMILLE).then(|| node.host()));

@@ -10,14 +10,14 @@ use super::ids::FindingId;
 use super::warnings::warns_of_loopback;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
-use crate::survey::{ReportResponse, Survey, reports};
+use crate::survey::{ReportResponse, ClusterSnapshot, reports};
 
 /// Clock skew threshold for a finding.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 
-pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_names(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let same_names =
-        survey.nodes.chunk_by(|a, b| a.name == b.name).filter(|duplicates| duplicates.len() > 1);
+        snapshot.nodes.chunk_by(|a, b| a.name == b.name).filter(|duplicates| duplicates.len() > 1);
     let findings = same_names.map(|duplicates| {
         let locations = join_limited(&Vec::from_iter(duplicates.iter().map(NodeRow::location)), 4);
         let text =
@@ -32,12 +32,12 @@ pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports nodes that are reachable only over loopback, in a cluster of several machines.
-pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
-    let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
+pub(super) fn check_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
     let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
     let (mut local, others): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
     // The node's own warning has the more precise remedy.
-    local.retain(|node| !warns_of_loopback(&survey.incidents, &node.name));
+    local.retain(|node| !warns_of_loopback(&snapshot.incidents, &node.name));
     let ips = BTreeSet::from_iter(others.iter().filter_map(|node| Some(node.address?.ip())));
     if local.is_empty() || ips.len() < 2 {
         return Vec::new();
@@ -69,15 +69,15 @@ pub(super) fn check_duplicate_addresses(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.
-pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_versions(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     // 0.1.0-beta reports its version as 0.1.0, but its reports have no incidents.
-    let betas = survey
+    let betas = snapshot
         .responses
         .iter()
         .filter(|response| response.report.as_ref().is_ok_and(|report| report.incidents.is_none()));
     let betas = BTreeSet::from_iter(betas.map(|response| response.id.to_string()));
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for node in survey.nodes.iter().filter(|node| node.is_live()) {
+    for node in snapshot.nodes.iter().filter(|node| node.is_live()) {
         let Some(metrics) = &node.metrics else { continue };
         let version = if betas.contains(&node.id) { "0.1.0-beta" } else { &metrics.version };
         versions.entry(version).or_default().push(&node.name);
@@ -95,7 +95,7 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
     vec![passed("versions", text)]
 }
 
-pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_clocks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     /// The node's clock skew relative to the local clock, as `(ahead, behind)`.
     fn clock_skew(response: &ReportResponse) -> Option<(Duration, Duration)> {
         let remote_time = response.report.as_ref().ok()?.time;
@@ -104,11 +104,11 @@ pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
         let distance = |a: SystemTime, b: SystemTime| a.duration_since(b).unwrap_or_default();
         Some((distance(remote_time, response.received_at), distance(queried, remote_time)))
     }
-    let skewed = survey.responses.iter().filter_map(|response| {
+    let skewed = snapshot.responses.iter().filter_map(|response| {
         let (ahead, behind) = clock_skew(response)?;
         let (skew, direction) = if ahead > behind { (ahead, "ahead") } else { (behind, "behind") };
         let id = response.id.to_string();
-        let location = || survey.nodes.iter().find(|node| node.id == id).map(NodeRow::host);
+        let location = || snapshot.nodes.iter().find(|node| node.id == id).map(NodeRow::host);
         let rounded = skew.saturating_add(Duration::from_secs(1));
         (skew > MAX_CLOCK_SKEW).then(|| {
             let location = location().map(|host| format!(" on {host}")).unwrap_or_default();
@@ -122,7 +122,7 @@ pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
     let mut remedy =
         "synchronize the clocks with NTP: log timestamps and node restarts depend on them"
             .to_owned();
-    if skewed.len() > 1 && skewed.len() == reports(&survey.responses).len() {
+    if skewed.len() > 1 && skewed.len() == reports(&snapshot.responses).len() {
         remedy += ". Every node differs, so check the local clock first";
     }
     vec![problem(
@@ -133,9 +133,9 @@ pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports different traits with the same name. Many nodes may report the same pair.
-pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_contracts(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut pairs = BTreeMap::<_, (&str, &ContractConflict)>::new();
-    for (node, report) in reports(&survey.responses) {
+    for (node, report) in reports(&snapshot.responses) {
         for conflict in &report.contract_conflicts {
             let modules = BTreeSet::from([&conflict.module, &conflict.other_module]);
             let shown = pairs.entry((&conflict.service, modules)).or_insert((node, conflict));
@@ -159,8 +159,8 @@ pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
     findings.collect()
 }
 
-pub(super) fn check_topology(survey: &Survey) -> Vec<Finding> {
-    vec![match survey.topologies {
+pub(super) fn check_topology(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    vec![match snapshot.topology_count {
         0 | 1 => passed("topology", "no nodes have conflicting topologies"),
         count => problem(
             FindingId::TopologyConflict,

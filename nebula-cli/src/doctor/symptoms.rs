@@ -11,7 +11,7 @@ use super::finding::{Finding, notice};
 use super::ids::FindingId;
 use crate::output::{age, join_limited, latency};
 use crate::rows::{Edge, edges, micros};
-use crate::survey::{Survey, reports};
+use crate::survey::{ClusterSnapshot, reports};
 
 /// Calls are stuck if at least this many run long, and the oldest is this old and this many times
 /// the method's p99 latency.
@@ -23,11 +23,11 @@ const STUCK_LATENCY_FACTOR: u32 = 20;
 const MIN_WAITING_CALLS: u32 = 10;
 const MIN_HANDLER_TIMEOUT: Duration = Duration::from_millis(100);
 
-pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
-    let all_edges = edges(&reports(&survey.responses));
-    let findings = survey.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
+pub(super) fn check_crash_loops(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let all_edges = edges(&reports(&snapshot.responses));
+    let findings = snapshot.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
         let name = &incident.subject;
-        let served = survey.nodes.iter().filter(|node| node.name == *name);
+        let served = snapshot.nodes.iter().filter(|node| node.name == *name);
         let served: BTreeSet<_> = served.flat_map(|node| &node.services).collect();
         let is_affected = |edge: &&Edge<'_>| match &edge.calls.node {
             Some(node) => node == name,
@@ -58,11 +58,11 @@ pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports live nodes that some nodes cannot reach.
-pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
-    let reports = reports(&survey.responses);
-    let all_edges = live_edges(survey);
+pub(super) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let reports = reports(&snapshot.responses);
+    let all_edges = live_edges(snapshot);
     let mut findings = Vec::new();
-    for target in survey.responses.iter().filter(|response| response.report.is_ok()) {
+    for target in snapshot.responses.iter().filter(|response| response.report.is_ok()) {
         let (partitioned, others): (Vec<_>, Vec<_>) = reports
             .iter()
             .filter(|(name, _)| *name != target.name)
@@ -104,9 +104,9 @@ pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports methods that are served with several signatures.
-pub(super) fn check_signatures(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_signatures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut methods = BTreeMap::<_, BTreeMap<_, Vec<&str>>>::new();
-    for row in &survey.services {
+    for row in &snapshot.services {
         for (method, key, node) in &row.signatures {
             methods.entry((&row.service, method)).or_default().entry(key).or_default().push(node);
         }
@@ -128,13 +128,13 @@ pub(super) fn check_signatures(survey: &Survey) -> Vec<Finding> {
 
 /// Reports methods that seem to be overloaded behind a timeout in the handler. The adaptive limit
 /// misses these, because an `Err` is a reply like any other.
-pub(super) fn check_slow_errors(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_slow_errors(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let times_out = |(_, method): &(&str, &MethodReport)| {
         method.errors > method.calls / 2
             && method.running >= MIN_WAITING_CALLS
             && method.p50 >= MIN_HANDLER_TIMEOUT.max(method.p99 / 2)
     };
-    let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
+    let findings = served_methods(snapshot).into_iter().filter_map(|(name, mut nodes)| {
         nodes.retain(times_out);
         let p50 = micros(nodes.first()?.1.p50);
         let names = Vec::from_iter(nodes.iter().map(|(node, _)| node));
@@ -151,13 +151,13 @@ pub(super) fn check_slow_errors(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Reports methods whose calls run far longer than those that finish.
-pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_stuck_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let is_stuck = |(_, method): &(&str, &MethodReport)| {
         let latency_threshold = method.p99.saturating_mul(STUCK_LATENCY_FACTOR);
         method.long_running >= MIN_STUCK_CALLS
             && method.oldest >= MIN_STUCK_AGE.max(latency_threshold)
     };
-    let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
+    let findings = served_methods(snapshot).into_iter().filter_map(|(name, mut nodes)| {
         nodes.retain(is_stuck);
         let (node, worst) = *nodes.iter().max_by_key(|(_, method)| method.running)?;
         let count = nodes.iter().map(|(_, it)| it.long_running).fold(0, u32::saturating_add);
@@ -171,7 +171,7 @@ pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
             let p99 = micros(worst.p99);
             text += &format!(", while others take {}", latency(p99));
         }
-        let report = reports(&survey.responses).into_iter().find(|(name, _)| *name == node)?.1;
+        let report = reports(&snapshot.responses).into_iter().find(|(name, _)| *name == node)?.1;
         let service = report.services.iter().find(|service| service.name == worst.service);
         let limit = service.map_or(u32::MAX, |service| service.max_concurrent);
         if worst.running >= limit / 2 {

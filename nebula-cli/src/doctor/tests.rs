@@ -9,30 +9,30 @@ use crate::rows::{ClusterRole, ServiceRow, VoterRow};
 use crate::survey::ReportResponse;
 use crate::survey::samples::{departure, incident, response, seconds};
 
-/// A survey of nodes `a` on `h1` and `b` on `h2`. Node `a` serves `Users` and has `fields` in its
+/// A snapshot of nodes `a` on `h1` and `b` on `h2`. Node `a` serves `Users` and has `fields` in its
 /// report.
-fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
+fn snapshot(fields: Value, departures: Vec<Departure>) -> ClusterSnapshot {
     let mut history = ClusterHistory::default();
     (history.departures, history.witnesses) = (departures, 1);
     let mut nodes = vec![NodeRow::sample("a", 1), NodeRow::sample("b", 2)];
     nodes[0].id = response("a", json!({})).id.to_string();
     nodes.extend(history.departures.iter().map(NodeRow::departed));
     let served = vec![ServiceRow { service: "Users".into(), ..ServiceRow::default() }];
-    Survey::new(nodes, served, vec![response("a", fields)], history, Vec::new())
+    ClusterSnapshot::new(nodes, served, vec![response("a", fields)], history, Vec::new())
 }
 
 /// Formats the problems and notices, each with its severity marker and remedy.
-fn found(survey: &Survey) -> Vec<String> {
+fn found(snapshot: &ClusterSnapshot) -> Vec<String> {
     let show = |it: Finding| {
         let mark = if it.is_problem { '✗' } else { '!' };
         Some(format!("{mark} {}: {} → {}", it.check, it.text, it.remedy?))
     };
-    diagnose(survey).into_iter().filter_map(show).collect()
+    diagnose(snapshot).into_iter().filter_map(show).collect()
 }
 
 #[track_caller]
-fn assert_found(survey: &Survey, expected: &[&str]) {
-    let found = found(survey);
+fn assert_found(snapshot: &ClusterSnapshot, expected: &[&str]) {
+    let found = found(snapshot);
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     for (found, parts) in found.iter().zip(expected) {
         assert!(parts.split('…').all(|part| found.contains(part)), "{found}\nlacks {parts}");
@@ -72,8 +72,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("of_a_later_release", (1, 1), Some("! nodes")),
         ("moved", (1, 1), None),
     ] {
-        let survey = survey(json!({ "incidents": [incident(kind, "X", times)] }), Vec::new());
-        assert_found(&survey, expected.as_slice());
+        let snapshot = snapshot(json!({ "incidents": [incident(kind, "X", times)] }), Vec::new());
+        assert_found(&snapshot, expected.as_slice());
     }
 }
 
@@ -92,11 +92,11 @@ fn duplicate_address_is_named_unless_it_belongs_to_relays() {
 #[test]
 fn versions_are_named_with_their_nodes() {
     let versions = |report: Value, reported: [&str; 2]| {
-        let mut survey = survey(report, Vec::new());
-        for (node, version) in survey.nodes.iter_mut().zip(reported) {
+        let mut snapshot = snapshot(report, Vec::new());
+        for (node, version) in snapshot.nodes.iter_mut().zip(reported) {
             node.metrics.get_or_insert_default().version = version.into();
         }
-        diagnose(&survey).into_iter().find(|it| it.check == "versions").unwrap().text
+        diagnose(&snapshot).into_iter().find(|it| it.check == "versions").unwrap().text
     };
     assert_eq!(versions(json!({}), ["0.1.1", "0.1.1"]), "all nodes run nebula 0.1.1");
     assert_eq!(
@@ -111,7 +111,7 @@ fn versions_are_named_with_their_nodes() {
 
 #[test]
 fn cluster_is_unhealthy_when_no_node_responds() {
-    let nothing = Survey::new(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
+    let nothing = ClusterSnapshot::new(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
     assert_found(&nothing, &["✗ reach: no node responds", "! lost: no node has reported"]);
 }
 
@@ -119,7 +119,7 @@ fn cluster_is_unhealthy_when_no_node_responds() {
 fn undated_rejection_is_only_a_notice() {
     let refused =
         json!([{ "addr": "10.0.0.7:1", "reason": "peer has a different cluster secret" }]);
-    let old = survey(json!({ "incidents": null, "refused_peers": refused }), Vec::new());
+    let old = snapshot(json!({ "incidents": null, "refused_peers": refused }), Vec::new());
     assert_found(&old, &["! cookies…10.0.0.7 (peer has a different cluster secret"]);
 }
 
@@ -144,7 +144,7 @@ fn lost_node_is_a_problem_unless_transient_replaced_or_forgotten() {
         (json!({ "services": ["Orders"], "has_left": true }), &[]),
         (json!({ "was_voter": true }), &[lost, "✗ voters: locks are unavailable…c is missing"]),
     ] {
-        assert_found(&survey(json!({}), vec![departure("c", fields)]), expected);
+        assert_found(&snapshot(json!({}), vec![departure("c", fields)]), expected);
     }
 }
 
@@ -172,7 +172,7 @@ fn service_without_a_node_is_a_problem_when_it_is_called_or_should_run() {
         (called(1), Some("✗ services…calls from a fail")),
         (called(600), None),
     ] {
-        assert_found(&survey(fields, Vec::new()), expected.as_slice());
+        assert_found(&snapshot(fields, Vec::new()), expected.as_slice());
     }
 }
 
@@ -197,11 +197,11 @@ fn rows_have_typed_causes() {
     ] {
         let mut no_seed = incident("no_seed", "h2", (30, 1));
         no_seed["cause"] = sent;
-        let survey = survey(json!({ "incidents": [no_seed] }), Vec::new());
-        assert_eq!(json!(survey.incidents)[0]["cause"], shown);
-        assert_found(&survey, &[finding]);
+        let snapshot = snapshot(json!({ "incidents": [no_seed] }), Vec::new());
+        assert_eq!(json!(snapshot.incidents)[0]["cause"], shown);
+        assert_found(&snapshot, &[finding]);
     }
-    let lost = survey(json!({}), vec![departure("c", json!({ "services": ["Orders"] }))]);
+    let lost = snapshot(json!({}), vec![departure("c", json!({ "services": ["Orders"] }))]);
     assert_eq!(json!(lost.services)[0]["causes"], json!(["node_lost"]));
 }
 
@@ -209,26 +209,26 @@ fn rows_have_typed_causes() {
 fn checks_have_few_lines_when_many_machines_are_busy_or_lost() {
     let lost =
         (0..300).map(|at| departure(&format!("n-{at}"), json!({ "machine": format!("m{at}") })));
-    let mut survey = survey(json!({}), lost.collect());
-    survey.nodes.iter_mut().filter_map(|node| node.metrics.as_mut()).for_each(|metrics| {
+    let mut snapshot = snapshot(json!({}), lost.collect());
+    snapshot.nodes.iter_mut().filter_map(|node| node.metrics.as_mut()).for_each(|metrics| {
         metrics.cpu_permille = 1000;
     });
-    let mut expected = vec!["✗ lost"; MAX_LINES - 1];
+    let mut expected = vec!["✗ lost"; MAX_FINDINGS_PER_CHECK - 1];
     expected.extend(["✗ lost: 295 more", "! load…h1 (10.0.0.1), h2 (10.0.0.2)"]);
-    assert_found(&survey, &expected);
+    assert_found(&snapshot, &expected);
 }
 
 #[test]
 fn findings_locate_unresponsive_skewed_and_duplicate_nodes() {
-    let late = survey(json!({ "time": SystemTime::now() + Duration::from_secs(600) }), Vec::new());
+    let late = snapshot(json!({ "time": SystemTime::now() + Duration::from_secs(600) }), Vec::new());
     assert_found(&late, &["✗ clocks: the clock of a on h1 (10.0.0.1) is 10 min ahead"]);
 
-    let mut survey = survey(json!({}), Vec::new());
-    survey.nodes[1].name = "a".into();
+    let mut snapshot = snapshot(json!({}), Vec::new());
+    snapshot.nodes[1].name = "a".into();
     let silent = ReportResponse { report: Err("no answer".into()), ..response("a", json!({})) };
-    survey.responses = vec![silent];
+    snapshot.responses = vec![silent];
     let namesake = "✗ names: 2 nodes are named a: 10.0.0.1:9443 on h1, 10.0.0.2:9443 on h2";
-    assert_found(&survey, &["✗ reach: no response from a on h1 (10.0.0.1)…frozen", namesake]);
+    assert_found(&snapshot, &["✗ reach: no response from a on h1 (10.0.0.1)…frozen", namesake]);
 }
 
 #[test]
@@ -243,23 +243,23 @@ fn unavailable_voter_is_reported_with_a_remedy() {
         ([NoVote; 3], 1 << 30, &["✗ voters: locks are unavailable…to bootstrap the group"]),
         ([NoLeader, Missing, Stopped], 0, &["v3", "✗…2 of 3 voters are needed…recover"]),
     ] {
-        let mut survey = survey(json!({}), Vec::new());
+        let mut snapshot = snapshot(json!({}), Vec::new());
         let voter = |(at, state)| VoterRow { state, ..VoterRow::missing(&format!("v{at}")) };
-        survey.voters = (1..).zip(states).map(voter).collect();
-        survey.voters[2].free_bytes = Some(free_bytes);
-        survey.voters[2].problem = (states[2] == Stopped).then(|| "disk full".to_owned());
-        assert_found(&survey, expected);
+        snapshot.voters = (1..).zip(states).map(voter).collect();
+        snapshot.voters[2].free_bytes = Some(free_bytes);
+        snapshot.voters[2].problem = (states[2] == Stopped).then(|| "disk full".to_owned());
+        assert_found(&snapshot, expected);
     }
 }
 
 #[test]
 fn alpha_release_is_suggested_only_for_a_node_without_a_machine_name() {
     for (machine, is_suggested) in [(None, true), (Some("h1"), false)] {
-        let mut survey = survey(json!({}), Vec::new());
-        survey.nodes[0].machine = machine.map(str::to_owned);
-        survey.responses[0].report = Err("no answer".into());
-        assert_found(&survey, &["✗ reach: no response from a…frozen"]);
-        assert_eq!(found(&survey)[0].contains("0.1.0-alpha"), is_suggested);
+        let mut snapshot = snapshot(json!({}), Vec::new());
+        snapshot.nodes[0].machine = machine.map(str::to_owned);
+        snapshot.responses[0].report = Err("no answer".into());
+        assert_found(&snapshot, &["✗ reach: no response from a…frozen"]);
+        assert_eq!(found(&snapshot)[0].contains("0.1.0-alpha"), is_suggested);
     }
 }
 
@@ -272,10 +272,10 @@ fn loopback_address_gets_one_remedy() {
             "! addresses: a listens on all interfaces…set `advertise`",
         ),
     ] {
-        let mut survey = survey(json!({ "incidents": incidents }), Vec::new());
-        survey.nodes[0].address = Some(([127, 0, 0, 1], 9443).into());
-        survey.nodes.push(NodeRow::sample("c", 3));
-        assert_found(&survey, &[expected]);
+        let mut snapshot = snapshot(json!({ "incidents": incidents }), Vec::new());
+        snapshot.nodes[0].address = Some(([127, 0, 0, 1], 9443).into());
+        snapshot.nodes.push(NodeRow::sample("c", 3));
+        assert_found(&snapshot, &[expected]);
     }
 }
 
@@ -290,7 +290,7 @@ fn seed_that_is_up_again_is_no_problem() {
         ("h22:9443", "✗ seeds"),
     ] {
         let incidents = json!({ "incidents": [incident("no_seed", seed, (30, 1))] });
-        assert_found(&survey(incidents, Vec::new()), &[expected]);
+        assert_found(&snapshot(incidents, Vec::new()), &[expected]);
     }
 }
 
@@ -299,19 +299,19 @@ fn unresolvable_seed_is_a_problem_unless_its_node_has_departed() {
     let mut unresolved = incident("no_seed", "h2:9443", (30, 1));
     unresolved["detail"] = json!("cannot resolve the host name: not found");
     let fields = json!({ "incidents": [unresolved] });
-    assert_found(&survey(fields.clone(), Vec::new()), &["✗ seeds"]);
+    assert_found(&snapshot(fields.clone(), Vec::new()), &["✗ seeds"]);
     let left = departure("c", json!({ "has_left": true }));
-    assert_found(&survey(fields, vec![left]), &["! seeds"]);
+    assert_found(&snapshot(fields, vec![left]), &["! seeds"]);
 }
 
 #[test]
 fn unreachable_relay_is_a_problem_unless_it_has_just_started() {
     for (uptime, expected) in [(5, "! relays"), (600, "✗ relays…a relay is running")] {
         let incidents = json!({ "incidents": [incident("no_relay", "", (30, 1))] });
-        let mut survey = survey(incidents, Vec::new());
-        survey.nodes[1].roles.push(ClusterRole::Relay);
-        survey.nodes[1].metrics.get_or_insert_default().uptime_seconds = uptime;
-        assert_found(&survey, &[expected]);
+        let mut snapshot = snapshot(incidents, Vec::new());
+        snapshot.nodes[1].roles.push(ClusterRole::Relay);
+        snapshot.nodes[1].metrics.get_or_insert_default().uptime_seconds = uptime;
+        assert_found(&snapshot, &[expected]);
     }
 }
 
@@ -322,11 +322,11 @@ fn displaced_voter_is_not_told_to_restart() {
     for states in [[Leads, Follows, Missing], [NoLeader, Missing, Missing]] {
         let mut same_key = incident("same_key", "X", (5, 5));
         same_key["detail"] = json!("v3");
-        let mut survey = survey(json!({ "incidents": [same_key] }), Vec::new());
+        let mut snapshot = snapshot(json!({ "incidents": [same_key] }), Vec::new());
         let voter = |(at, state)| VoterRow { state, ..VoterRow::missing(&format!("v{at}")) };
-        survey.voters = (1..).zip(states).map(voter).collect();
-        assert_found(&survey, &["✗ keys", "✗ voters…v3 is missing…a copy of the node key of v3"]);
-        let advice = found(&survey).remove(1);
+        snapshot.voters = (1..).zip(states).map(voter).collect();
+        assert_found(&snapshot, &["✗ keys", "✗ voters…v3 is missing…a copy of the node key of v3"]);
+        let advice = found(&snapshot).remove(1);
         assert!(!advice.contains("restart") && !advice.contains("recover"), "{advice}");
     }
 }
@@ -335,7 +335,7 @@ fn displaced_voter_is_not_told_to_restart() {
 fn node_displaced_by_a_copy_of_its_key_is_not_reported_as_lost() {
     let incidents = json!({ "incidents": [incident("same_key", "X", (5, 5))] });
     // The sample incident names the other node "why".
-    assert_found(&survey(incidents, vec![departure("why", json!({}))]), &["✗ keys…X (why)"]);
+    assert_found(&snapshot(incidents, vec![departure("why", json!({}))]), &["✗ keys…X (why)"]);
 }
 
 /// 100 calls from `caller` to `method` on `a`, of which `failed` have failed over `span` seconds.
@@ -367,7 +367,7 @@ fn failing_calls_are_a_problem_unless_they_are_rare_a_burst_or_denied() {
         ("of_a_later_release", 50, 10, Some("✗ calls: `Users.find` fails")),
     ] {
         let calls = json!({ "outgoing": [outgoing(None, "Users.find", cause, failed, span)] });
-        assert_found(&survey(calls, Vec::new()), expected.as_slice());
+        assert_found(&snapshot(calls, Vec::new()), expected.as_slice());
     }
 }
 
@@ -376,7 +376,7 @@ fn burst_is_no_problem_however_long_its_calls_are_queued_or_retried() {
     let overload = |rejected: u64, calls: &[Value]| {
         let mut overload = incident("overloaded", "Users.find", (6, 1));
         overload["count"] = json!(rejected);
-        survey(json!({ "incidents": [overload], "outgoing": calls }), Vec::new())
+        snapshot(json!({ "incidents": [overload], "outgoing": calls }), Vec::new())
     };
     let calls = |caller, span| outgoing(caller, "Users.find", "overloaded", 90, span);
     assert_found(&overload(90, &[calls(None, 0)]), &["! overload"]);
@@ -396,7 +396,7 @@ fn only_the_deepest_method_of_a_chain_is_reported_and_a_cycle_is_not_lost() {
     let chain = |first: Option<&str>| {
         let links = [(first, "A.a"), (Some("A"), "B.b"), (Some("B"), "C.c")];
         let links = links.map(|(caller, method)| outgoing(caller, method, "timeout", 50, 10));
-        survey(json!({ "outgoing": links }), Vec::new())
+        snapshot(json!({ "outgoing": links }), Vec::new())
     };
     assert_found(&chain(None), &["✗ calls: `C.c` times out…makes `A.a`, `B.b` time out"]);
     assert_found(&chain(Some("C")), &["`A.a` times out", "`B.b` times out", "`C.c` times out"]);
@@ -412,7 +412,7 @@ fn errors_are_a_finding_only_if_they_stand_out_from_the_peers() {
             });
             response(name, json!({ "methods": [method] }))
         };
-        Survey { responses: vec![report("a", a), report("b", b)], ..survey(json!({}), Vec::new()) }
+        ClusterSnapshot { responses: vec![report("a", a), report("b", b)], ..snapshot(json!({}), Vec::new()) }
     };
     assert_found(&errors_on(90, 2), &["! calls: `Users.find` returns far more errors on a"]);
     for (a, b) in [(30, 30), (100, 100), (45, 20), (8, 0)] {
@@ -428,7 +428,7 @@ fn errors_after_a_constant_wait_get_the_advice_of_a_fixed_limit() {
             "service": "Users", "method": "find", "calls": 100, "failed": 0, "errors": errors,
             "p50": seconds(p50), "p99": seconds(2), "running": 50,
         });
-        assert_found(&survey(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
+        assert_found(&snapshot(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
     }
 }
 
@@ -440,6 +440,6 @@ fn long_calls_are_stuck_only_if_the_others_finish_far_sooner() {
             "service": "Users", "method": "export", "calls": 9, "failed": 0, "p50": seconds(0),
             "p99": seconds(p99), "running": 5, "long_running": 5, "oldest": seconds(25),
         });
-        assert_found(&survey(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
+        assert_found(&snapshot(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
     }
 }

@@ -8,7 +8,7 @@ use nebula::trust::TrustStatus;
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use crate::output::{join_limited, pluralize};
-use crate::survey::Survey;
+use crate::survey::ClusterSnapshot;
 
 /// The members by name. Older releases and unresponsive nodes have no status.
 struct Members<'s>(Vec<(&'s str, Option<&'s TrustStatus>)>);
@@ -20,18 +20,18 @@ impl Members<'_> {
 
     /// The names of the members whose status matches, if there are any.
     fn names(&self, matches: impl Fn(&TrustStatus) -> bool) -> Option<String> {
-        self.names_or_unknown(|status| status.is_some_and(&matches))
+        self.names_including_unknown(|status| status.is_some_and(&matches))
     }
 
-    fn names_or_unknown(&self, matches: impl Fn(Option<&TrustStatus>) -> bool) -> Option<String> {
+    fn names_including_unknown(&self, matches: impl Fn(Option<&TrustStatus>) -> bool) -> Option<String> {
         let names = self.0.iter().filter(|(_, status)| matches(*status)).map(|(name, _)| name);
         let names = Vec::from_iter(names);
         (!names.is_empty()).then(|| join_limited(&names, 8))
     }
 }
 
-pub(super) fn check_trust(survey: &Survey) -> Vec<Finding> {
-    let members = survey.responses.iter().map(|response| {
+pub(super) fn check_trust(snapshot: &ClusterSnapshot) -> Vec<Finding> {
+    let members = snapshot.responses.iter().map(|response| {
         (&*response.name, response.report.as_ref().ok().and_then(|report| report.trust.as_ref()))
     });
     let members = Members(members.collect());
@@ -59,7 +59,7 @@ fn check_rotation(members: &Members<'_>) -> Option<Finding> {
             "make these nodes accept it; until then, they reject connections from its users";
         return Some(problem(FindingId::SecretNotAccepted, text, remedy));
     }
-    if let Some(names) = members.names_or_unknown(|status| status.is_none()) {
+    if let Some(names) = members.names_including_unknown(|status| status.is_none()) {
         let text = format!("a rotation is in progress, but the secrets of {names} are unknown");
         let remedy =
             "do not start the next phase until these nodes respond and run a release after 0.1.0";
@@ -99,7 +99,7 @@ fn check_migration(members: &Members<'_>) -> Finding {
     let Some(with_cookie) = members.names(|status| status.cookie.is_some()) else {
         return passed(CHECK, "all names and tags are proved by certificates");
     };
-    match members.names_or_unknown(|status| status.is_none_or(|it| it.certificate.is_none())) {
+    match members.names_including_unknown(|status| status.is_none_or(|it| it.certificate.is_none())) {
         Some(names) => notice(
             FindingId::CertificateMigration,
             format!("no certificate is reported by {names}"),
@@ -123,7 +123,7 @@ fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
         let short_id: String = authority.chars().take(8).collect();
         let holders = members
             .names(|it| it.certificate.as_ref().is_some_and(|it| it.authority == **authority));
-        let lacking = members.names_or_unknown(|status| {
+        let lacking = members.names_including_unknown(|status| {
             status.is_none_or(|it| it.certificate.is_some() && !it.authorities.contains(authority))
         });
         match (holders, lacking) {
@@ -205,7 +205,7 @@ mod tests {
             }
             response(name, json!({ "trust": trust }))
         });
-        let survey = Survey::new(
+        let snapshot = ClusterSnapshot::new(
             Vec::new(),
             Vec::new(),
             responses.collect(),
@@ -215,7 +215,7 @@ mod tests {
         let show = |it: Finding| {
             Some(format!("{} {} → {}", if it.is_problem { '✗' } else { '!' }, it.text, it.remedy?))
         };
-        let found = Vec::from_iter(check_trust(&survey).into_iter().filter_map(show));
+        let found = Vec::from_iter(check_trust(&snapshot).into_iter().filter_map(show));
         assert_eq!(found.len(), expected.len(), "{found:#?}");
         for (found, parts) in found.iter().zip(expected) {
             assert!(parts.split('…').all(|part| found.contains(part)), "{found}\nlacks {parts}");

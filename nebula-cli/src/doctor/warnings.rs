@@ -10,7 +10,7 @@ use super::finding::{Finding, notice, passed};
 use super::ids::FindingId;
 use crate::output::{age, join_limited};
 use crate::rows::{Edge, IncidentRow, MemberState, edges};
-use crate::survey::{Survey, reports};
+use crate::survey::{ClusterSnapshot, reports};
 
 pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
     need one to connect to each other";
@@ -31,25 +31,25 @@ const RETENTION_SECONDS: u64 = 300;
 const DATA_LOSS_SECONDS: u64 = 24 * 3600;
 
 /// Through a relay, a duplicate node key is detected once a minute.
-const SAME_KEY_SECONDS: u64 = 70;
+const DUPLICATE_KEY_SECONDS: u64 = 70;
 
 /// How warnings of one kind are classified.
 struct WarningRule {
     id: FindingId,
     /// How long after its last occurrence the warning counts as a problem (`None` for never), and
     /// how long it is shown, in seconds.
-    problem_for: Option<u64>,
-    shown_for: u64,
+    problem_seconds: Option<u64>,
+    retention_seconds: u64,
     remedy: &'static str,
 }
 
 /// `None` for incidents that are not warnings or have their own check.
 fn rule(kind: IncidentKind) -> Option<WarningRule> {
-    let correct_seed = "correct or remove the seed, start the node at that address, or open its \
+    let seed_remedy = "correct or remove the seed, start the node at that address, or open its \
         UDP port (without UDP, set `tcp_fallback` on all nodes). \
         Until then, a restarted node may not find the cluster, or may form a separate \
         cluster";
-    let (id, problem_for, shown_for, remedy) = match kind {
+    let (id, problem_seconds, retention_seconds, remedy) = match kind {
         // A rejected node retries within 18 s.
         IncidentKind::Refused => {
             (FindingId::NodeRejected, Some(40), RETENTION_SECONDS, SECRET_REMEDY)
@@ -62,10 +62,10 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
              machines",
         ),
         IncidentKind::NoSeed => {
-            (FindingId::NoSeed, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, correct_seed)
+            (FindingId::NoSeed, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, seed_remedy)
         }
         IncidentKind::SilentSeed => {
-            (FindingId::SeedUnresponsive, None, ONGOING_SECONDS, correct_seed)
+            (FindingId::SeedUnresponsive, None, ONGOING_SECONDS, seed_remedy)
         }
         IncidentKind::NoRelay => {
             (FindingId::NoRelay, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
@@ -79,7 +79,7 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         ),
         IncidentKind::SameKey => (
             FindingId::DuplicateKey,
-            Some(SAME_KEY_SECONDS),
+            Some(DUPLICATE_KEY_SECONDS),
             RETENTION_SECONDS,
             "only one of the nodes receives calls: stop one, delete its key file or give it \
              a unique key, and restart it",
@@ -206,13 +206,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         }
         _ => return None,
     };
-    Some(WarningRule { id, problem_for, shown_for, remedy })
+    Some(WarningRule { id, problem_seconds, retention_seconds, remedy })
 }
 
-pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_warnings(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut findings: Vec<_> =
-        survey.incidents.iter().filter_map(|it| classify(it, survey)).collect();
-    findings.extend(undated_rejections(survey));
+        snapshot.incidents.iter().filter_map(|it| classify(it, snapshot)).collect();
+    findings.extend(undated_rejections(snapshot));
     if findings.iter().all(|finding| finding.check != "cookies") {
         findings.push(passed("cookies", "no node was rejected recently"));
     }
@@ -223,7 +223,7 @@ pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {
 /// Whether a node of this name runs, but another node with the same key has taken its place.
 pub(super) fn is_displaced(incidents: &[IncidentRow], name: &str) -> bool {
     let mut incidents = incidents.iter().filter(|it| it.kind == IncidentKind::SameKey);
-    incidents.any(|it| it.detail == name && it.last_ms / 1000 <= SAME_KEY_SECONDS)
+    incidents.any(|it| it.detail == name && it.last_ms / 1000 <= DUPLICATE_KEY_SECONDS)
 }
 
 /// Whether the node itself warns that it listens on all interfaces but advertises loopback.
@@ -263,14 +263,14 @@ fn is_unresolved(seed: &IncidentRow) -> bool {
     }
 }
 
-fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
+fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Finding> {
     let first = incident.first_ms / 1000;
     let last = incident.last_ms / 1000;
-    let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
-    let up_nodes = || survey.nodes.iter().filter(|node| node.state == MemberState::Up);
+    let rule = rule(incident.kind).filter(|rule| last <= rule.retention_seconds)?;
+    let up_nodes = || snapshot.nodes.iter().filter(|node| node.state == MemberState::Up);
     let relays = || up_nodes().filter(|node| node.is_relay());
     let is_expected = match incident.kind {
-        IncidentKind::Overloaded => is_burst(incident, survey),
+        IncidentKind::Overloaded => is_burst(incident, snapshot),
         IncidentKind::NoSeed => {
             let seed = &incident.subject;
             // After an outage, a node retries its seeds only when its backoff has passed. A name
@@ -280,7 +280,7 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
                     seed_matches(seed, node.address, node.machine.as_deref().unwrap_or_default())
                 });
             // The seed's node is already listed as lost or left.
-            let has_departed = survey.departures.iter().any(|departure| {
+            let has_departed = snapshot.departures.iter().any(|departure| {
                 !departure.is_forgotten && seed_matches(seed, departure.addr, &departure.machine)
             });
             is_up || has_departed
@@ -300,19 +300,19 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
         _ => rule.remedy,
     };
     let finding = notice(rule.id, format!("{} ({when})", incident.text), remedy);
-    let is_problem = !is_expected && rule.problem_for.is_some_and(|seconds| last <= seconds);
+    let is_problem = !is_expected && rule.problem_seconds.is_some_and(|seconds| last <= seconds);
     Some(Finding { is_problem, ..finding })
 }
 
 /// Whether the rejections belong to a burst, during which shedding load is expected.
-fn is_burst(overload: &IncidentRow, survey: &Survey) -> bool {
+fn is_burst(overload: &IncidentRow, snapshot: &ClusterSnapshot) -> bool {
     let duration_seconds = overload.first_ms.saturating_sub(overload.last_ms) / 1000;
     if duration_seconds < 2 || overload.count < duration_seconds / 4 {
         return true;
     }
     // A server rejects the queued and retried calls of one burst until their timeout, so only the
     // callers know that they started together. Hidden nodes and older releases report nothing.
-    let mut edges = edges(&reports(&survey.responses));
+    let mut edges = edges(&reports(&snapshot.responses));
     edges.retain(|edge| edge.calls.last_failure.is_some() && edge.method() == overload.subject);
     let counts = edges.iter().flat_map(|edge| [edge.calls.failed, edge.calls.unanswered]);
     edges.iter().all(Edge::has_failed_in_a_burst)
@@ -320,8 +320,8 @@ fn is_burst(overload: &IncidentRow, survey: &Survey) -> bool {
 }
 
 /// Nodes of 0.1.0-beta do not report when they rejected a peer.
-fn undated_rejections(survey: &Survey) -> Option<Finding> {
-    let reports = reports(&survey.responses);
+fn undated_rejections(snapshot: &ClusterSnapshot) -> Option<Finding> {
+    let reports = reports(&snapshot.responses);
     let old = reports.iter().filter(|(_, report)| report.incidents.is_none());
     let rejections = old.flat_map(|(_, report)| &report.refused_peers).map(|peer| {
         let host = peer.addr.rsplit_once(':').map_or(&*peer.addr, |(host, _)| host);

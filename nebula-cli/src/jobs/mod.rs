@@ -79,7 +79,7 @@ enum Action {
 #[derive(Args, Debug)]
 struct MethodName {
     /// The method, such as `Mail.send`
-    #[arg(value_name = "SERVICE.METHOD", value_parser = full_method)]
+    #[arg(value_name = "SERVICE.METHOD", value_parser = parse_qualified_method)]
     method: String,
 }
 
@@ -89,14 +89,14 @@ struct Filter {
     #[arg(long)]
     state: Option<JobState>,
     /// Select jobs that call this method, such as `Mail.send`
-    #[arg(long, value_name = "SERVICE.METHOD", value_parser = full_method)]
+    #[arg(long, value_name = "SERVICE.METHOD", value_parser = parse_qualified_method)]
     method: Option<String>,
     /// Select jobs with this ordering key
     #[arg(long)]
     key: Option<String>,
 }
 
-fn full_method(text: &str) -> Result<String, &'static str> {
+fn parse_qualified_method(text: &str) -> Result<String, &'static str> {
     if text.contains('.') {
         Ok(text.to_owned())
     } else {
@@ -256,7 +256,7 @@ fn relative_time(time_ms: i64) -> String {
     }
 }
 
-fn due(job: &Job) -> String {
+fn format_due_time(job: &Job) -> String {
     match job.state {
         JobState::Due | JobState::Scheduled | JobState::Retrying => relative_time(job.due_ms),
         _ => "-".to_owned(),
@@ -275,7 +275,7 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
             job.method.clone(),
             job.state.to_string(),
             format!("{}/{}", job.attempts, job.max_attempts),
-            due(job),
+            format_due_time(job),
             job.key.clone().or(job.name.clone()).unwrap_or_else(|| "-".to_owned()),
             output::truncate(job.error.as_deref().unwrap_or_default(), 200),
         ]
@@ -313,7 +313,7 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         ("blocked by", blocker.map(|job| format!("job {} ({})", job.id, job.state))),
         ("attempts", Some(format!("{} of {}", job.attempts, job.max_attempts))),
         ("added", Some(relative_time(job.added_ms))),
-        ("due", Some(due(job))),
+        ("due", Some(format_due_time(job))),
         ("priority", Some(job.priority.clone())),
         ("key", job.key.clone()),
         ("name", job.name.clone()),

@@ -97,7 +97,7 @@ impl TargetCluster {
                 env::var_os(COOKIE_VARIABLE).is_none() && !is_in_cookie_file(it, &realm)
             });
             let target = Self { realm, cookie, is_realm_known: true, ..base };
-            return target.or_certs(node.and_then(|node| node.certs));
+            return target.with_fallback_certs(node.and_then(|node| node.certs));
         }
         node_processes.retain(|node| matches_realm(&node.realm));
         single_realm(node_processes.iter().map(|node| node.realm.clone()))?;
@@ -126,11 +126,11 @@ impl TargetCluster {
             is_realm_known: true,
             connect_timeout: self.connect_timeout,
         };
-        target.or_certs(context.certs)
+        target.with_fallback_certs(context.certs)
     }
 
     /// Uses the certificate in `dir`, unless the user has given one.
-    fn or_certs(mut self, dir: Option<PathBuf>) -> Result<Self, CommandError> {
+    fn with_fallback_certs(mut self, dir: Option<PathBuf>) -> Result<Self, CommandError> {
         if let (None, Some(dir)) = (&self.certs, dir) {
             self.certs = Some(CliCertificate::read(&dir)?);
         }
@@ -147,7 +147,7 @@ impl TargetCluster {
         let realm = first.realm.clone();
         let cookie = first.cookie.clone();
         Self { realm, seeds: seeds.into_iter().collect(), cookie, is_realm_known: true, ..self }
-            .or_certs(first.certs.clone())
+            .with_fallback_certs(first.certs.clone())
     }
 
     pub(crate) fn has_seeds(&self) -> bool {

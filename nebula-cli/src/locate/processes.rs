@@ -65,7 +65,7 @@ pub(super) fn find() -> Vec<NodeProcess> {
             let cookie = variables.get(COOKIE_VARIABLE).cloned();
             let cookie = cookie.or_else(|| cookie_in_file(&process, &variables, &realm));
             let certs = certs_dir(&variables).map(|dir| resolve_in_process(&process, dir.as_ref()));
-            let is_same_user = user(&process) == user(Path::new("/proc/self"));
+            let is_same_user = real_uid(&process) == real_uid(Path::new("/proc/self"));
             (cookie.is_some() || certs.is_some()).then_some(NodeProcess {
                 realm,
                 addr,
@@ -162,7 +162,7 @@ fn resolve_in_process(process: &Path, path: &Path) -> PathBuf {
 }
 
 /// The real user id of a process, even if it runs a setuid program.
-fn user(process: &Path) -> Option<u32> {
+fn real_uid(process: &Path) -> Option<u32> {
     let status = fs::read_to_string(process.join("status")).ok()?;
     status
         .lines()
@@ -178,8 +178,8 @@ fn read_if_owned(process: &Path, path: &Path) -> Option<String> {
     // Opening a FIFO would block forever.
     let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let file = File::options().read(true).custom_flags(flags).open(path).ok()?;
-    let user = user(process)?;
-    file.metadata().ok().filter(|file| file.is_file() && file.uid() == user)?;
+    let real_uid = real_uid(process)?;
+    file.metadata().ok().filter(|file| file.is_file() && file.uid() == real_uid)?;
     let mut text = String::new();
     file.take(MAX_FILE_BYTES).read_to_string(&mut text).ok()?;
     Some(text)

@@ -21,7 +21,7 @@ const MAX_NAMES: usize = 8;
 pub(super) struct Results {
     output: Output,
     expected: usize,
-    tally: Tally,
+    counts: OutcomeCounts,
     /// The names of the nodes that have a result.
     pub(super) names: BTreeSet<String>,
     /// The length of the progress line on the terminal.
@@ -50,7 +50,7 @@ impl Results {
         Self {
             output,
             expected,
-            tally: Tally::default(),
+            counts: OutcomeCounts::default(),
             names: BTreeSet::new(),
             progress_width: 0,
             groups: BTreeMap::new(),
@@ -58,7 +58,7 @@ impl Results {
     }
 
     /// Adds results as they arrive, and shows the progress on a terminal.
-    pub(super) async fn follow(
+    pub(super) async fn add_stream(
         &mut self,
         mut entries: impl Stream<Item = Entry<Json, Json>> + Unpin,
     ) -> CommandResult {
@@ -72,8 +72,8 @@ impl Results {
 
     pub(super) fn show_progress(&mut self) {
         if self.output == Output::Table && std::io::stderr().is_terminal() {
-            let done = self.tally.total();
-            let failed = done - self.tally.succeeded;
+            let done = self.counts.total();
+            let failed = done - self.counts.succeeded;
             let line = format!("{done} of {} done, {failed} failed", self.expected.max(done));
             self.progress_width = line.len();
             // The cursor returns to the start, so that a message overwrites the line.
@@ -83,7 +83,7 @@ impl Results {
 
     /// The result of the command. `is_quorum_reached` is `None` if every node has to succeed.
     pub(super) fn result(&self, is_quorum_reached: Option<bool>) -> CommandResult {
-        self.tally.result(is_quorum_reached)
+        self.counts.result(is_quorum_reached)
     }
 
     pub(super) fn add_all(
@@ -97,7 +97,7 @@ impl Results {
         &mut self,
         Entry { node, result, elapsed }: Entry<Json, Json>,
     ) -> CommandResult {
-        self.tally.add(&result);
+        self.counts.add(&result);
         self.names.insert(node.name.to_string());
         if self.output == Output::Table {
             let text = result
@@ -167,26 +167,26 @@ fn failure_text(node: &NodeRef, error: &CallError<Json>) -> String {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Tally {
+struct OutcomeCounts {
     succeeded: usize,
     application_errors: usize,
     not_run: usize,
     /// Other failures, where the method ran or may have run.
-    uncertain: usize,
+    may_have_run: usize,
 }
 
-impl Tally {
+impl OutcomeCounts {
     fn add(&mut self, result: &Result<Json, CallError<Json>>) {
         *match result {
             Ok(_) => &mut self.succeeded,
             Err(CallError::App(_)) => &mut self.application_errors,
             Err(error) if error.executed() == Executed::No => &mut self.not_run,
-            Err(_) => &mut self.uncertain,
+            Err(_) => &mut self.may_have_run,
         } += 1;
     }
 
     fn total(&self) -> usize {
-        self.succeeded + self.application_errors + self.not_run + self.uncertain
+        self.succeeded + self.application_errors + self.not_run + self.may_have_run
     }
 
     fn result(&self, is_quorum_reached: Option<bool>) -> CommandResult {
@@ -194,7 +194,7 @@ impl Tally {
         match self {
             _ if is_quorum_reached.unwrap_or(self.succeeded == self.total()) => Ok(()),
             Self { succeeded: 1.., .. } => Err(CommandError::Partial(text)),
-            Self { uncertain: 1.., .. } => Err(CommandError::MayHaveRun(text)),
+            Self { may_have_run: 1.., .. } => Err(CommandError::MayHaveRun(text)),
             Self { application_errors: 1.., .. } => Err(CommandError::Failed(text)),
             _ => Err(CommandError::NotRun(text)),
         }

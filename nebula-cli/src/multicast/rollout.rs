@@ -27,7 +27,7 @@ pub(super) struct Rollout<'a> {
     node: &'a Node,
     command: &'a CallCommand,
     /// The names of the nodes, in call order.
-    planned: &'a [String],
+    planned_names: &'a [String],
     done: Vec<NodeRef>,
     failed: Vec<NodeRef>,
     skipped: Vec<NodeRef>,
@@ -35,11 +35,11 @@ pub(super) struct Rollout<'a> {
 }
 
 impl<'a> Rollout<'a> {
-    pub(super) fn new(node: &'a Node, command: &'a CallCommand, planned: &'a [String]) -> Self {
+    pub(super) fn new(node: &'a Node, command: &'a CallCommand, planned_names: &'a [String]) -> Self {
         Self {
             node,
             command,
-            planned,
+            planned_names,
             done: Vec::new(),
             failed: Vec::new(),
             skipped: Vec::new(),
@@ -57,7 +57,7 @@ impl<'a> Rollout<'a> {
         let options = &self.command.multicast;
         let mut rolling = request.multicast().rolling(batch).max_failures(options.max_failures);
         if options.pause.is_some() || options.health_check.is_some() {
-            // `follow` pauses, because the health check comes after the pause.
+            // `collect_results` pauses, because the health check comes after the pause.
             rolling = rolling.pause(Duration::ZERO);
         }
         let entries = rolling.stop_on(stopped(self.stop.subscribe())).stream().await;
@@ -72,19 +72,19 @@ impl<'a> Rollout<'a> {
             output::note("waiting for the calls in flight; press Ctrl-C again to cancel them");
             ctrl_c().await
         };
-        let followed = tokio::select! {
+        let collected = tokio::select! {
             biased;
             Ok(()) = second_ctrl_c => Ok(()),
-            followed = self.follow(entries, batch, results) => followed,
+            collected = self.collect_results(entries, batch, results) => collected,
         };
         let printed = results.print_groups();
-        if is_interrupted || followed.is_err() || !self.failed.is_empty() {
+        if is_interrupted || collected.is_err() || !self.failed.is_empty() {
             self.print_summary(batch);
         }
         if is_interrupted {
             return Err(CommandError::MayHaveRun("interrupted; the method may have run".into()));
         }
-        followed.and(results.result(None))?;
+        collected.and(results.result(None))?;
         if !self.failed.is_empty() {
             let nodes = output::pluralize(self.failed.len(), "node");
             return Err(CommandError::Partial(format!("{nodes} failed the health check")));
@@ -108,7 +108,7 @@ impl<'a> Rollout<'a> {
         Ok(())
     }
 
-    async fn follow(
+    async fn collect_results(
         &mut self,
         entries: BoxStream<'_, Entry<Json, Json>>,
         batch: usize,
@@ -127,7 +127,7 @@ impl<'a> Rollout<'a> {
             results.add(entry)?;
             results.show_progress();
             self.stop_after_too_many_failures();
-            if (index + 1).is_multiple_of(batch) && index + 1 < self.planned.len() {
+            if (index + 1).is_multiple_of(batch) && index + 1 < self.planned_names.len() {
                 self.end_batch(checked).await;
                 checked = self.done.len();
             }
@@ -191,7 +191,7 @@ impl<'a> Rollout<'a> {
         let listed = BTreeSet::from_iter(done.iter().chain(&failed).chain(&remaining).copied());
         let are_unique = listed.len() == done.len() + failed.len() + remaining.len();
         let mut unanswered =
-            self.planned.iter().map(String::as_str).filter(|it| !listed.contains(it));
+            self.planned_names.iter().map(String::as_str).filter(|it| !listed.contains(it));
         let cancelled = Vec::from_iter(unanswered.by_ref().take(batch));
         remaining.extend(unanswered);
         for (label, names) in [

@@ -27,13 +27,13 @@ pub(crate) struct Edge<'r> {
     /// The name of the calling node.
     pub(crate) from: &'r str,
     pub(crate) calls: &'r OutgoingCalls,
-    seconds: f64,
+    window_seconds: f64,
 }
 
 pub(crate) fn edges<'r>(reports: &[NamedReport<'r>]) -> Vec<Edge<'r>> {
     let node_edges = |&(from, report): &NamedReport<'r>| {
-        let seconds = report.outgoing_window.as_secs_f64().max(1.0);
-        report.outgoing.iter().map(move |calls| Edge { from, calls, seconds })
+        let window_seconds = report.outgoing_window.as_secs_f64().max(1.0);
+        report.outgoing.iter().map(move |calls| Edge { from, calls, window_seconds })
     };
     reports.iter().flat_map(node_edges).collect()
 }
@@ -45,7 +45,7 @@ impl<'r> Edge<'r> {
     }
 
     pub(crate) fn rate(&self, count: u64) -> f64 {
-        count as f64 / self.seconds
+        count as f64 / self.window_seconds
     }
 
     /// The latest failure, if calls or attempts keep failing.

@@ -57,7 +57,7 @@ pub(crate) fn incident_rows(
             by_subject.entry(key).or_default().push((node, incident));
         }
     }
-    let mut rows = member_rows(history);
+    let mut rows = membership_rows(history);
     for mut incidents in by_subject.into_values() {
         incidents.sort_by_key(|(_, incident)| incident.last);
         let first_row = rows.len();
@@ -86,7 +86,7 @@ pub(crate) fn incident_rows(
 
 /// Builds the membership rows, including departures: a node also knows of departures from before it
 /// started, but has recorded no incidents for them.
-fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
+fn membership_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
     let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::from_incident).collect();
     for departure in &history.departures {
         let ago = millis(departure.ago);

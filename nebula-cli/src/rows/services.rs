@@ -35,7 +35,7 @@ pub(crate) struct ServiceRow {
     pub(crate) failed_per_second: f64,
     /// Whether the service unexpectedly has no provider.
     #[serde(skip)]
-    pub(crate) is_missed: bool,
+    pub(crate) is_unexpectedly_down: bool,
     /// Whether all providers left gracefully and the service has no callers.
     #[serde(skip)]
     pub(crate) is_retired: bool,
@@ -154,14 +154,14 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
 
 /// Data about one service, collected from node reports and departures.
 #[derive(Default)]
-struct ServiceFacts<'r> {
+struct ServiceStats<'r> {
     calls: f64,
     failed: f64,
     /// The calls and the failed calls that the callers have counted.
     outgoing: (f64, f64),
     overloaded: Vec<String>,
     /// The nodes whose calls found no provider.
-    callers: Vec<String>,
+    failing_callers: Vec<String>,
     instances: Vec<(&'r str, &'r ServiceReport)>,
     departed: Vec<&'r Departure>,
 }
@@ -173,17 +173,17 @@ pub(crate) fn service_rows(
     reports: &[NamedReport<'_>],
     departures: &[Departure],
 ) -> Vec<ServiceRow> {
-    let mut by_service = collect_facts(reports, departures);
+    let mut by_service = collect_stats(reports, departures);
     for row in &mut rows {
-        let Some(facts) = by_service.get(&*row.service) else { continue };
-        row.calls_per_second = facts.calls;
-        row.failed_per_second = facts.failed;
-        if !facts.overloaded.is_empty() {
+        let Some(stats) = by_service.get(&*row.service) else { continue };
+        row.calls_per_second = stats.calls;
+        row.failed_per_second = stats.failed;
+        if !stats.overloaded.is_empty() {
             row.state = ServiceHealth::Overloaded;
             row.causes.insert(ServiceCause::Overloaded);
-            row.problem = Some(format!("overloaded on {}", join_limited(&facts.overloaded, 4)));
-        } else if facts.failed > facts.calls * FAILING_ERROR_RATE {
-            let percent = 100.0 * facts.failed / facts.calls;
+            row.problem = Some(format!("overloaded on {}", join_limited(&stats.overloaded, 4)));
+        } else if stats.failed > stats.calls * FAILING_ERROR_RATE {
+            let percent = 100.0 * stats.failed / stats.calls;
             row.state = ServiceHealth::Failing;
             row.causes.insert(ServiceCause::CallsFail);
             row.problem = Some(format!("{percent:.0} % of recent calls failed"));
@@ -192,17 +192,17 @@ pub(crate) fn service_rows(
     for row in &rows {
         by_service.remove(&*row.service);
     }
-    rows.extend(by_service.into_iter().filter_map(|(name, facts)| unserved_row(name, &facts)));
+    rows.extend(by_service.into_iter().filter_map(|(name, stats)| unserved_row(name, &stats)));
     let rank = |row: &ServiceRow| (row.is_retired, row.state);
     rows.sort_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| natural_order(&a.service, &b.service)));
     rows
 }
 
-fn collect_facts<'r>(
+fn collect_stats<'r>(
     reports: &[NamedReport<'r>],
     departures: &'r [Departure],
-) -> BTreeMap<&'r str, ServiceFacts<'r>> {
-    let mut by_service = BTreeMap::<_, ServiceFacts<'_>>::new();
+) -> BTreeMap<&'r str, ServiceStats<'r>> {
+    let mut by_service = BTreeMap::<_, ServiceStats<'_>>::new();
     let add_once = |nodes: &mut Vec<String>, node: &str| {
         if nodes.last().is_none_or(|last| last != node) {
             nodes.push(node.to_owned());
@@ -211,9 +211,9 @@ fn collect_facts<'r>(
     for (node, report) in reports {
         let seconds = report.window.as_secs_f64().max(1.0);
         for method in &report.methods {
-            let facts = by_service.entry(&*method.service).or_default();
-            facts.calls += method.calls as f64 / seconds;
-            facts.failed += method.failed as f64 / seconds;
+            let stats = by_service.entry(&*method.service).or_default();
+            stats.calls += method.calls as f64 / seconds;
+            stats.failed += method.failed as f64 / seconds;
         }
         for incident in report.incidents.iter().flatten() {
             if let Some((service, _)) = incident.subject.rsplit_once('.')
@@ -225,7 +225,7 @@ fn collect_facts<'r>(
         }
         for failed in &report.failed_calls {
             if failed.cause == "no_provider" && failed.age <= FAILURE_WINDOW {
-                add_once(&mut by_service.entry(&failed.service).or_default().callers, node);
+                add_once(&mut by_service.entry(&failed.service).or_default().failing_callers, node);
             }
         }
     }
@@ -234,10 +234,10 @@ fn collect_facts<'r>(
         *calls += edge.rate(edge.calls.calls);
         *failed += edge.rate(edge.calls.failed);
     }
-    for facts in by_service.values_mut().filter(|facts| facts.outgoing.1 > facts.failed) {
+    for stats in by_service.values_mut().filter(|stats| stats.outgoing.1 > stats.failed) {
         // Some calls have failed without reaching a server.
-        facts.calls = facts.calls.max(facts.outgoing.0);
-        facts.failed = facts.outgoing.1;
+        stats.calls = stats.calls.max(stats.outgoing.0);
+        stats.failed = stats.outgoing.1;
     }
     for (node, service) in instances(reports) {
         by_service.entry(&service.name).or_default().instances.push((node, service));
@@ -254,13 +254,13 @@ fn collect_facts<'r>(
 
 /// The row of a service that is missing from the directory. `None` if the directory is merely
 /// stale, or if the service is unknown.
-fn unserved_row(name: &str, facts: &ServiceFacts<'_>) -> Option<ServiceRow> {
-    if facts.instances.iter().any(|(_, instance)| instance.takes_calls) {
+fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
+    if stats.instances.iter().any(|(_, instance)| instance.takes_calls) {
         return None;
     }
     let mut reasons = Vec::new();
     let mut departed: Vec<_> =
-        facts.departed.iter().filter(|departed| !departed.is_forgotten).collect();
+        stats.departed.iter().filter(|departed| !departed.is_forgotten).collect();
     departed.sort_by_key(|departed| departed.ago);
     reasons.extend(departed.iter().take(3).map(|departed| {
         let verb = if departed.has_left { "left" } else { "was lost" };
@@ -269,7 +269,7 @@ fn unserved_row(name: &str, facts: &ServiceFacts<'_>) -> Option<ServiceRow> {
     let mut causes =
         BTreeSet::from_iter(departed.iter().map(|departed| ServiceCause::from_departure(departed)));
     let mut by_state = BTreeMap::<&str, Vec<String>>::new();
-    for (node, instance) in &facts.instances {
+    for (node, instance) in &stats.instances {
         causes.insert(ServiceCause::from_instance(instance));
         by_state.entry(&instance.state).or_default().push((*node).to_owned());
     }
@@ -277,23 +277,23 @@ fn unserved_row(name: &str, facts: &ServiceFacts<'_>) -> Option<ServiceRow> {
         let state = if *state == "stands by" { "on standby" } else { state };
         format!("{state} on {}", join_limited(nodes, 4))
     }));
-    if !facts.callers.is_empty() {
+    if !stats.failing_callers.is_empty() {
         causes.insert(ServiceCause::CallsFail);
-        reasons.push(format!("calls from {} fail", join_limited(&facts.callers, 4)));
+        reasons.push(format!("calls from {} fail", join_limited(&stats.failing_callers, 4)));
     }
     let should_run = [ServiceCause::Standby, ServiceCause::Failed, ServiceCause::NotReady];
-    let has_settled =
-        facts.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
-    let is_missed = !facts.callers.is_empty()
+    let is_past_grace_period =
+        stats.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
+    let is_unexpectedly_down = !stats.failing_callers.is_empty()
         || departed.first().is_some_and(|last| !last.has_left)
-        || has_settled && should_run.iter().any(|cause| causes.contains(cause));
+        || is_past_grace_period && should_run.iter().any(|cause| causes.contains(cause));
     (!reasons.is_empty()).then(|| ServiceRow {
         service: name.to_owned(),
         state: ServiceHealth::NoNode,
         problem: Some(format!("no node: {}", reasons.join("; "))),
         causes,
-        is_missed,
-        is_retired: !is_missed && facts.instances.is_empty(),
+        is_unexpectedly_down,
+        is_retired: !is_unexpectedly_down && stats.instances.is_empty(),
         ..ServiceRow::default()
     })
 }

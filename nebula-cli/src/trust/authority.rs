@@ -21,7 +21,7 @@ use crate::private_file::{self, access_error};
 /// RFC 5280, section 4.1.2.5: a certificate without an expiry ends with the year 9999.
 const NO_EXPIRY: Duration = Duration::from_secs(253_402_300_799);
 /// The limit of RFC 5280 for a common name, in characters.
-const MAX_COMMON_NAME: usize = 64;
+const MAX_COMMON_NAME_CHARS: usize = 64;
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Settings {
@@ -65,9 +65,9 @@ impl Authority {
                 dir.display()
             )));
         }
-        let settings = serde_json::from_str(&read_text(&path)?).map_err(|it| invalid(&path, it))?;
+        let settings = serde_json::from_str(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
         let path = dir.join("ca.key");
-        let key = KeyPair::from_pem(&read_text(&path)?).map_err(|it| invalid(&path, it))?;
+        let key = KeyPair::from_pem(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
         Ok(Self { settings, certificate: read_text(&dir.join("ca.crt"))?, key })
     }
 
@@ -120,7 +120,7 @@ fn params(common_name: &str, validity: Validity) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    let common_name: String = common_name.chars().take(MAX_COMMON_NAME).collect();
+    let common_name: String = common_name.chars().take(MAX_COMMON_NAME_CHARS).collect();
     params.distinguished_name.push(DnType::CommonName, common_name);
     // Not backdated, because revocations compare it, and nodes do not enforce it.
     params.not_before = now.into();
@@ -153,10 +153,10 @@ pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> 
 
 fn read_text(path: &Path) -> Result<String, CommandError> {
     let bytes = fs::read(path).map_err(|error| access_error(path, &error))?;
-    macula::text::decode(&bytes).map_err(|error| invalid(path, error))
+    macula::text::decode(&bytes).map_err(|error| invalid_file_error(path, error))
 }
 
-fn invalid(path: &Path, error: impl std::fmt::Display) -> CommandError {
+fn invalid_file_error(path: &Path, error: impl std::fmt::Display) -> CommandError {
     CommandError::NotRun(format!("invalid file {}: {error}", path.display()))
 }
 

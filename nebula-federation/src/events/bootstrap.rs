@@ -75,12 +75,12 @@ async fn copy_all(
 ) -> Result<(), CallError> {
     let client = ImporterClient::new(&bridge.inner);
     for import in imports.snapshot() {
-        let (checkpoint, expires) = {
+        let (checkpoint, expires_at) = {
             let state = import.state.lock();
-            (state.checkpoint.clone(), state.expires)
+            (state.checkpoint.clone(), state.expires_at)
         };
         let Some(checkpoint) = checkpoint else { continue };
-        let ttl = expires.saturating_duration_since(Instant::now());
+        let ttl = expires_at.saturating_duration_since(Instant::now());
         let call = client.adopt(import.event.clone(), import.cluster.clone(), checkpoint, ttl);
         call.to(to).timeout(STORE_TIMEOUT).no_wait().await?;
     }

@@ -95,15 +95,15 @@ impl Checkpoint {
     }
 
     /// The number of events that a reader at `position` loses by skipping to `next`.
-    pub(super) fn gap(&self, position: &EventCursor, (run, next): (u64, u64)) -> u64 {
+    pub(super) fn missed_events(&self, position: &EventCursor, (run, next): (u64, u64)) -> u64 {
         // Sequence numbers start at 1.
         let expected = position.get(run).unwrap_or(if self.has_baseline { 1 } else { next });
         next.saturating_sub(expected)
     }
 
     /// The number of events that a reader at `position` loses by continuing in this log.
-    pub(super) fn loss_in(&self, position: &EventCursor, feed: &FeedState) -> u64 {
-        let gaps = feed.first.positions().into_iter().map(|first| self.gap(position, first));
+    pub(super) fn missed_events_in(&self, position: &EventCursor, feed: &FeedState) -> u64 {
+        let gaps = feed.first.positions().into_iter().map(|first| self.missed_events(position, first));
         gaps.fold(0, u64::saturating_add)
     }
 }

@@ -80,7 +80,7 @@ impl Reader {
             let incarnation = mesh.record(&node).filter(|_| !mesh.peer(&node).suspect)?.incarnation;
             Some(Replica { node, incarnation, is_exporter })
         }));
-        self.stored.lock().retain(|it, copy| {
+        self.stored_copies.lock().retain(|it, copy| {
             replicas.contains(it) && copy.stored_at.elapsed() < REFRESH_INTERVAL
         });
         join_all(replicas.iter().map(|replica| self.store_on(*replica))).await;
@@ -89,8 +89,8 @@ impl Reader {
     async fn store_on(&self, replica: Replica) {
         let (copy, update) = {
             let state = self.import.state.lock();
-            let stored = self.stored.lock();
-            let base = stored.get(&replica);
+            let stored_copies = self.stored_copies.lock();
+            let base = stored_copies.get(&replica);
             let is_stale = base.is_none_or(|base| base.version != state.version);
             let Some(checkpoint) = state.checkpoint.as_ref().filter(|_| is_stale) else { return };
             let update = checkpoint.update_since(base.map(|base| &base.checkpoint));
@@ -113,8 +113,8 @@ impl Reader {
             call.timeout(STORE_TIMEOUT).no_wait().await.map_err(|error| error.to_string())
         };
         match result {
-            Ok(true) => drop(self.stored.lock().insert(replica, copy)),
-            Ok(false) => drop(self.stored.lock().remove(&replica)),
+            Ok(true) => drop(self.stored_copies.lock().insert(replica, copy)),
+            Ok(false) => drop(self.stored_copies.lock().remove(&replica)),
             // An unreachable bridge is reported by the checks of the cluster that it belongs to.
             Err(error) => tracing::debug!(
                 target: "nebula_federation::events",

@@ -13,7 +13,7 @@ use macula::rpc::admission::Gate;
 use nebula::NodeId;
 use nebula::bridging::{IMPORTS_PREFIX, method_id};
 
-use crate::offers::serving;
+use crate::offers::serving_records;
 use crate::state::{BridgeState, marker_service};
 
 /// The markers of this bridge, by service name.
@@ -81,7 +81,7 @@ pub(super) struct Winners<'v>(BTreeMap<(&'v str, &'v str), Candidate>);
 impl<'v> Winners<'v> {
     pub(super) fn new(inner: &'v View) -> Self {
         let mut winners = BTreeMap::<_, Candidate>::new();
-        for record in serving(inner) {
+        for record in serving_records(inner) {
             for service in &record.services {
                 let entry = service.name.strip_prefix(IMPORTS_PREFIX);
                 let Some((event, entry_cluster)) = entry.and_then(|it| it.split_once('@')) else {

@@ -24,7 +24,7 @@ use crate::state::BridgeState;
 /// How long `fetch` waits for an entry.
 const POLL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size at which a page is full, in bytes.
-const PAGE_BYTES: usize = 256 << 10;
+const MAX_PAGE_BYTES: usize = 256 << 10;
 /// The maximum number of clusters whose checkpoints are stored per event.
 const MAX_CONSUMERS: usize = 4096;
 /// How long the checkpoint of an inactive cluster is stored.
@@ -38,10 +38,10 @@ impl EventExports {
     /// Subscribes to the exported events, and serves their logs.
     pub(crate) async fn start(
         bridge: &Arc<BridgeState>,
-        list: &AllowList,
+        allowlist: &AllowList,
     ) -> Result<Self, BridgeError> {
         let mut exports = Self::default();
-        for (name, audience) in &list.exports {
+        for (name, audience) in &allowlist.exports {
             let log = Mutex::new(Log::new(super::random_id()));
             let feed = Arc::new(Feed {
                 log,
@@ -95,7 +95,7 @@ impl EventExports {
         let end_indices =
             self.0.iter().map(|(_, feed, _)| (feed, feed.log.lock().end_offset().index));
         for (feed, end) in Vec::from_iter(end_indices) {
-            feed.until_fetched(end).await;
+            feed.wait_until_fetched(end).await;
         }
     }
 }
@@ -139,7 +139,7 @@ impl Feed {
 
     /// Waits until each consumer has read the entries before the index `end`, or has not fetched
     /// for [`POLL_TIMEOUT`].
-    async fn until_fetched(&self, end: u64) {
+    async fn wait_until_fetched(&self, end: u64) {
         loop {
             let fetch_started = self.fetch_started.notified();
             let deadline = self.latest_fetch_before(end).map(|time| time + POLL_TIMEOUT);
@@ -184,7 +184,7 @@ impl FeedService {
         let cluster = cx.caller().and_then(|it| self.bridge.with_cluster_of(it.id, str::to_owned));
         let cluster = cluster.ok_or("the caller is not a known bridge")?;
         if !self.audience.includes(&cluster) {
-            return Err(audience::denial(&cluster));
+            return Err(audience::denial_reason(&cluster));
         }
         let usage = self.bridge.usages.for_cluster(&cluster, Instant::now());
         Ok((cluster, usage))
@@ -224,7 +224,7 @@ impl EventFeed for FeedService {
                         return Some((event, state));
                     }
                     Some(Item::Retained(..) | Item::Position { .. }) => {}
-                    None => match feed.next_page(*from, PAGE_BYTES).await {
+                    None => match feed.next_page(*from, MAX_PAGE_BYTES).await {
                         Some(page) => (*from, *items) = (page.next, page.items.into()),
                         // The reader detects the loss from the sequence numbers.
                         None => *from = feed.log.lock().start_offset(),
@@ -281,7 +281,7 @@ impl EventFeed for FeedService {
         self.feed.fetch_started.notify_waiters();
         let next = async {
             usage.pace(self.flow, 0).await;
-            self.feed.next_page(from, PAGE_BYTES.min(usage.burst_bytes())).await
+            self.feed.next_page(from, MAX_PAGE_BYTES.min(usage.burst_bytes())).await
         };
         let polled = self.bridge.stopping.run_until_cancelled(timeout(POLL_TIMEOUT, next)).await;
         let Some(Ok(page)) = polled else {

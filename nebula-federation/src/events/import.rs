@@ -45,7 +45,7 @@ pub(super) struct Import {
     pub(super) exporters: watch::Sender<Vec<Exporter>>,
     pub(super) state: Mutex<ImportState>,
     /// Locked while this bridge's reader republishes.
-    pub(super) reading: tokio::sync::Mutex<()>,
+    pub(super) reader_lock: tokio::sync::Mutex<()>,
 }
 
 pub(super) struct ImportState {
@@ -57,7 +57,7 @@ pub(super) struct ImportState {
     /// Without a checkpoint, the events since this time are read.
     pub(super) baseline_time: Instant,
     /// Extended whenever an exporter responds, or the reader stores its checkpoint here.
-    pub(super) expires: Instant,
+    pub(super) expires_at: Instant,
     last_reachable: Option<Instant>,
     /// Set while this bridge is the reader. It is cancelled once the reader stops.
     stop: Option<CancellationToken>,
@@ -73,15 +73,15 @@ impl ImportState {
 pub(super) struct ImportTable {
     /// See [`ReaderState::id`](super::checkpoint::ReaderState::id).
     id: u64,
-    started: Instant,
-    list: AllowList,
+    started_at: Instant,
+    allowlist: AllowList,
     entries: Mutex<BTreeMap<(String, String), Arc<Import>>>,
 }
 
 impl ImportTable {
     /// Returns `None` if the bridge does not import the event, or has reached its limit.
     fn get(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
-        self.list.matching_import(event, cluster)?;
+        self.allowlist.matching_import(event, cluster)?;
         let mut entries = self.entries.lock();
         let key = (event.to_owned(), cluster.to_owned());
         if entries.len() >= MAX_IMPORTS && !entries.contains_key(&key) {
@@ -93,8 +93,8 @@ impl ImportTable {
                 position: EventCursor::default(),
                 version: 0,
                 // Earlier events may have been read before an evicted checkpoint.
-                baseline_time: Instant::now() - self.started.elapsed().min(CHECKPOINT_RETENTION),
-                expires: Instant::now() + CHECKPOINT_RETENTION,
+                baseline_time: Instant::now() - self.started_at.elapsed().min(CHECKPOINT_RETENTION),
+                expires_at: Instant::now() + CHECKPOINT_RETENTION,
                 last_reachable: None,
                 stop: None,
             });
@@ -103,7 +103,7 @@ impl ImportTable {
                 cluster: cluster.clone(),
                 exporters: watch::Sender::default(),
                 state,
-                reading: tokio::sync::Mutex::default(),
+                reader_lock: tokio::sync::Mutex::default(),
             })
         };
         Some(Arc::clone(entries.entry(key).or_insert_with_key(new)))
@@ -120,14 +120,14 @@ impl Importer for ImporterService {
     async fn release(&self, event: String, cluster: String) -> (u64, Option<Checkpoint>) {
         let Some(import) = self.0.get(&event, &cluster) else { return (self.0.id, None) };
         import.state.lock().stop_reading();
-        let _stopped = import.reading.lock().await;
+        let _stopped = import.reader_lock.lock().await;
         (self.0.id, import.state.lock().checkpoint.clone())
     }
 
     async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool {
         let Some(import) = self.0.get(&event, &cluster) else { return true };
         let mut state = import.state.lock();
-        state.expires = Instant::now() + CHECKPOINT_RETENTION;
+        state.expires_at = Instant::now() + CHECKPOINT_RETENTION;
         update.apply(&mut state.checkpoint)
     }
 
@@ -136,7 +136,7 @@ impl Importer for ImporterService {
         let mut state = import.state.lock();
         // Restarts must not keep the checkpoint of a long-gone cluster alive.
         if state.checkpoint.is_none() && state.last_reachable.is_none() {
-            state.expires = Instant::now() + ttl.min(CHECKPOINT_RETENTION);
+            state.expires_at = Instant::now() + ttl.min(CHECKPOINT_RETENTION);
         }
         state.checkpoint.get_or_insert_default().merge(&checkpoint);
     }
@@ -154,15 +154,15 @@ pub(crate) struct EventImports {
 impl EventImports {
     pub(crate) async fn start(
         bridge: &Arc<BridgeState>,
-        list: &AllowList,
+        allowlist: &AllowList,
     ) -> Result<Self, BridgeError> {
         let id = super::random_id();
-        let started = Instant::now();
+        let started_at = Instant::now();
         let imports =
-            Arc::new(ImportTable { id, started, list: list.clone(), entries: Mutex::default() });
+            Arc::new(ImportTable { id, started_at, allowlist: allowlist.clone(), entries: Mutex::default() });
         let mut tasks = JoinSet::new();
         let stop = CancellationToken::new();
-        if !list.imports.is_empty() {
+        if !allowlist.imports.is_empty() {
             let service = Service::new(ImporterService(Arc::clone(&imports)));
             bridge.inner.serve(service).await.map_err(BridgeError::node)?;
             tasks.spawn(
@@ -186,7 +186,7 @@ impl EventImports {
             let last_reachable = import.state.lock().last_reachable;
             if last_reachable.is_some_and(|time| now.duration_since(time) < UNREACHABLE_GRACE)
                 && let Some(entry) =
-                    self.imports.list.matching_import(&import.event, &import.cluster)
+                    self.imports.allowlist.matching_import(&import.event, &import.cluster)
             {
                 readable.entry(entry).or_default().insert(import.cluster.as_str());
             }
@@ -244,9 +244,9 @@ impl EventImports {
             let mut state = import.state.lock();
             if exporters.iter().any(|exporter| exporter.is_responsive) {
                 state.last_reachable = Some(now);
-                state.expires = now + CHECKPOINT_RETENTION;
+                state.expires_at = now + CHECKPOINT_RETENTION;
             }
-            let is_expired = now >= state.expires;
+            let is_expired = now >= state.expires_at;
             if is_expired {
                 state.stop_reading();
             }
@@ -270,13 +270,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn adopted_checkpoint_expires_with_its_original() {
-        let list = AllowList { imports: ["Sale@*".to_owned()].into(), ..AllowList::default() };
+        let allowlist = AllowList { imports: ["Sale@*".to_owned()].into(), ..AllowList::default() };
         let imports =
-            ImportTable { id: 1, started: Instant::now(), list, entries: Mutex::default() };
+            ImportTable { id: 1, started_at: Instant::now(), allowlist, entries: Mutex::default() };
         let importer = ImporterService(Arc::new(imports));
         let adopt = async |cluster: &str, ttl| {
             importer.adopt("Sale".into(), cluster.into(), Checkpoint::default(), ttl).await;
-            importer.0.get("Sale", cluster).unwrap().state.lock().expires - Instant::now()
+            importer.0.get("Sale", cluster).unwrap().state.lock().expires_at - Instant::now()
         };
         let minute = Duration::from_secs(60);
         assert_eq!(adopt("hq", minute).await, minute);

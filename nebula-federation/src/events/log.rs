@@ -157,7 +157,7 @@ impl Log {
     }
 
     /// Whether an item belongs to a run that was not evicted since.
-    fn is_current(&self, item: &Item) -> bool {
+    fn is_in_tracked_run(&self, item: &Item) -> bool {
         let (run, end) = item.end();
         let is_covered = |range: &RunRange| match item {
             Item::Event(..) => end > range.first,
@@ -230,7 +230,7 @@ impl Log {
         let mut end = first;
         for (_, item) in self.entries.range(first..) {
             end += 1;
-            if self.is_current(item) {
+            if self.is_in_tracked_run(item) {
                 items.push(item.clone());
                 bytes += ITEM_OVERHEAD_BYTES + item.size();
                 if bytes >= max_bytes {

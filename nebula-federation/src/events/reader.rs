@@ -45,7 +45,7 @@ pub(super) async fn run(
 ) {
     // Lets the directory watcher restart the reader if it ends for any other reason.
     let _stopped = stop.clone().drop_guard();
-    let reading = import.reading.lock().await;
+    let reader_lock = import.reader_lock.lock().await;
     let reader = match Reader::new(Arc::clone(&bridge), Arc::clone(&import), id) {
         Ok(reader) => reader,
         Err(reason) => {
@@ -58,7 +58,7 @@ pub(super) async fn run(
         // After a timeout, the successor replays the unacknowledged events.
         let _ = timeout(HANDOVER_TIMEOUT, reader.confirm_delivery()).await;
         reader.update_progress(|checkpoint, _| checkpoint.next_epoch(id, None));
-        drop(reading);
+        drop(reader_lock);
         reader.commit().await;
     }
 }
@@ -69,14 +69,14 @@ pub(super) struct Reader {
     pub(super) events: OpaqueEvents,
     pub(super) feed: EventFeedClient,
     pub(super) importer: ImporterClient,
-    pub(super) stored: Mutex<StoredCopies>,
+    pub(super) stored_copies: Mutex<StoredCopies>,
     id: u64,
     has_taken_over: AtomicBool,
     /// Whether the retained events were republished since the takeover.
-    has_retained: AtomicBool,
-    failures: AtomicU32,
+    has_republished_retained: AtomicBool,
+    consecutive_failures: AtomicU32,
     /// Until then, full queues drop events.
-    drops_until: Mutex<Instant>,
+    drop_events_until: Mutex<Instant>,
     flow: Flow,
 }
 
@@ -89,11 +89,11 @@ impl Reader {
                 .with_cluster(&import.cluster),
             feed: feed.map_err(|error| error.to_string())?,
             importer: ImporterClient::new(&bridge.inner),
-            stored: Mutex::default(),
+            stored_copies: Mutex::default(),
             has_taken_over: AtomicBool::new(false),
-            has_retained: AtomicBool::new(false),
-            failures: AtomicU32::new(0),
-            drops_until: Mutex::new(Instant::now()),
+            has_republished_retained: AtomicBool::new(false),
+            consecutive_failures: AtomicU32::new(0),
+            drop_events_until: Mutex::new(Instant::now()),
             flow: Flow::from_event(&in_cluster(&import.event, &import.cluster)),
             bridge,
             import,
@@ -119,7 +119,7 @@ impl Reader {
             loop {
                 let result = tokio::select! {
                     result = self.read_from(source) => result,
-                    () = self.until_better_than(source) => Ok(()),
+                    () = self.wait_for_better_exporter(source) => Ok(()),
                 };
                 if let Err(reason) = result {
                     self.back_off(&reason).await;
@@ -131,19 +131,19 @@ impl Reader {
     }
 
     async fn back_off(&self, reason: &str) {
-        let failures = self.failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let consecutive_failures = self.consecutive_failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let import = in_cluster(&self.import.event, &self.import.cluster);
-        if failures == FAILURE_REPORT_THRESHOLD {
+        if consecutive_failures == FAILURE_REPORT_THRESHOLD {
             tracing::warn!(target: "nebula_federation::events", import, error = reason, "cannot import events; retrying");
         }
-        if failures >= FAILURE_REPORT_THRESHOLD {
+        if consecutive_failures >= FAILURE_REPORT_THRESHOLD {
             self.bridge.report_missing(&import, &format!("cannot read the event stream: {reason}"));
         }
-        sleep(BACKOFF.delay(failures)).await;
+        sleep(BACKOFF.delay(consecutive_failures)).await;
     }
 
     /// Resolves when another exporter responds and `source` does not, or has no log.
-    async fn until_better_than(&self, source: Exporter) {
+    async fn wait_for_better_exporter(&self, source: Exporter) {
         let has_better = |exporters: &Vec<Exporter>| {
             let is_unresponsive =
                 !exporters.iter().any(|it| it.node == source.node && it.is_responsive);
@@ -156,18 +156,18 @@ impl Reader {
     }
 
     async fn connect_with_retries(&self) -> Exporter {
-        let mut accepts_loss_at = None;
+        let mut grace_deadline = None;
         loop {
             let is_reachable =
                 |exporters: &Vec<Exporter>| exporters.iter().any(|it| it.is_responsive);
             let _ = self.import.exporters.subscribe().wait_for(is_reachable).await;
             match self
-                .connect(accepts_loss_at.is_some_and(|deadline| deadline <= Instant::now()))
+                .connect(grace_deadline.is_some_and(|deadline| deadline <= Instant::now()))
                 .await
             {
                 Ok(Some(source)) => return source,
                 Ok(None) => {
-                    accepts_loss_at.get_or_insert(Instant::now() + EXPORTER_GRACE);
+                    grace_deadline.get_or_insert(Instant::now() + EXPORTER_GRACE);
                     sleep(EXPORTER_GRACE / 5).await;
                 }
                 Err(reason) => self.back_off(&reason).await,
@@ -207,7 +207,7 @@ impl Reader {
                 checkpoint.has_baseline = true;
             }
             let losses =
-                feeds.iter().map(|(node, feed)| (checkpoint.loss_in(&position, feed), *node));
+                feeds.iter().map(|(node, feed)| (checkpoint.missed_events_in(&position, feed), *node));
             // Spread the importing clusters over the exporters.
             let best =
                 losses.min_by_key(|(loss, node)| (*loss, node.as_bytes()[0] ^ self.id as u8));
@@ -281,17 +281,17 @@ impl Reader {
             let (checkpoint, position) =
                 self.update_progress(|it, position| (it.clone(), position.clone()));
             let epoch = checkpoint.reader.epoch;
-            let has_retained = self.has_retained.load(Ordering::Relaxed);
-            let seek = self.feed.seek(checkpoint, position, !has_retained).to(source).no_wait();
+            let has_republished_retained = self.has_republished_retained.load(Ordering::Relaxed);
+            let seek = self.feed.seek(checkpoint, position, !has_republished_retained).to(source).no_wait();
             let mut next = Some(seek.await.map_err(|error| error.to_string())?);
             while let Some(page) = next {
                 for item in page.items {
                     self.apply(item).await?;
                 }
-                self.has_retained.store(true, Ordering::Relaxed);
+                self.has_republished_retained.store(true, Ordering::Relaxed);
                 let fetch = self.feed.fetch(epoch, page.next).to(source).no_wait();
                 next = fetch.await.map_err(|error| error.to_string())?;
-                self.failures.store(0, Ordering::Relaxed);
+                self.consecutive_failures.store(0, Ordering::Relaxed);
             }
         }
     }
@@ -299,7 +299,7 @@ impl Reader {
     /// Reads the live events of a bridge without a log.
     async fn follow(&self, source: NodeId) -> Result<(), String> {
         let mut events = self.feed.follow().to(source).await.map_err(|error| error.to_string())?;
-        self.failures.store(0, Ordering::Relaxed);
+        self.consecutive_failures.store(0, Ordering::Relaxed);
         while let Some(event) = events.next().await {
             self.apply(Item::Event(event.map_err(|error| error.to_string())?, 0)).await?;
         }
@@ -311,14 +311,14 @@ impl Reader {
         let usage = self.bridge.usages.for_cluster(&self.import.cluster, Instant::now());
         usage.pace(self.flow, item.size()).await;
         let (run, end) = item.end();
-        let is_read = self.import.state.lock().position.get(run).is_some_and(|next| next >= end);
+        let is_duplicate = self.import.state.lock().position.get(run).is_some_and(|next| next >= end);
         match item {
             Item::Position { .. } => self.skip_to(run, end).await,
-            Item::Retained(mut event, time) if is_read => {
+            Item::Retained(mut event, time) if is_duplicate => {
                 event.time = time;
                 self.republish(&event, Delivery::Retained).await
             }
-            Item::Event(mut event, time) if !is_read => {
+            Item::Event(mut event, time) if !is_duplicate => {
                 event.time = time;
                 self.skip_to(run, event.number).await?;
                 let is_replay =
@@ -342,7 +342,7 @@ impl Reader {
     /// Reports the events of a run before `next` that were not read as missed.
     async fn skip_to(&self, run: u64, next: u64) -> Result<(), String> {
         if let missed @ 1.. =
-            self.update_progress(|checkpoint, position| checkpoint.gap(position, (run, next)))
+            self.update_progress(|checkpoint, position| checkpoint.missed_events(position, (run, next)))
         {
             self.events.start_publishing().await.map_err(|error| error.to_string())?;
             self.events.report_missed(missed);
@@ -354,11 +354,11 @@ impl Reader {
     async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
         let mut event = event.clone();
         event.run = scoped_run(&self.import.cluster, event.run);
-        let is_dropping = Instant::now() < *self.drops_until.lock();
+        let is_dropping = Instant::now() < *self.drop_events_until.lock();
         let wait = if is_dropping { Duration::ZERO } else { BACKPRESSURE_TIMEOUT };
         match self.events.republish(&event, delivery, wait).await {
             Ok(1..) if !has_overload_protection(&self.bridge.inner) => {
-                *self.drops_until.lock() = Instant::now() + DROP_PERIOD;
+                *self.drop_events_until.lock() = Instant::now() + DROP_PERIOD;
             }
             // Subscribers learn of dropped events from their next batch.
             Ok(_) => {}

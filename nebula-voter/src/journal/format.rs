@@ -1,6 +1,6 @@
 //! Encoding of the write-ahead log, and recovery from its bytes.
 //!
-//! The file has the magic bytes `nebvote1`, then records. A record consists of a [`MARK`], the
+//! The file has the magic bytes `nebvote1`, then records. A record has a [`RECORD_MARKER`], the
 //! payload length (`u32`, little endian), the first 12 bytes of the payload's BLAKE3 hash, and the
 //! payload: a postcard-encoded list of [`Change`]s.
 //!
@@ -21,15 +21,15 @@ use super::{Change, JournalContent};
 /// The magic bytes at the start of the file.
 pub(super) const MAGIC: &[u8] = b"nebvote1";
 /// Marks the start of each record. These bytes are invalid UTF-8, so no string contains them.
-const MARK: &[u8] = &[0xf5, 0x8e, 0xc1, 0xfa];
+const RECORD_MARKER: &[u8] = &[0xf5, 0x8e, 0xc1, 0xfa];
 const HASH_BYTES: usize = 12;
 /// The size of a record without its payload.
-const FRAME_BYTES: usize = MARK.len() + size_of::<u32>() + HASH_BYTES;
+const RECORD_OVERHEAD_BYTES: usize = RECORD_MARKER.len() + size_of::<u32>() + HASH_BYTES;
 /// Starts the header's payload. The first byte encodes an empty list.
 const HEADER_TAG: &[u8] = b"\0synced";
 /// The size of the magic bytes and the header.
 pub(super) const HEADER_BYTES: usize =
-    MAGIC.len() + FRAME_BYTES + HEADER_TAG.len() + size_of::<u64>();
+    MAGIC.len() + RECORD_OVERHEAD_BYTES + HEADER_TAG.len() + size_of::<u64>();
 /// The smallest unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 // The header is overwritten in place, which must not tear.
@@ -67,7 +67,7 @@ pub(super) fn encode_file(content: &JournalContent) -> io::Result<Vec<u8>> {
 
 fn frame(payload: &[u8]) -> io::Result<Vec<u8>> {
     let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
-    Ok([MARK, &length.to_le_bytes(), &checksum(payload), payload].concat())
+    Ok([RECORD_MARKER, &length.to_le_bytes(), &checksum(payload), payload].concat())
 }
 
 fn checksum(payload: &[u8]) -> [u8; HASH_BYTES] {
@@ -108,7 +108,7 @@ pub(super) fn recover(file: &[u8]) -> Result<JournalContent, Corruption> {
 
 /// Returns the payload of the first record and the remaining bytes, if that record is valid.
 pub(super) fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = bytes.strip_prefix(MARK)?.split_first_chunk()?;
+    let (length, rest) = bytes.strip_prefix(RECORD_MARKER)?.split_first_chunk()?;
     let (hash, rest) = rest.split_first_chunk()?;
     let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
     (checksum(payload) == *hash).then_some((payload, rest))
@@ -122,9 +122,9 @@ fn has_record(tail: &[u8]) -> bool {
 /// Whether `tail`, at `offset` in the file, is a record that was written completely and damaged
 /// later. A torn write is too short, or has a sector of zeros that never reached the disk.
 fn is_damaged_record(tail: &[u8], offset: usize) -> bool {
-    let Some((frame, payload)) = tail.split_at_checked(FRAME_BYTES) else { return false };
+    let Some((frame, payload)) = tail.split_at_checked(RECORD_OVERHEAD_BYTES) else { return false };
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-    let is_complete = frame.starts_with(&[MARK, &length.to_le_bytes()].concat())
+    let is_complete = frame.starts_with(&[RECORD_MARKER, &length.to_le_bytes()].concat())
         || frame.ends_with(&checksum(payload));
     let (first, rest) = tail.split_at(tail.len().min(SECTOR_BYTES - offset % SECTOR_BYTES));
     let mut sectors = std::iter::once(first).chain(rest.chunks(SECTOR_BYTES));
