@@ -16,7 +16,7 @@ const BYTES_PER_VALUE: usize = MAX_METADATA_VALUE_BYTES / 4 * 3;
 pub(crate) const MAX_SERVICES: usize = SERVICE_NAMES.len();
 pub(crate) const MAX_BYTES: usize = 9 << 10;
 
-pub(crate) fn is_part(service: &ServiceRecord) -> bool {
+pub(crate) fn is_credential_chunk(service: &ServiceRecord) -> bool {
     SERVICE_NAMES.contains(&&*service.name)
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn embed(credential: &[u8], services: &mut Vec<ServiceRecord>) {
     if credential.is_empty() {
         return;
     }
-    services.retain(|service| !is_part(service));
+    services.retain(|service| !is_credential_chunk(service));
     for (name, part) in SERVICE_NAMES.iter().zip(credential.chunks(MAX_METADATA * BYTES_PER_VALUE))
     {
         let values = part.chunks(BYTES_PER_VALUE).enumerate();
@@ -37,7 +37,7 @@ pub(crate) fn embed(credential: &[u8], services: &mut Vec<ServiceRecord>) {
 
 /// Returns the credential in a record, which is empty if there is none or if it is malformed.
 pub(crate) fn extract(record: &NodeRecord) -> Vec<u8> {
-    let parts = record.services.iter().filter(|service| is_part(service)).take(MAX_SERVICES);
+    let parts = record.services.iter().filter(|service| is_credential_chunk(service)).take(MAX_SERVICES);
     let encoded: String =
         parts.flat_map(|part| part.metadata.iter()).map(|(_, value)| value).collect();
     STANDARD.decode(encoded).unwrap_or_default()

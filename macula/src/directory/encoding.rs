@@ -192,14 +192,14 @@ pub(crate) fn decode_list<'a, T: Deserialize<'a>>(
 /// Decodes a list whose declared length is at most `MAX`, preallocating that many entries. A
 /// truncated list aborts decoding, so at most one preallocation of each kind (256 services and 256
 /// methods: 44 KiB) is wasted.
-pub(super) fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
+pub(super) fn deserialize_bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     from: D,
 ) -> Result<Vec<T>, D::Error> {
     from.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
 }
 
-pub(super) fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<String>, D::Error> {
-    Ok(at_most::<D, String, MAX_TAGS>(from)?.into_iter().collect())
+pub(super) fn deserialize_tags<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<String>, D::Error> {
+    Ok(deserialize_bounded::<D, String, MAX_TAGS>(from)?.into_iter().collect())
 }
 
 struct BoundedListVisitor<T, const MAX: usize>(PhantomData<T>);
@@ -306,7 +306,7 @@ mod tests {
     fn oversized_list_is_rejected_before_any_entry_is_decoded() {
         let decode = |bytes: &[u8]| {
             let mut from = postcard::Deserializer::from_bytes(bytes);
-            at_most::<_, u64, 3>(&mut from)
+            deserialize_bounded::<_, u64, 3>(&mut from)
         };
         assert_eq!(decode(&[3, 1, 2, 3]), Ok(vec![1, 2, 3]));
         assert!(decode(&[4, 1, 2, 3, 4]).is_err());
@@ -320,6 +320,6 @@ mod tests {
             }
         }
         let mut from = postcard::Deserializer::from_bytes(&[4, 1, 2, 3, 4]);
-        assert!(at_most::<_, Undecoded, 3>(&mut from).is_err());
+        assert!(deserialize_bounded::<_, Undecoded, 3>(&mut from).is_err());
     }
 }

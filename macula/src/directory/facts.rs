@@ -21,7 +21,7 @@ use super::encoding::{ListCodecError, decode_list, encode_list};
 use crate::identity::NodeId;
 
 /// Maximum size of a fact, in bytes.
-pub(crate) const MAX_FACT_BYTES: usize = 192;
+pub(crate) const MAX_LOAD_REPORT_BYTES: usize = 192;
 /// Maximum number of remote nodes whose facts are stored.
 pub(crate) const MAX_NODES: usize = 16_384;
 /// Maximum number of entries in a batch.
@@ -55,7 +55,7 @@ struct StoredLoadReport {
 /// The latest fact of a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct LoadReport {
-    /// The content, at most [`MAX_FACT_BYTES`].
+    /// The content, at most [`MAX_LOAD_REPORT_BYTES`].
     pub(crate) bytes: Bytes,
     /// Time since the node published the fact, excluding network transit time.
     pub(crate) age: Duration,
@@ -77,10 +77,10 @@ impl LoadReportTable {
     /// Creates an empty table. `incarnation` is that of the local record. It increases at every
     /// node start, so facts from this run supersede those from the previous run.
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
-        Self { node, incarnation, max_bytes: MAX_FACT_BYTES, local: None, remote: BTreeMap::new() }
+        Self { node, incarnation, max_bytes: MAX_LOAD_REPORT_BYTES, local: None, remote: BTreeMap::new() }
     }
 
-    /// Overrides the default size limit, [`MAX_FACT_BYTES`].
+    /// Overrides the default size limit, [`MAX_LOAD_REPORT_BYTES`].
     pub(crate) fn with_max_bytes(self, max_bytes: usize) -> Self {
         Self { max_bytes, ..self }
     }
@@ -88,7 +88,7 @@ impl LoadReportTable {
     /// Replaces the local node's fact.
     ///
     /// # Errors
-    /// Returns the bytes if they exceed [`MAX_FACT_BYTES`]. The previous fact is kept.
+    /// Returns the bytes if they exceed [`MAX_LOAD_REPORT_BYTES`]. The previous fact is kept.
     pub(crate) fn set_local(&mut self, bytes: Bytes, now: Instant) -> Result<(), Bytes> {
         if bytes.len() > self.max_bytes {
             return Err(bytes);
@@ -111,12 +111,12 @@ impl LoadReportTable {
     pub(crate) fn merge(&mut self, entries: Vec<LoadReportBatchEntry>, now: Instant) {
         let mut purged = false;
         for entry in entries {
-            let row = StoredLoadReport::received(&entry, now);
+            let row = StoredLoadReport::from_entry(&entry, now);
             if entry.node == self.node || row.age > MAX_AGE || row.bytes.len() > self.max_bytes {
                 continue;
             }
             if let Some(known) = self.remote.get_mut(&entry.node) {
-                if row.stamp() > known.stamp() || !known.is_fresh(now) {
+                if row.full_version() > known.full_version() || !known.is_fresh(now) {
                     *known = row;
                 }
                 continue;
@@ -186,7 +186,7 @@ impl LoadReportTable {
 }
 
 impl StoredLoadReport {
-    fn received(entry: &LoadReportBatchEntry, now: Instant) -> Self {
+    fn from_entry(entry: &LoadReportBatchEntry, now: Instant) -> Self {
         Self {
             incarnation: entry.incarnation,
             seq: entry.seq,
@@ -207,7 +207,7 @@ impl StoredLoadReport {
         }
     }
 
-    fn stamp(&self) -> (u64, u64) {
+    fn full_version(&self) -> (u64, u64) {
         (self.incarnation, self.seq)
     }
 
@@ -241,7 +241,7 @@ pub(crate) fn encode_batch(batch: &[LoadReportBatchEntry]) -> Result<Vec<u8>, Li
     encode_list(batch, MAX_BATCH_ENTRIES)
 }
 
-/// Decodes a peer's batch: at most [`MAX_BATCH_ENTRIES`] entries of at most [`MAX_FACT_BYTES`]
+/// Decodes a peer's batch: at most [`MAX_BATCH_ENTRIES`] entries of at most [`MAX_LOAD_REPORT_BYTES`]
 /// each.
 ///
 /// # Errors
@@ -274,7 +274,7 @@ mod blob {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::MAX_FACT_BYTES;
+    use super::MAX_LOAD_REPORT_BYTES;
 
     pub(super) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(bytes)
@@ -282,7 +282,7 @@ mod blob {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
         let bytes = <&[u8]>::deserialize(from)?;
-        if bytes.len() > MAX_FACT_BYTES {
+        if bytes.len() > MAX_LOAD_REPORT_BYTES {
             return Err(Error::invalid_length(bytes.len(), &"a shorter load report"));
         }
         Ok(Bytes::copy_from_slice(bytes))

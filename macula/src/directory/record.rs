@@ -1,6 +1,6 @@
 //! A node's directory record, and its sealed (signed) encoding.
 //!
-//! A sealed record is `postcard(record) ‖ signature`, where the signature is 64 bytes of Ed25519
+//! A signed record is `postcard(record) ‖ signature`, where the signature is 64 bytes of Ed25519
 //! over `"macula directory record v2" ‖ realm tag ‖ postcard(record)`. The first 32 bytes are the
 //! signer's public key, so a record is authenticated before the rest is decoded, and stays
 //! verifiable however many nodes forward it.
@@ -15,11 +15,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{Metadata, at_most, tags};
+use super::encoding::{Metadata, deserialize_bounded, deserialize_tags};
 use crate::identity::NodeId;
 use crate::text::is_hidden;
 
-/// Maximum size of a sealed record in bytes, including its signature.
+/// Maximum size of a signed record in bytes, including its signature.
 pub const MAX_RECORD_BYTES: usize = 64 * 1024;
 /// Maximum length of a node name, in bytes. The name must not be empty.
 pub const MAX_NODE_NAME_BYTES: usize = 255;
@@ -46,7 +46,7 @@ pub const MAX_METADATA_KEY_BYTES: usize = 64;
 /// Maximum length of a metadata value, in bytes. A value may be empty.
 pub const MAX_METADATA_VALUE_BYTES: usize = 256;
 
-const DOMAIN: &[u8] = b"macula directory record v2";
+const SIGNATURE_CONTEXT: &[u8] = b"macula directory record v2";
 const SIGNATURE_BYTES: usize = 64;
 
 /// The record of a node: its addresses, its status and its services.
@@ -67,16 +67,16 @@ pub struct NodeRecord {
     /// record contains a [hidden character](crate::text::is_hidden).
     pub name: String,
     /// The tags that selectors match, at most [`MAX_TAGS`] of 1 to [`MAX_TAG_BYTES`] bytes.
-    #[serde(deserialize_with = "tags")]
+    #[serde(deserialize_with = "deserialize_tags")]
     pub tags: BTreeSet<String>,
     /// The addresses of the node, best first, at most [`MAX_ADDRS`]. The flow label and the scope
     /// of an IPv6 address are only valid on one machine and are not sent.
-    #[serde(deserialize_with = "at_most::<_, _, MAX_ADDRS>")]
+    #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_ADDRS>")]
     pub addrs: Vec<SocketAddr>,
     /// Whether the node accepts new calls.
     pub status: NodeStatus,
     /// The services of the node, at most [`MAX_SERVICES`].
-    #[serde(deserialize_with = "at_most::<_, _, MAX_SERVICES>")]
+    #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_SERVICES>")]
     pub services: Vec<ServiceRecord>,
     /// The hash of the cluster topology that the node was configured with, if it has one.
     pub topology: Option<[u8; 8]>,
@@ -101,7 +101,7 @@ pub struct ServiceRecord {
     /// The version set by the service's author: at most [`MAX_VERSION_BYTES`] bytes, may be empty.
     pub version: String,
     /// The methods of the service, at most [`MAX_METHODS`].
-    #[serde(deserialize_with = "at_most::<_, _, MAX_METHODS>")]
+    #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_METHODS>")]
     pub methods: Vec<MethodRecord>,
     /// The operator-defined class of the service: at most [`MAX_CLASS_BYTES`] bytes, may be empty.
     pub class: String,
@@ -125,7 +125,7 @@ pub struct MethodRecord {
 
 impl NodeRecord {
     /// Returns the `(incarnation, version)` pair that orders a node's records.
-    pub(crate) fn stamp(&self) -> (u64, u64) {
+    pub(crate) fn full_version(&self) -> (u64, u64) {
         (self.incarnation, self.version)
     }
 
@@ -198,7 +198,7 @@ impl SignedRecord {
     ///
     /// # Errors
     /// The record exceeds a limit of this module. In that case `sign` is not called.
-    pub(crate) fn seal(
+    pub(crate) fn sign(
         record: NodeRecord,
         realm: [u8; 8],
         sign: impl FnOnce(&[u8]) -> [u8; 64],
@@ -209,15 +209,15 @@ impl SignedRecord {
         Ok(Self { record: Arc::new(record), bytes: bytes.into() })
     }
 
-    /// Decodes a sealed record from an untrusted source.
+    /// Decodes a signed record from an untrusted source.
     ///
     /// The length is checked first, then the signature with `verify`. Only bytes that the node
     /// signed for this realm are decoded. Decoding allocates at most 4 times the length plus 60
     /// KiB.
     ///
     /// # Errors
-    /// The bytes are not a sealed record, or it exceeds a limit of this module.
-    pub(crate) fn open(
+    /// The bytes are not a signed record, or it exceeds a limit of this module.
+    pub(crate) fn verify(
         bytes: Bytes,
         realm: [u8; 8],
         verify: impl FnOnce(&NodeId, &[u8], &[u8; 64]) -> bool,
@@ -244,7 +244,7 @@ impl SignedRecord {
         &self.record
     }
 
-    /// Returns the bytes that [`SignedRecord::open`] accepts, at most [`MAX_RECORD_BYTES`].
+    /// Returns the bytes that [`SignedRecord::verify`] accepts, at most [`MAX_RECORD_BYTES`].
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -352,7 +352,7 @@ impl fmt::Display for Field {
 }
 
 fn signed_message(realm: [u8; 8], body: &[u8]) -> Vec<u8> {
-    [DOMAIN, &realm, body].concat()
+    [SIGNATURE_CONTEXT, &realm, body].concat()
 }
 
 fn check_total_size(bytes: usize) -> Result<(), RecordError> {

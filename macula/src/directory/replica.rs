@@ -3,7 +3,7 @@
 //! Merging keeps the record with the highest `(incarnation, version)`, so it is commutative and
 //! idempotent: replicas that received the same records are equal.
 //!
-//! A removed record leaves a tombstone for [`TOMBSTONE_TIME`], so that a late copy cannot resurrect
+//! A removed record leaves a tombstone for [`TOMBSTONE_TTL`], so that a late copy cannot resurrect
 //! it. The tombstone is cleared early only by a newer record, or by [`DirectoryReplica::readmit`]
 //! when an unreachable member returns with an unchanged record.
 
@@ -24,9 +24,9 @@ use crate::identity::NodeId;
 /// Maximum number of records in a replica. Tombstones have a separate limit of the same size.
 pub(crate) const MAX_RECORDS: usize = 16_384;
 /// How long copies of a removed record are rejected.
-pub(crate) const TOMBSTONE_TIME: Duration = Duration::from_secs(600);
+pub(crate) const TOMBSTONE_TTL: Duration = Duration::from_secs(600);
 /// How long the record of a non-member is kept.
-pub(crate) const ABSENCE_TIME: Duration = Duration::from_secs(30);
+pub(crate) const NON_MEMBER_TTL: Duration = Duration::from_secs(30);
 
 /// The minimum size of a digest entry: an id, and two integers of at least a byte.
 const MIN_DIGEST_ENTRY_BYTES: usize = 34;
@@ -42,7 +42,7 @@ pub(crate) struct DirectoryReplica {
 
 #[derive(Debug)]
 struct ReplicaEntry {
-    sealed: SignedRecord,
+    signed: SignedRecord,
     absent_since: Option<Instant>,
     /// Whether the node has been a member at any time since this record arrived.
     was_member: bool,
@@ -73,42 +73,42 @@ pub(crate) struct NodeRecordVersion {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ReplicaDiff {
     /// Nodes whose records to request, because they are missing or outdated here. Sorted.
-    pub(crate) wanted: Vec<NodeId>,
+    pub(crate) to_request: Vec<NodeId>,
     /// Nodes whose records to send, because they are missing or outdated in the other replica.
     /// Sorted.
-    pub(crate) newer_locally: Vec<NodeId>,
+    pub(crate) to_send: Vec<NodeId>,
 }
 
 impl DirectoryReplica {
-    /// Stores `sealed` if it is newer than the known record of its node. The signature is not
+    /// Stores `signed` if it is newer than the known record of its node. The signature is not
     /// checked again, because a [`SignedRecord`] is always authentic.
-    pub(crate) fn insert(&mut self, sealed: SignedRecord, now: Instant) -> RecordInsertResult {
-        let node = sealed.record().node;
+    pub(crate) fn insert(&mut self, signed: SignedRecord, now: Instant) -> RecordInsertResult {
+        let node = signed.record().node;
         let full = self.rows.len() >= MAX_RECORDS;
         match self.rows.entry(node) {
             Entry::Occupied(mut row) => {
                 let row = row.get_mut();
-                if sealed.record().stamp() <= row.sealed.record().stamp() {
+                if signed.record().full_version() <= row.signed.record().full_version() {
                     return RecordInsertResult::Stale;
                 }
-                row.sealed = sealed;
+                row.signed = signed;
                 row.was_member = false;
                 self.summary.set(None);
                 RecordInsertResult::Updated
             }
             Entry::Vacant(row) => {
                 self.tombstones.purge(now);
-                let tombstone_stamp = self.tombstones.get(&node);
-                if tombstone_stamp
-                    .is_some_and(|removed_stamp| sealed.record().stamp() <= removed_stamp)
+                let tombstone_version = self.tombstones.get(&node);
+                if tombstone_version
+                    .is_some_and(|removed_version| signed.record().full_version() <= removed_version)
                 {
                     return RecordInsertResult::Stale;
                 }
                 if full {
                     return RecordInsertResult::Full;
                 }
-                self.tombstones.remove_stamp(&node);
-                row.insert(ReplicaEntry { sealed, absent_since: None, was_member: false });
+                self.tombstones.remove(&node);
+                row.insert(ReplicaEntry { signed, absent_since: None, was_member: false });
                 self.summary.set(None);
                 RecordInsertResult::New
             }
@@ -117,37 +117,37 @@ impl DirectoryReplica {
 
     /// Returns the latest known record of `node`.
     pub(crate) fn get(&self, node: &NodeId) -> Option<&SignedRecord> {
-        self.rows.get(node).map(|row| &row.sealed)
+        self.rows.get(node).map(|row| &row.signed)
     }
 
     /// Returns whether these bytes encode a known record, so that verifying and storing it can be
     /// skipped. Peers send their records on each new connection, and gossip has usually delivered
     /// them already.
-    pub(crate) fn has(&self, sealed: &[u8]) -> bool {
-        let node = sealed.first_chunk::<32>().map(|node| NodeId::from_bytes(*node));
-        node.and_then(|node| self.get(&node)).is_some_and(|known| known.bytes() == sealed)
+    pub(crate) fn contains_encoded(&self, signed: &[u8]) -> bool {
+        let node = signed.first_chunk::<32>().map(|node| NodeId::from_bytes(*node));
+        node.and_then(|node| self.get(&node)).is_some_and(|known| known.bytes() == signed)
     }
 
     /// Removes and returns the record of a node that left. Copies of it, and older records, are
-    /// rejected for [`TOMBSTONE_TIME`].
+    /// rejected for [`TOMBSTONE_TTL`].
     pub(crate) fn remove(&mut self, node: &NodeId, now: Instant) -> Option<SignedRecord> {
         let row = self.rows.remove(node)?;
         self.summary.set(None);
         self.tombstones.purge(now);
-        self.tombstones.insert_stamp(*node, row.sealed.record().stamp(), now);
-        Some(row.sealed)
+        self.tombstones.insert(*node, row.signed.record().full_version(), now);
+        Some(row.signed)
     }
 
     /// Whether a record is newer than the known one, and neither removed nor rejected.
     pub(crate) fn wants(&self, record: &NodeRecord) -> bool {
-        let known = self.get(&record.node).map(|known| known.record().stamp());
-        known.max(self.tombstones.get(&record.node)).is_none_or(|known| record.stamp() > known)
+        let known = self.get(&record.node).map(|known| known.record().full_version());
+        known.max(self.tombstones.get(&record.node)).is_none_or(|known| record.full_version() > known)
     }
 
     /// Leaves a tombstone for a record that is not proved, so that it is not requested again.
     pub(crate) fn reject(&mut self, record: &NodeRecord, now: Instant) {
-        let stamp = self.tombstones.get(&record.node).unwrap_or_default().max(record.stamp());
-        self.tombstones.insert_stamp(record.node, stamp, now);
+        let full_version = self.tombstones.get(&record.node).unwrap_or_default().max(record.full_version());
+        self.tombstones.insert(record.node, full_version, now);
         if let Some(tombstone) = self.tombstones.by_node.get_mut(&record.node) {
             tombstone.is_rejection = true;
         }
@@ -158,17 +158,17 @@ impl DirectoryReplica {
         let rejected =
             self.tombstones.by_node.iter().filter(|(_, tombstone)| tombstone.is_rejection);
         for node in Vec::from_iter(rejected.map(|(node, _)| *node)) {
-            self.tombstones.remove_stamp(&node);
+            self.tombstones.remove(&node);
         }
     }
 
     /// Removes the tombstone of a node that has become a member again. It was unreachable, and its
     /// unchanged record is still valid.
     pub(crate) fn readmit(&mut self, node: &NodeId) {
-        self.tombstones.remove_stamp(node);
+        self.tombstones.remove(node);
     }
 
-    /// Removes the records of nodes that have not been members for [`ABSENCE_TIME`] and returns
+    /// Removes the records of nodes that have not been members for [`NON_MEMBER_TTL`] and returns
     /// those nodes. The timer starts at the first call that finds a node not alive, and resets when
     /// a call finds it alive. `alive` must return true for the local node.
     pub(crate) fn expire(&mut self, alive: impl Fn(&NodeId) -> bool, now: Instant) -> Vec<NodeId> {
@@ -180,7 +180,7 @@ impl DirectoryReplica {
                 row.was_member = true;
             } else {
                 let since = *row.absent_since.get_or_insert(now);
-                if now.saturating_duration_since(since) >= ABSENCE_TIME {
+                if now.saturating_duration_since(since) >= NON_MEMBER_TTL {
                     expired.push(*node);
                 }
             }
@@ -193,12 +193,12 @@ impl DirectoryReplica {
 
     /// Returns the records of serving nodes that have not become members within `time`, and whose
     /// membership updates may have been missed. Call [`expire`](Self::expire) periodically.
-    pub(crate) fn missed(&self, time: Duration, now: Instant) -> impl Iterator<Item = &NodeRecord> {
+    pub(crate) fn missed_joins(&self, time: Duration, now: Instant) -> impl Iterator<Item = &NodeRecord> {
         let is_missed = move |row: &&ReplicaEntry| {
             let absent = row.absent_since.map(|since| now.saturating_duration_since(since));
             !row.was_member && absent.is_some_and(|absent| absent >= time)
         };
-        let records = self.rows.values().filter(is_missed).map(|row| &**row.sealed.record());
+        let records = self.rows.values().filter(is_missed).map(|row| &**row.signed.record());
         records.filter(|record| record.status == NodeStatus::Serving)
     }
 
@@ -210,7 +210,7 @@ impl DirectoryReplica {
 
     /// Iterates over all records, sorted by node.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &SignedRecord> {
-        self.rows.values().map(|row| &row.sealed)
+        self.rows.values().map(|row| &row.signed)
     }
 
     /// Returns the number of records.
@@ -251,29 +251,29 @@ impl DirectoryReplica {
     pub(crate) fn compare(&self, remote_digest: &[NodeRecordVersion]) -> ReplicaDiff {
         let mut newest = BTreeMap::new();
         for entry in remote_digest {
-            let stamp = newest.entry(entry.node).or_insert(entry.stamp());
-            *stamp = entry.stamp().max(*stamp);
+            let full_version = newest.entry(entry.node).or_insert(entry.full_version());
+            *full_version = entry.full_version().max(*full_version);
         }
         let mut free_capacity = MAX_RECORDS.saturating_sub(self.rows.len());
         let mut comparison = ReplicaDiff::default();
-        for (node, remote_stamp) in &newest {
-            match self.get(node).map(|local| local.record().stamp().cmp(remote_stamp)) {
+        for (node, remote_version) in &newest {
+            match self.get(node).map(|local| local.record().full_version().cmp(remote_version)) {
                 _ if self
                     .tombstones
                     .get(node)
-                    .is_some_and(|removed_stamp| *remote_stamp <= removed_stamp) => {}
-                Some(Ordering::Less) => comparison.wanted.push(*node),
+                    .is_some_and(|removed_version| *remote_version <= removed_version) => {}
+                Some(Ordering::Less) => comparison.to_request.push(*node),
                 Some(_) => {}
                 None if free_capacity == 0 => {}
                 None => {
                     free_capacity -= 1;
-                    comparison.wanted.push(*node);
+                    comparison.to_request.push(*node);
                 }
             }
         }
-        for local in self.iter().map(|sealed| sealed.record()) {
-            if newest.get(&local.node).is_none_or(|remote_stamp| local.stamp() > *remote_stamp) {
-                comparison.newer_locally.push(local.node);
+        for local in self.iter().map(|signed| signed.record()) {
+            if newest.get(&local.node).is_none_or(|remote_version| local.full_version() > *remote_version) {
+                comparison.to_send.push(local.node);
             }
         }
         comparison
@@ -281,12 +281,12 @@ impl DirectoryReplica {
 }
 
 impl NodeRecordVersion {
-    fn from_record(sealed: &SignedRecord) -> Self {
-        let (incarnation, version) = sealed.record().stamp();
-        Self { node: sealed.record().node, incarnation, version }
+    fn from_record(signed: &SignedRecord) -> Self {
+        let (incarnation, version) = signed.record().full_version();
+        Self { node: signed.record().node, incarnation, version }
     }
 
-    fn stamp(&self) -> (u64, u64) {
+    fn full_version(&self) -> (u64, u64) {
         (self.incarnation, self.version)
     }
 }
@@ -317,27 +317,27 @@ struct Tombstones {
 
 #[derive(Debug)]
 struct Tombstone {
-    stamp: (u64, u64),
+    full_version: (u64, u64),
     expires_at: Instant,
     is_rejection: bool,
 }
 
 impl Tombstones {
     fn get(&self, node: &NodeId) -> Option<(u64, u64)> {
-        self.by_node.get(node).map(|tombstone| tombstone.stamp)
+        self.by_node.get(node).map(|tombstone| tombstone.full_version)
     }
 
-    fn insert_stamp(&mut self, node: NodeId, stamp: (u64, u64), now: Instant) {
-        self.remove_stamp(&node);
+    fn insert(&mut self, node: NodeId, full_version: (u64, u64), now: Instant) {
+        self.remove(&node);
         if self.by_node.len() >= MAX_RECORDS {
             self.remove_first();
         }
-        let expires_at = now + TOMBSTONE_TIME;
+        let expires_at = now + TOMBSTONE_TTL;
         self.by_expiry.insert((expires_at, node));
-        self.by_node.insert(node, Tombstone { stamp, expires_at, is_rejection: false });
+        self.by_node.insert(node, Tombstone { full_version, expires_at, is_rejection: false });
     }
 
-    fn remove_stamp(&mut self, node: &NodeId) {
+    fn remove(&mut self, node: &NodeId) {
         if let Some(tombstone) = self.by_node.remove(node) {
             self.by_expiry.remove(&(tombstone.expires_at, *node));
         }
@@ -378,7 +378,7 @@ mod tests {
 
     /// Returns the record of node `n` with that stamp. Equal stamps imply equal records, as for a
     /// well-behaved node.
-    fn sealed(n: u32, incarnation: u64, version: u64) -> SignedRecord {
+    fn signed(n: u32, incarnation: u64, version: u64) -> SignedRecord {
         let record = NodeRecord {
             node: id(n),
             incarnation,
@@ -390,20 +390,20 @@ mod tests {
             services: Vec::new(),
             topology: None,
         };
-        SignedRecord::seal(record, [0; 8], |_| [0; 64]).unwrap()
+        SignedRecord::sign(record, [0; 8], |_| [0; 64]).unwrap()
     }
 
     #[test]
     fn replica_recognizes_a_known_record_only_by_identical_bytes() {
         let mut replica = DirectoryReplica::default();
-        let known = sealed(1, 2, 3);
-        assert!(!replica.has(known.bytes()));
+        let known = signed(1, 2, 3);
+        assert!(!replica.contains_encoded(known.bytes()));
         replica.insert(known.clone(), origin());
-        assert!(replica.has(known.bytes()));
+        assert!(replica.contains_encoded(known.bytes()));
         let mut forged = known.bytes().to_vec();
         *forged.last_mut().unwrap() ^= 1;
-        for other in [&forged[..], &forged[..forged.len() - 1], sealed(1, 2, 4).bytes(), b""] {
-            assert!(!replica.has(other));
+        for other in [&forged[..], &forged[..forged.len() - 1], signed(1, 2, 4).bytes(), b""] {
+            assert!(!replica.contains_encoded(other));
         }
     }
 
@@ -425,38 +425,38 @@ mod tests {
     fn insert_keeps_the_newest_record() {
         let now = origin();
         let mut replica = DirectoryReplica::default();
-        assert_eq!(replica.insert(sealed(1, 2, 5), now), RecordInsertResult::New);
-        assert_eq!(replica.insert(sealed(1, 2, 5), now), RecordInsertResult::Stale);
-        assert_eq!(replica.insert(sealed(1, 2, 4), now), RecordInsertResult::Stale);
-        assert_eq!(replica.insert(sealed(1, 1, 9), now), RecordInsertResult::Stale);
-        assert_eq!(replica.insert(sealed(1, 2, 6), now), RecordInsertResult::Updated);
-        assert_eq!(replica.insert(sealed(1, 3, 0), now), RecordInsertResult::Updated);
-        assert_eq!(replica.get(&id(1)), Some(&sealed(1, 3, 0)));
+        assert_eq!(replica.insert(signed(1, 2, 5), now), RecordInsertResult::New);
+        assert_eq!(replica.insert(signed(1, 2, 5), now), RecordInsertResult::Stale);
+        assert_eq!(replica.insert(signed(1, 2, 4), now), RecordInsertResult::Stale);
+        assert_eq!(replica.insert(signed(1, 1, 9), now), RecordInsertResult::Stale);
+        assert_eq!(replica.insert(signed(1, 2, 6), now), RecordInsertResult::Updated);
+        assert_eq!(replica.insert(signed(1, 3, 0), now), RecordInsertResult::Updated);
+        assert_eq!(replica.get(&id(1)), Some(&signed(1, 3, 0)));
         assert_eq!(replica.get(&id(2)), None);
     }
 
     #[test]
     fn tombstone_rejects_the_removed_record_until_it_expires() {
         let now = origin();
-        let mut replica = filled(&[sealed(1, 2, 5)], now);
-        assert_eq!(replica.remove(&id(1), now), Some(sealed(1, 2, 5)));
+        let mut replica = filled(&[signed(1, 2, 5)], now);
+        assert_eq!(replica.remove(&id(1), now), Some(signed(1, 2, 5)));
         assert_eq!(replica.remove(&id(1), now), None);
 
-        let late = now + TOMBSTONE_TIME - SECOND;
-        assert_eq!(replica.insert(sealed(1, 2, 5), late), RecordInsertResult::Stale);
-        assert_eq!(replica.insert(sealed(1, 1, 9), late), RecordInsertResult::Stale);
+        let late = now + TOMBSTONE_TTL - SECOND;
+        assert_eq!(replica.insert(signed(1, 2, 5), late), RecordInsertResult::Stale);
+        assert_eq!(replica.insert(signed(1, 1, 9), late), RecordInsertResult::Stale);
         assert_eq!(replica.len(), 0);
-        let ask = |stamp| replica.compare(&[NodeRecordVersion::from_record(&stamp)]).wanted;
-        assert_eq!(ask(sealed(1, 2, 5)), []);
-        assert_eq!(ask(sealed(1, 2, 6)), [id(1)]);
-        assert_eq!(replica.insert(sealed(1, 2, 5), now + TOMBSTONE_TIME), RecordInsertResult::New);
+        let ask = |record| replica.compare(&[NodeRecordVersion::from_record(&record)]).to_request;
+        assert_eq!(ask(signed(1, 2, 5)), []);
+        assert_eq!(ask(signed(1, 2, 6)), [id(1)]);
+        assert_eq!(replica.insert(signed(1, 2, 5), now + TOMBSTONE_TTL), RecordInsertResult::New);
     }
 
     #[test]
     fn tombstone_accepts_a_newer_record() {
         let now = origin();
-        for newer in [sealed(1, 2, 6), sealed(1, 3, 0)] {
-            let mut replica = filled(&[sealed(1, 2, 5)], now);
+        for newer in [signed(1, 2, 6), signed(1, 3, 0)] {
+            let mut replica = filled(&[signed(1, 2, 5)], now);
             replica.remove(&id(1), now);
             assert_eq!(replica.insert(newer, now), RecordInsertResult::New);
             assert!(
@@ -468,20 +468,20 @@ mod tests {
     #[test]
     fn readmitted_node_returns_with_its_old_record() {
         let now = origin();
-        let mut replica = filled(&[sealed(1, 2, 5)], now);
+        let mut replica = filled(&[signed(1, 2, 5)], now);
         replica.remove(&id(1), now);
         replica.readmit(&id(1));
         assert_eq!(
-            replica.compare(&[NodeRecordVersion::from_record(&sealed(1, 2, 5))]).wanted,
+            replica.compare(&[NodeRecordVersion::from_record(&signed(1, 2, 5))]).to_request,
             [id(1)]
         );
-        assert_eq!(replica.insert(sealed(1, 2, 5), now), RecordInsertResult::New);
+        assert_eq!(replica.insert(signed(1, 2, 5), now), RecordInsertResult::New);
     }
 
     #[test]
     fn nodes_expire_only_after_an_unbroken_absence() {
         let start = origin();
-        let mut replica = filled(&[sealed(1, 1, 1), sealed(2, 1, 1)], start);
+        let mut replica = filled(&[signed(1, 1, 1), signed(2, 1, 1)], start);
         let first_alive = |node: &NodeId| *node == id(1);
         let at = |seconds| start + SECOND * seconds;
 
@@ -490,11 +490,11 @@ mod tests {
         assert_eq!(replica.expire(|_| true, at(129)), []);
         assert_eq!(replica.expire(first_alive, at(131)), []);
         // A record gossiped by another node does not prove that its owner is alive.
-        replica.insert(sealed(2, 1, 2), at(150));
+        replica.insert(signed(2, 1, 2), at(150));
         assert_eq!(replica.expire(first_alive, at(160)), []);
         assert_eq!(replica.expire(first_alive, at(161)), [id(2)]);
-        assert_eq!(all(&replica), [sealed(1, 1, 1)]);
-        assert_eq!(replica.insert(sealed(2, 1, 2), at(162)), RecordInsertResult::Stale);
+        assert_eq!(all(&replica), [signed(1, 1, 1)]);
+        assert_eq!(replica.insert(signed(2, 1, 2), at(162)), RecordInsertResult::Stale);
     }
 
     #[test]
@@ -503,17 +503,17 @@ mod tests {
         let max_entries = MAX_RECORDS as u32;
         let mut replica = DirectoryReplica::default();
         for n in 0..max_entries {
-            assert_eq!(replica.insert(sealed(n, 1, 1), now), RecordInsertResult::New);
+            assert_eq!(replica.insert(signed(n, 1, 1), now), RecordInsertResult::New);
         }
-        assert_eq!(replica.insert(sealed(max_entries, 1, 1), now), RecordInsertResult::Full);
-        assert_eq!(replica.insert(sealed(0, 1, 2), now), RecordInsertResult::Updated);
+        assert_eq!(replica.insert(signed(max_entries, 1, 1), now), RecordInsertResult::Full);
+        assert_eq!(replica.insert(signed(0, 1, 2), now), RecordInsertResult::Updated);
         assert_eq!(
-            replica.compare(&[NodeRecordVersion::from_record(&sealed(max_entries, 1, 1))]).wanted,
+            replica.compare(&[NodeRecordVersion::from_record(&signed(max_entries, 1, 1))]).to_request,
             []
         );
 
         assert!(replica.remove(&id(0), now).is_some());
-        assert_eq!(replica.insert(sealed(max_entries, 1, 1), now), RecordInsertResult::New);
+        assert_eq!(replica.insert(signed(max_entries, 1, 1), now), RecordInsertResult::New);
         let later = now + SECOND;
         for n in 1..=max_entries {
             assert!(replica.remove(&id(n), later).is_some());
@@ -521,11 +521,11 @@ mod tests {
         assert_eq!(replica.tombstones.by_node.len(), MAX_RECORDS);
         assert_eq!(replica.tombstones.by_expiry.len(), MAX_RECORDS);
         assert_eq!(
-            replica.insert(sealed(0, 1, 2), later),
+            replica.insert(signed(0, 1, 2), later),
             RecordInsertResult::New,
             "the oldest tombstone was evicted"
         );
-        assert_eq!(replica.insert(sealed(1, 1, 1), later), RecordInsertResult::Stale);
+        assert_eq!(replica.insert(signed(1, 1, 1), later), RecordInsertResult::Stale);
     }
 
     #[test]
@@ -533,11 +533,11 @@ mod tests {
         let now = origin();
         let replicas = [
             vec![],
-            vec![sealed(1, 1, 1)],
-            vec![sealed(2, 1, 1)],
-            vec![sealed(1, 2, 1)],
-            vec![sealed(1, 1, 2)],
-            vec![sealed(1, 1, 1), sealed(2, 1, 1)],
+            vec![signed(1, 1, 1)],
+            vec![signed(2, 1, 1)],
+            vec![signed(1, 2, 1)],
+            vec![signed(1, 1, 2)],
+            vec![signed(1, 1, 1), signed(2, 1, 1)],
         ];
         let summaries: BTreeSet<_> =
             replicas.iter().map(|records| filled(records, now).summary()).collect();
@@ -547,7 +547,7 @@ mod tests {
     #[test]
     fn digest_round_trips_and_may_be_unsorted() {
         let now = origin();
-        let local = filled(&[sealed(1, 1, 5), sealed(2, 1, 5), sealed(3, u64::MAX, 5)], now);
+        let local = filled(&[signed(1, 1, 5), signed(2, 1, 5), signed(3, u64::MAX, 5)], now);
         let digest = local.digest();
         assert_eq!(decode_digest(&encode_digest(&digest).unwrap()), Ok(digest.clone()));
         assert!(digest.is_sorted());
@@ -561,13 +561,13 @@ mod tests {
             })
             .into();
         let comparison = local.compare(&untidy);
-        assert_eq!(comparison.wanted, [id(2), id(4)]);
-        assert_eq!(comparison.newer_locally, [id(3)]);
+        assert_eq!(comparison.to_request, [id(2), id(4)]);
+        assert_eq!(comparison.to_send, [id(3)]);
     }
 
     fn records() -> impl Strategy<Value = Vec<SignedRecord>> {
         prop::collection::vec((0..12_u32, 0..3_u64, 0..4_u64), 0..40)
-            .prop_map(|all| all.into_iter().map(|(n, i, v)| sealed(n, i, v)).collect())
+            .prop_map(|all| all.into_iter().map(|(n, i, v)| signed(n, i, v)).collect())
     }
 
     /// Returns the same records twice: in their original order, and shuffled with some of them
@@ -589,18 +589,18 @@ mod tests {
     /// version.
     fn exchange(left: &mut DirectoryReplica, right: &mut DirectoryReplica, now: Instant) {
         let comparison = left.compare(&right.digest());
-        for node in &comparison.wanted {
-            let sealed = right.get(node).unwrap().clone();
+        for node in &comparison.to_request {
+            let signed = right.get(node).unwrap().clone();
             assert_ne!(
-                left.insert(sealed, now),
+                left.insert(signed, now),
                 RecordInsertResult::Stale,
                 "requested record is stale"
             );
         }
-        for node in &comparison.newer_locally {
-            let sealed = left.get(node).unwrap().clone();
+        for node in &comparison.to_send {
+            let signed = left.get(node).unwrap().clone();
             assert_ne!(
-                right.insert(sealed, now),
+                right.insert(signed, now),
                 RecordInsertResult::Stale,
                 "record announced as newer is stale"
             );
@@ -655,7 +655,7 @@ mod tests {
                 let mut newer = false;
                 for copy in copies.into_iter().chain(list) {
                     newer |= copy.record().node == id(expired)
-                        && copy.record().stamp() > last.record().stamp();
+                        && copy.record().full_version() > last.record().full_version();
                     replica.insert(copy, now + SECOND * seconds);
                     prop_assert_eq!(replica.get(&id(expired)).is_some(), newer);
                 }
@@ -665,7 +665,7 @@ mod tests {
         #[test]
         fn decode_digest_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(digest) = decode_digest(&bytes) {
-                prop_assert!(DirectoryReplica::default().compare(&digest).wanted.len() <= digest.len());
+                prop_assert!(DirectoryReplica::default().compare(&digest).to_request.len() <= digest.len());
             }
         }
     }

@@ -25,7 +25,7 @@ pub enum CookieError {
     #[error("cluster secret must not be empty; set at least one byte, or omit it to generate one")]
     Empty,
     /// The secret is too long.
-    #[error("cluster secret is {len} bytes, exceeding the limit of {}", Cookie::LIMIT)]
+    #[error("cluster secret is {len} bytes, exceeding the limit of {}", Cookie::MAX_BYTES)]
     TooLong {
         /// Its length in bytes.
         len: usize,
@@ -76,9 +76,9 @@ pub enum CookieError {
 
 impl Cookie {
     /// Maximum length of the secret in bytes.
-    const LIMIT: usize = 4096;
+    const MAX_BYTES: usize = 4096;
     /// Maximum size of the cookie file in bytes, including the line ending.
-    const FILE_LIMIT: usize = Self::LIMIT + 2;
+    const MAX_FILE_BYTES: usize = Self::MAX_BYTES + 2;
 
     /// Creates a cluster secret from `bytes`, trimming trailing line endings.
     ///
@@ -132,13 +132,13 @@ impl Cookie {
             line.push(b'\n');
             line
         };
-        let line = PrivateFile::new(&path).read_or_create(Self::FILE_LIMIT, generate);
+        let line = PrivateFile::new(&path).read_or_create(Self::MAX_FILE_BYTES, generate);
         Self::from_file_line(path, line)
     }
 
     /// Reads a cookie file. Returns `None` if it does not exist.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, CookieError> {
-        let line = PrivateFile::new(path).read(Self::FILE_LIMIT).transpose();
+        let line = PrivateFile::new(path).read(Self::MAX_FILE_BYTES).transpose();
         line.map(|line| Self::from_file_line(path.to_owned(), line)).transpose()
     }
 
@@ -199,7 +199,7 @@ impl Cookie {
         bytes.truncate(len);
         match bytes.len() {
             0 => Err(CookieError::Empty),
-            len if len > Self::LIMIT => Err(CookieError::TooLong { len }),
+            len if len > Self::MAX_BYTES => Err(CookieError::TooLong { len }),
             _ => Ok(Self(bytes)),
         }
     }

@@ -70,9 +70,9 @@ pub enum KeyError {
 }
 
 /// 64 digits, plus characters that editors add: a byte order mark, spaces and line endings.
-const KEY_FILE_LIMIT: usize = 80;
+const MAX_KEY_FILE_BYTES: usize = 80;
 /// The longest `u64` has 20 digits.
-const GENERATION_FILE_LIMIT: usize = 22;
+const MAX_GENERATION_FILE_BYTES: usize = 22;
 
 impl SecretKey {
     /// Generates a key from OS randomness.
@@ -95,7 +95,7 @@ impl SecretKey {
     }
 
     /// Returns the key in the TLS provider's representation.
-    pub(super) fn signing(&self) -> Arc<dyn SigningKey> {
+    pub(super) fn signing_key(&self) -> Arc<dyn SigningKey> {
         crypto::signing_key(&self.seed)
     }
 
@@ -112,7 +112,7 @@ impl SecretKey {
 
     /// Signs `message` deterministically. Verify the signature with [`NodeId::verify`].
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
-        crypto::sign(&*self.signing(), message)
+        crypto::sign(&*self.signing_key(), message)
     }
 
     /// Reads the key from the file at `path`: one line of 64 hexadecimal digits. If there is no
@@ -126,7 +126,7 @@ impl SecretKey {
     /// [`KeyError::MalformedKey`] if it does not contain a valid key.
     pub fn load_or_create(path: &Path) -> Result<Self, KeyError> {
         let generate = || hex_line(&Self::generate().seed);
-        let content = PrivateFile::new(path).read_or_create(KEY_FILE_LIMIT, generate);
+        let content = PrivateFile::new(path).read_or_create(MAX_KEY_FILE_BYTES, generate);
         let malformed = || KeyError::MalformedKey { path: path.to_owned() };
         match content {
             Ok(content) => parse_seed(&content).map(|seed| Self::from_bytes(*seed)),
@@ -184,7 +184,7 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
     let _directory_lock = directory_handle.inspect(|directory| drop(directory.lock()));
 
     let malformed = || KeyError::MalformedGeneration { path: path.clone() };
-    let generation = match file.read(GENERATION_FILE_LIMIT) {
+    let generation = match file.read(MAX_GENERATION_FILE_BYTES) {
         Ok(None) => now_ms,
         Ok(Some(content)) => {
             let stored = parse_generation(&content);

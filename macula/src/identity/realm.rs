@@ -87,10 +87,10 @@ impl Realm {
         self.cookie.fingerprint()
     }
 
-    /// See [`lan_mark`].
+    /// See [`lan_marker`].
     #[cfg(feature = "lan")]
-    pub(crate) fn lan_mark(&self, day: u64) -> String {
-        lan_mark(&self.name, self.cookie.as_bytes(), day)
+    pub(crate) fn lan_marker(&self, day: u64) -> String {
+        lan_marker(&self.name, self.cookie.as_bytes(), day)
     }
 
     /// Returns the proof that `prover`, in `role`, sends to `verifier` on the connection whose TLS
@@ -152,7 +152,7 @@ pub(crate) fn tag(name: &str) -> [u8; 8] {
 /// Returns the marker that identifies a realm on the LAN on `day` (days since 1970). Outsiders
 /// cannot tell which realm it belongs to, but can test guesses of the name and secret against it.
 #[cfg(feature = "lan")]
-pub(crate) fn lan_mark(name: &str, secret: &[u8], day: u64) -> String {
+pub(crate) fn lan_marker(name: &str, secret: &[u8], day: u64) -> String {
     let key = Zeroizing::new(blake3::derive_key(LAN_CONTEXT, secret));
     let text = [name.as_bytes(), b"/", &day.to_le_bytes()].concat();
     blake3::keyed_hash(&key, &text).to_hex()[..16].to_owned()

@@ -41,11 +41,11 @@ const HIDDEN_CREDENTIAL_ALPN: &[u8] = b"macula-hidden/2";
 const LINK_ALPN: &[u8] = b"macula-link/1";
 /// The domain suffix of every server name, and the wildcard label that matches any node.
 const DOMAIN: &str = "macula";
-const ANY: &str = "any";
+const WILDCARD_LABEL: &str = "any";
 
 /// The key and the TLS provider of a node, for all its handshakes.
 pub(crate) struct TlsIdentity {
-    certified: Arc<CertifiedKey>,
+    certified_key: Arc<CertifiedKey>,
     is_hidden: bool,
     has_credential: bool,
 }
@@ -65,8 +65,8 @@ pub enum TlsError {
 impl TlsIdentity {
     pub(crate) fn new(key: &SecretKey) -> Self {
         let public = vec![CertificateDer::from(spki(&key.id()))];
-        let certified = Arc::new(CertifiedKey::new(public, key.signing()));
-        Self { certified, is_hidden: false, has_credential: false }
+        let certified_key = Arc::new(CertifiedKey::new(public, key.signing_key()));
+        Self { certified_key, is_hidden: false, has_credential: false }
     }
 
     /// Sets whether the node is hidden: it connects to members without becoming a member.
@@ -99,7 +99,7 @@ impl TlsIdentity {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKeyVerifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(
-                self.certified.clone(),
+                self.certified_key.clone(),
             )));
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         config.send_tls13_tickets = 0;
@@ -131,7 +131,7 @@ impl TlsIdentity {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
-                self.certified.clone(),
+                self.certified_key.clone(),
             )));
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         config.enable_sni = false;
@@ -143,7 +143,7 @@ impl TlsIdentity {
 
 impl fmt::Debug for TlsIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let id = self.certified.cert.first().and_then(|key| node_id(key));
+        let id = self.certified_key.cert.first().and_then(|key| node_id(key));
         f.debug_struct("TlsIdentity").field("id", &id).finish_non_exhaustive()
     }
 }
@@ -158,7 +158,7 @@ pub(crate) fn server_name(expected: Option<NodeId>) -> String {
             let (first, second) = digits.split_at(digits.len() / 2);
             format!("{first}.{second}.{DOMAIN}")
         }
-        None => format!("{ANY}.{DOMAIN}"),
+        None => format!("{WILDCARD_LABEL}.{DOMAIN}"),
     }
 }
 
@@ -195,10 +195,10 @@ pub(crate) fn presented_id(keys: &[CertificateDer<'_>]) -> Option<NodeId> {
 
 /// Returns the node that a server name allows: `Some(None)` for any node, and `None` if the name
 /// does not come from [`server_name`].
-fn expected(name: &ServerName<'_>) -> Option<Option<NodeId>> {
+fn parse_server_name(name: &ServerName<'_>) -> Option<Option<NodeId>> {
     let ServerName::DnsName(name) = name else { return None };
     let name = name.as_ref().strip_suffix(DOMAIN)?.strip_suffix('.')?;
-    if name == ANY {
+    if name == WILDCARD_LABEL {
         return Some(None);
     }
     let (first, second) = name.split_once('.')?;
@@ -215,7 +215,7 @@ fn node_id(spki: &[u8]) -> Option<NodeId> {
 struct RawKeyVerifier;
 
 impl RawKeyVerifier {
-    fn presented(
+    fn parse_presented_key(
         key: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
     ) -> Result<NodeId, rustls::Error> {
@@ -286,8 +286,8 @@ impl ServerCertVerifier for RawKeyVerifier {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let presented = Self::presented(end_entity, intermediates)?;
-        match expected(server_name) {
+        let presented = Self::parse_presented_key(end_entity, intermediates)?;
+        match parse_server_name(server_name) {
             Some(None) => Ok(ServerCertVerified::assertion()),
             Some(Some(id)) if id == presented => Ok(ServerCertVerified::assertion()),
             _ => Err(CertificateError::NotValidForName.into()),
@@ -308,7 +308,7 @@ impl ClientCertVerifier for RawKeyVerifier {
         intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        Self::presented(end_entity, intermediates).map(|_| ClientCertVerified::assertion())
+        Self::parse_presented_key(end_entity, intermediates).map(|_| ClientCertVerified::assertion())
     }
 
     signature_methods!();
@@ -442,8 +442,8 @@ mod tests {
     #[tokio::test]
     async fn client_with_the_key_of_another_node_is_rejected() {
         let (own, another) = (SecretKey::generate(), SecretKey::generate());
-        let own = TlsIdentity::new(&own).certified;
-        let another = TlsIdentity::new(&another).certified;
+        let own = TlsIdentity::new(&own).certified_key;
+        let another = TlsIdentity::new(&another).certified_key;
         let stolen = CertifiedKey::new(another.cert.clone(), own.key.clone());
         let dialler = custom_dialler(ALPN, raw_key(Arc::new(stolen)));
         let listener = endpoint(&SecretKey::generate());
@@ -456,14 +456,14 @@ mod tests {
     async fn client_with_another_alpn_protocol_is_rejected() {
         let identity = TlsIdentity::new(&SecretKey::generate());
         let listener = endpoint(&SecretKey::generate());
-        let dialler = custom_dialler(b"macula/0", raw_key(identity.certified));
+        let dialler = custom_dialler(b"macula/0", raw_key(identity.certified_key));
         let [dialled, accepted] = handshake(&dialler, &listener, &server_name(None)).await;
         assert!(reason(&accepted.unwrap_err()).contains("protocol"));
         assert!(dialled.is_err());
     }
 
-    fn raw_key(certified: Arc<CertifiedKey>) -> Arc<AlwaysResolvesClientRawPublicKeys> {
-        Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified))
+    fn raw_key(certified_key: Arc<CertifiedKey>) -> Arc<AlwaysResolvesClientRawPublicKeys> {
+        Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified_key))
     }
 
     fn custom_dialler(alpn: &[u8], resolver: Arc<dyn ResolvesClientCert>) -> Endpoint {
@@ -484,8 +484,8 @@ mod tests {
     fn server_name_carries_the_expected_node_id() {
         let id = SecretKey::from_bytes([3; 32]).id();
         let name = ServerName::try_from(server_name(Some(id))).unwrap();
-        assert_eq!(expected(&name), Some(Some(id)));
-        assert_eq!(expected(&ServerName::try_from(server_name(None)).unwrap()), Some(None));
+        assert_eq!(parse_server_name(&name), Some(Some(id)));
+        assert_eq!(parse_server_name(&ServerName::try_from(server_name(None)).unwrap()), Some(None));
     }
 
     #[test]

@@ -20,7 +20,7 @@ const ALPN: &[u8] = b"http/1.1";
 
 pub(crate) fn server() -> Result<Arc<ServerConfig>, Error> {
     let key = SecretKey::generate();
-    let certified = CertifiedKey::new(vec![certificate(&key).into()], key.signing());
+    let certified = CertifiedKey::new(vec![certificate(&key).into()], key.signing_key());
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
@@ -51,10 +51,10 @@ fn certificate(key: &SecretKey) -> Vec<u8> {
     let validity = sequence(&[&der(0x17, b"200101000000Z"), &der(0x18, b"99991231235959Z")]);
     let version = der(0xa0, &der(0x02, &[2]));
     let serial = der(0x02, &[1]);
-    let signed =
+    let tbs_certificate =
         sequence(&[&version, &serial, &ed25519, &name, &validity, &name, &spki(&key.id())]);
-    let signature = der(0x03, &[&[0], &key.sign(&signed)[..]].concat());
-    sequence(&[&signed, &ed25519, &signature])
+    let signature = der(0x03, &[&[0], &key.sign(&tbs_certificate)[..]].concat());
+    sequence(&[&tbs_certificate, &ed25519, &signature])
 }
 
 /// DER-encodes an ASN.1 value of fewer than 65,536 bytes (ITU-T X.690).

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     is_set: AtomicBool,
-    was_set: Notify,
+    notify: Notify,
 }
 
 impl Activity {
@@ -18,7 +18,7 @@ impl Activity {
     pub(crate) fn set(&self) {
         if !self.is_set.load(Relaxed) {
             self.is_set.store(true, Relaxed);
-            self.was_set.notify_one();
+            self.notify.notify_one();
         }
     }
 
@@ -30,7 +30,7 @@ impl Activity {
     /// Resolves when the flag is set.
     pub(crate) async fn wait(&self) {
         while !self.is_set.load(Relaxed) {
-            self.was_set.notified().await;
+            self.notify.notified().await;
         }
     }
 }

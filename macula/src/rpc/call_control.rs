@@ -35,7 +35,7 @@ struct CallControlInner {
     extension_micros: AtomicU64,
     state: Mutex<CallLifecycle>,
     /// The call has an input or output stream.
-    has_items: AtomicBool,
+    has_streams: AtomicBool,
     /// Created lazily, because most calls finish without any task waiting on the token.
     token: OnceLock<CancellationToken>,
     /// Like `token`, but also cancelled when the call finishes. Created lazily.
@@ -74,9 +74,9 @@ struct CallLifecycle {
     is_finished: bool,
     cancelled: bool,
     /// The task of a remote call, until the call is cancelled or has a token to wait for.
-    task: Option<Waker>,
+    waker: Option<Waker>,
     /// The response is streamed, on a dedicated stream.
-    replies_with_items: bool,
+    has_streaming_reply: bool,
 }
 
 impl CallControl {
@@ -102,14 +102,14 @@ impl CallControl {
             reply_tail: Vec::new(),
             is_finished: false,
             cancelled: false,
-            task: None,
-            replies_with_items: false,
+            waker: None,
+            has_streaming_reply: false,
         };
         Self(Arc::new(CallControlInner {
             initial_deadline: budget.deadline(),
             extension_micros: AtomicU64::new(0),
             state: Mutex::new(state),
-            has_items: AtomicBool::new(false),
+            has_streams: AtomicBool::new(false),
             token: OnceLock::new(),
             finished_token: OnceLock::new(),
             caller,
@@ -141,20 +141,20 @@ impl CallControl {
         if state.cancelled {
             token.cancel();
         }
-        let task = state.task.take();
+        let waker = state.waker.take();
         drop(state);
-        task.inspect(Waker::wake_by_ref);
+        waker.inspect(Waker::wake_by_ref);
         token
     }
 
-    /// Wakes `task` when it must call [`poll_cancelled`](Self::poll_cancelled).
-    pub(super) fn wake_on_cancel(&self, task: &Waker) {
+    /// Wakes `waker` when it must call [`poll_cancelled`](Self::poll_cancelled).
+    pub(super) fn wake_on_cancel(&self, waker: &Waker) {
         let mut state = self.0.state.lock();
         if state.cancelled || self.0.token.get().is_some() {
             drop(state);
-            return task.wake_by_ref();
+            return waker.wake_by_ref();
         }
-        state.task = Some(task.clone());
+        state.waker = Some(waker.clone());
     }
 
     /// Resolves at the cancellation, in the task of [`wake_on_cancel`](Self::wake_on_cancel). This
@@ -191,15 +191,15 @@ impl CallControl {
 
     /// Cancels the call, because the caller has abandoned it or work on it must stop.
     pub fn cancel(&self) {
-        let task = {
+        let waker = {
             let mut state = self.0.state.lock();
             state.cancelled = true;
-            state.task.take()
+            state.waker.take()
         };
         if let Some(token) = self.0.token.get() {
             token.cancel();
         }
-        task.inspect(Waker::wake_by_ref);
+        waker.inspect(Waker::wake_by_ref);
     }
 
     /// Whether the call has been cancelled.
@@ -265,7 +265,7 @@ impl CallControl {
     pub fn input_items(&self) -> Option<ItemReader> {
         let (link, id) = self.0.caller.as_ref()?;
         let items = ItemReader::for_input(link.upgrade()?, *id);
-        self.0.has_items.store(true, Ordering::Release);
+        self.0.has_streams.store(true, Ordering::Release);
         Some(items)
     }
 
@@ -282,8 +282,8 @@ impl CallControl {
         let (link, id) = link.ok_or(ItemsError::Lost)?;
         let items = ItemWriter::for_reply(link, id, self.reply_headers());
         self.lift_deadline();
-        self.0.has_items.store(true, Ordering::Release);
-        self.0.state.lock().replies_with_items = true;
+        self.0.has_streams.store(true, Ordering::Release);
+        self.0.state.lock().has_streaming_reply = true;
         Ok(items)
     }
 
@@ -318,14 +318,14 @@ impl CallControl {
 
     /// Whether the call has an input or output stream. Such a call may be long-lived, so its poll
     /// times say little about other calls of the method.
-    pub(super) fn has_items(&self) -> bool {
-        self.0.has_items.load(Ordering::Acquire)
+    pub(super) fn has_streams(&self) -> bool {
+        self.0.has_streams.load(Ordering::Acquire)
     }
 
     /// Whether the response is streamed.
     #[inline]
-    pub(super) fn replies_with_items(&self) -> bool {
-        self.has_items() && self.0.state.lock().replies_with_items
+    pub(super) fn has_streaming_reply(&self) -> bool {
+        self.has_streams() && self.0.state.lock().has_streaming_reply
     }
 
     /// Inserts a reply header, replacing any with the same key. Returns `false` if the call has
@@ -355,7 +355,7 @@ impl CallControl {
     /// Abandons the body while the call continues. The [body's headers](Self::reply_header_of_body)
     /// are removed, which restores any [other headers](Self::reply_header) that they replaced.
     pub fn give_up_body(&self) {
-        self.0.state.lock().reply_headers.give_up_body();
+        self.0.state.lock().reply_headers.abandon_body();
     }
 
     fn set_reply_header(

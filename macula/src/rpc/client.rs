@@ -31,19 +31,19 @@ pub(crate) trait ChannelProvider: Send + Sync + 'static {
 pub(super) async fn ready_channel<C: ChannelProvider + ?Sized>(
     connector: Arc<C>,
     node: NodeId,
-    term: DeadlineBudget,
+    budget: DeadlineBudget,
     body_len: usize,
 ) -> Result<Arc<Channel>, RpcError> {
     let timed_out = |_| RpcError::Deadline { phase: Phase::Dial };
     let channel = match connector.channel(&node) {
         Some(channel) => channel,
-        None => timeout_at(term.deadline(), connector.connect(node)).await.map_err(timed_out)??,
+        None => timeout_at(budget.deadline(), connector.connect(node)).await.map_err(timed_out)??,
     };
     // A longer body gets its own stream while the lane is full.
     if body_len > LANE_THRESHOLD && channel.link.lane.is_open() {
         return Ok(channel);
     }
-    let ready = timeout_at(term.deadline(), channel.link.lane.ready()).await;
+    let ready = timeout_at(budget.deadline(), channel.link.lane.ready()).await;
     ready.map_err(timed_out)?.map_err(|_| connection_closed())?;
     Ok(channel)
 }

@@ -15,14 +15,14 @@ pub struct DeadlineExtension(Arc<SharedExtension>);
 struct SharedExtension {
     micros: AtomicU64,
     /// The incoming call that the request forwards.
-    outer: Option<CallControl>,
+    forwarded_call: Option<CallControl>,
 }
 
 impl DeadlineExtension {
-    /// Creates the tracker for a request that forwards the call `outer`. Extending the request also
-    /// extends `outer`.
-    pub fn passed_to(outer: CallControl) -> Self {
-        Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), outer: Some(outer) }))
+    /// Creates the tracker for a request that forwards `forwarded_call`. Extending the request also
+    /// extends `forwarded_call`.
+    pub fn passed_to(forwarded_call: CallControl) -> Self {
+        Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), forwarded_call: Some(forwarded_call) }))
     }
 
     /// The total extension.
@@ -33,9 +33,9 @@ impl DeadlineExtension {
     pub(crate) fn add(&self, granted: Duration) {
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
         self.0.micros.fetch_add(micros, Ordering::AcqRel);
-        if let Some(outer) = &self.0.outer {
+        if let Some(forwarded_call) = &self.0.forwarded_call {
             // If the outer call has finished, that cancels the request anyway.
-            let _ = outer.extend(granted);
+            let _ = forwarded_call.extend(granted);
         }
     }
 }
@@ -51,7 +51,7 @@ impl SentFlag {
         self.0.load(Ordering::Acquire)
     }
 
-    pub(crate) fn now(&self) {
+    pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Release);
     }
 }

@@ -52,7 +52,7 @@ enum ResponseStage {
     /// The handler has started streaming its response.
     Items(Box<ReplyItems>),
     /// The request could not be sent.
-    Unsent(Response),
+    SendFailed(Response),
     /// The call has completed. Contains the arrival time of the reply, if there was one.
     Completed(Option<Instant>),
 }
@@ -129,9 +129,9 @@ impl ResponseFuture {
         now: Instant,
         waker: &Waker,
     ) -> Self {
-        let term = request.request.term;
-        let started = begin(connector, node, request, now, waker);
-        Self(started.unwrap_or_else(|error| ResponseStage::Unsent(failed(error, term))))
+        let budget = request.request.term;
+        let started = try_send(connector, node, request, now, waker);
+        Self(started.unwrap_or_else(|error| ResponseStage::SendFailed(error_response(error, budget))))
     }
 }
 
@@ -163,9 +163,9 @@ impl Future for ResponseFuture {
                 ResponseStage::Completed(_) | ResponseStage::Items(_) => {
                     return Poll::Pending;
                 }
-                ResponseStage::Start(..) | ResponseStage::Unsent(_) => {
+                ResponseStage::Start(..) | ResponseStage::SendFailed(_) => {
                     match std::mem::replace(&mut self.0, ResponseStage::Completed(None)) {
-                        ResponseStage::Unsent(response) => return Poll::Ready(response),
+                        ResponseStage::SendFailed(response) => return Poll::Ready(response),
                         ResponseStage::Start(connector, node, request) => {
                             let now = Instant::now();
                             *self = Self::sent(&connector, node, request, now, cx.waker());
@@ -184,12 +184,12 @@ impl Future for ResponseFuture {
     }
 }
 
-pub(super) fn failed(error: RpcError, term: DeadlineBudget) -> Response {
-    Response { result: Err(error), headers: Headers::new(), load: None, term }
+pub(super) fn error_response(error: RpcError, budget: DeadlineBudget) -> Response {
+    Response { result: Err(error), headers: Headers::new(), load: None, term: budget }
 }
 
 /// Sends the request if that is possible without waiting.
-fn begin<C: ChannelProvider + ?Sized>(
+fn try_send<C: ChannelProvider + ?Sized>(
     connector: &Arc<C>,
     node: NodeId,
     request: VectoredRequest,
@@ -207,11 +207,11 @@ fn begin<C: ChannelProvider + ?Sized>(
     }
     let connector = connector.clone();
     Ok(ResponseStage::SlowPath(Box::pin(async move {
-        let term = request.request.term;
-        let channel = ready_channel(connector, node, term, request.body_len()).await;
+        let budget = request.request.term;
+        let channel = ready_channel(connector, node, budget, request.body_len()).await;
         match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
             Ok(sent) => ResponseFuture(sent).await,
-            Err(error) => failed(error, term),
+            Err(error) => error_response(error, budget),
         }
     })))
 }
@@ -249,32 +249,32 @@ pub(super) fn register(
 ) -> Result<(SentRequest, VectoredMessage), RpcError> {
     let length = request.body_len();
     let VectoredRequest { request, tail } = request;
-    let Request { method, key, body, headers, term, moved, sent, leave_if_silent } = request;
-    let remaining = term.deadline().saturating_duration_since(now);
+    let Request { method, key, body, headers, term: budget, moved, sent, leave_if_silent } = request;
+    let remaining = budget.deadline().saturating_duration_since(now);
     if remaining.is_zero() {
         return Err(RpcError::Deadline { phase: Phase::Dial });
     }
     if !channel.link.accepts_headers(&headers) {
         return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
-    let call = PendingCall { fails_if_unresponsive: leave_if_silent, term, moved };
-    let large = !channel.link.reserve_lane(length);
-    let id = channel.calls().insert(call, large, waker.clone()).ok_or_else(connection_closed)?;
+    let call = PendingCall { fails_if_unresponsive: leave_if_silent, term: budget, moved };
+    let needs_stream = !channel.link.reserve_lane(length);
+    let id = channel.calls().insert(call, needs_stream, waker.clone()).ok_or_else(connection_closed)?;
     channel.note_use();
-    channel.schedule_expiry(term.deadline());
+    channel.schedule_expiry(budget.deadline());
     let request = SentRequest {
         channel,
         id,
-        term,
-        may_have_arrived: !large,
+        budget,
+        may_have_arrived: !needs_stream,
         completed: false,
-        has_items: false,
+        has_streams: false,
     };
-    let room = term.room();
-    let extensions = term.extensions();
-    let message = Message::Request { id, method, key, remaining, room, extensions, headers, body };
+    let extension_budget = budget.room();
+    let extensions = budget.extensions();
+    let message = Message::Request { id, method, key, remaining, extension_budget, extensions, headers, body };
     if let Some(sent) = sent {
-        sent.now();
+        sent.set();
     }
     Ok((request, (message, tail)))
 }
@@ -284,14 +284,14 @@ pub(super) struct SentRequest {
     pub(super) channel: Arc<Channel>,
     pub(super) id: u64,
     /// The budget at the time the request was sent.
-    pub(super) term: DeadlineBudget,
+    pub(super) budget: DeadlineBudget,
     /// The peer may have received the request. A request that was not sent completely is dropped
     /// with its stream, and there is nothing to cancel.
     pub(super) may_have_arrived: bool,
     /// The reply has been returned.
     completed: bool,
     /// The call may have item streams, which close with it.
-    pub(super) has_items: bool,
+    pub(super) has_streams: bool,
 }
 
 impl SentRequest {
@@ -299,9 +299,9 @@ impl SentRequest {
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<CompletedCall> {
         let completed = ready!(self.channel.calls().poll(self.id, cx.waker()));
         self.completed = true;
-        let lost =
-            || CompletedCall { response: failed(RpcError::Disconnected, self.term), replied: None };
-        Poll::Ready(completed.unwrap_or_else(lost))
+        let disconnected =
+            || CompletedCall { response: error_response(RpcError::Disconnected, self.budget), replied: None };
+        Poll::Ready(completed.unwrap_or_else(disconnected))
     }
 
     async fn send_and_wait(mut self, message: Message, tail: Vec<Bytes>) -> Response {
@@ -319,7 +319,7 @@ impl SentRequest {
     }
 
     /// Unregisters a request that will get no reply.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn unregister(&mut self) {
         if !std::mem::replace(&mut self.completed, true) {
             self.channel.calls().forget(self.id);
         }
@@ -341,7 +341,7 @@ impl Drop for SentRequest {
         if was_pending {
             self.cancel();
         }
-        if self.has_items {
+        if self.has_streams {
             let items = &self.channel.link.items;
             items.forget(ItemStreamId { call: self.id, is_input: false });
             items.stop_sending(ItemStreamId { call: self.id, is_input: true });

@@ -69,7 +69,7 @@ pub enum RpcError {
     ///
     /// Either another connection replaced it, or the remote node considered this node dead. The
     /// remote node corrects that as soon as this node dials it again.
-    #[error("{}", parted_message(.held_for_dead))]
+    #[error("{}", abandoned_connection_message(.held_for_dead))]
     Parted {
         /// The remote node considered this node dead.
         held_for_dead: bool,
@@ -167,7 +167,7 @@ impl RpcError {
     }
 }
 
-fn parted_message(held_for_dead: &bool) -> &'static str {
+fn abandoned_connection_message(held_for_dead: &bool) -> &'static str {
     if *held_for_dead {
         "remote node considered this node dead and closed the connection, which can be \
              reopened"

@@ -111,12 +111,12 @@ impl RpcServer {
     }
 
     /// Counts a request that is rejected before its handler runs.
-    pub(super) fn note_refused(&self, status: ReplyStatus, method: Option<&Method>) {
+    pub(super) fn record_rejection(&self, status: ReplyStatus, method: Option<&Method>) {
         match method {
-            Some(method) => method.counters.note_refused(),
+            Some(method) => method.counters.record_rejection(),
             None => drop(self.refused.fetch_add(1, Ordering::Relaxed)),
         }
-        self.rejections.note(status);
+        self.rejections.record(status);
     }
 
     /// The number of running and queued requests, as reported in every reply.
@@ -141,7 +141,7 @@ impl Channel {
         request: Message,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
-        let Message::Request { id, method, key, remaining, room, extensions, headers, body } =
+        let Message::Request { id, method, key, remaining, extension_budget, extensions, headers, body } =
             request
         else {
             return Ok(());
@@ -155,7 +155,7 @@ impl Channel {
             return reject(status);
         }
         let services = server.services.load();
-        let Some((service, position, method)) = services.find(method) else {
+        let Some((service, method_index, method)) = services.find(method) else {
             return reject(ReplyStatus::UnknownMethod);
         };
         let reject = |status| self.reject(id, Some(method), status, Answer::default());
@@ -164,9 +164,9 @@ impl Channel {
             return self.reject(id, Some(method), ReplyStatus::Denied, reason);
         }
         if method.key != key && !method.more_keys.contains(&key) {
-            let types = types_key(service, position);
-            if types != Some(key) && !service.handler.passes_calls_on() {
-                return reject(ReplyStatus::Incompatible { theirs: types.unwrap_or(method.key) });
+            let type_fingerprint = types_key(service, method_index);
+            if type_fingerprint != Some(key) && !service.handler.passes_calls_on() {
+                return reject(ReplyStatus::Incompatible { theirs: type_fingerprint.unwrap_or(method.key) });
             }
         }
         if body.len() > server.limits.max_body {
@@ -179,7 +179,7 @@ impl Channel {
         if !method.gate.admits_peer(self.running.count(), server.limits.max_calls_per_peer) {
             return reject(ReplyStatus::Overloaded { retry_after: PEER_LIMIT_RETRY_AFTER });
         }
-        if let Some(error) = rejection(service, position) {
+        if let Some(error) = rejection(service, method_index) {
             let (status, body) = handler_error_reply(error);
             return self.reject(id, Some(method), status, body.into());
         }
@@ -187,29 +187,29 @@ impl Channel {
             let node = self.link.peer.id.as_bytes().first_chunk().copied().unwrap_or_default();
             method.gate.flow(method.id, u64::from_le_bytes(node), &headers)
         };
-        let entry = match method.gate.admit(|| (flow(), remaining)) {
+        let admission = match method.gate.admit(|| (flow(), remaining)) {
             Admission::Rejected(retry_after) => {
                 return reject(ReplyStatus::Overloaded { retry_after });
             }
-            entry => entry,
+            admission => admission,
         };
         // The deadline is computed with the local clock, and an excessive timeout is capped.
         let deadline = *now + remaining.min(MAX_TIME_LEFT);
         let control =
-            CallControl::remote(DeadlineBudget::new(deadline, room, extensions), &self.link, id);
+            CallControl::remote(DeadlineBudget::new(deadline, extension_budget, extensions), &self.link, id);
         let caller = Caller { node: self.link.peer.id };
         // A small body shares the whole read buffer, which must not stay alive while the call is
         // queued.
-        let must_copy = matches!(entry, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
+        let must_copy = matches!(admission, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
         let body = if must_copy { Bytes::copy_from_slice(&body) } else { body };
-        let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
+        let incoming = Incoming { method: method_index, body, headers, caller, lease: control.clone() };
         let call = IncomingCall::new(self.clone(), id, key, control);
         if let Some(status) = self.draining_status(method.id) {
             // The node or the connection started draining before this call was counted.
-            call.refuse(status, Some(method));
+            call.reject(status, Some(method));
             return Ok(());
         }
-        match entry {
+        match admission {
             Admission::Admitted(permit) => call.start(self, service, method, incoming, permit, now),
             Admission::Queued(permit_grant) => call.queue(self, service, incoming, permit_grant),
             Admission::Rejected(_) => Ok(()),
@@ -224,9 +224,9 @@ impl Channel {
         status: ReplyStatus,
         answer: Answer,
     ) -> Result<(), ProtocolViolation> {
-        self.server.note_refused(status, method);
+        self.server.record_rejection(status, method);
         if let (Some(method), ReplyStatus::Overloaded { .. }) = (method, status) {
-            method.counters.note_overload();
+            method.counters.record_overload();
         }
         self.link.answer(&answer.reply(id, self.server.load(), status))
     }
@@ -278,7 +278,7 @@ pub(crate) struct RejectionCounters(BTreeMap<&'static str, AtomicU64>);
 
 impl RejectionCounters {
     /// Counts a reply with this status, if it means that the request has not run.
-    pub(crate) fn note(&self, status: ReplyStatus) {
+    pub(crate) fn record(&self, status: ReplyStatus) {
         if let Some(count) = reason(status).and_then(|reason| self.0.get(reason)) {
             count.fetch_add(1, Relaxed);
         }
@@ -342,7 +342,7 @@ mod tests {
             ReplyStatus::Panicked,
             ReplyStatus::Overran,
         ];
-        statuses.into_iter().for_each(|status| counters.note(status));
+        statuses.into_iter().for_each(|status| counters.record(status));
         let counts = REASONS.map(|reason| (reason, if reason == "draining" { 3 } else { 1 }));
         assert_eq!(counters.read(), counts.into());
     }

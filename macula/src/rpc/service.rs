@@ -107,7 +107,7 @@ impl Service {
     }
 
     /// The record, with each method listed again for each of its additional signature hashes.
-    pub(super) fn record_with_more_keys(&self) -> ServiceRecord {
+    pub(super) fn record_with_all_hashes(&self) -> ServiceRecord {
         let mut record = self.record();
         let extra_records = self
             .methods

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::channel::Channel;
 use super::client::{ChannelProvider, ready_channel};
 use super::response_future::{
-    SentRequest, VectoredMessage, VectoredRequest, connection_closed, failed, register,
+    SentRequest, VectoredMessage, VectoredRequest, connection_closed, error_response, register,
 };
 use super::{Response, RpcError};
 use crate::identity::NodeId;
@@ -50,10 +50,10 @@ pub(super) async fn open(
     request: VectoredRequest,
     input: Option<StartInput>,
 ) -> (Response, Option<ReplyItems>) {
-    let term = request.request.term;
-    let (mut call, message) = match begin(connector, node, request).await {
+    let budget = request.request.term;
+    let (mut call, message) = match register_streaming(connector, node, request).await {
         Ok(started) => started,
-        Err(failure) => return (failed(failure, term), None),
+        Err(failure) => return (error_response(failure, budget), None),
     };
     if let Some(input) = input {
         let writer = ItemWriter::for_input(Arc::clone(&call.channel.link), call.id);
@@ -64,7 +64,7 @@ pub(super) async fn open(
 }
 
 /// Registers the request.
-async fn begin(
+async fn register_streaming(
     connector: Arc<dyn ChannelProvider>,
     node: NodeId,
     request: VectoredRequest,
@@ -81,7 +81,7 @@ async fn begin(
     let (mut call, message) = register(channel, request, Instant::now(), Waker::noop())?;
     call.channel.link.expect_items(ItemStreamId { call: call.id, is_input: false });
     call.channel.link.items.count_call(call.id, method);
-    call.has_items = true;
+    call.has_streams = true;
     Ok((call, message))
 }
 
@@ -102,7 +102,7 @@ async fn send(
         call.may_have_arrived = true;
     } else if link.lane.push_vectored(&message, tail).is_err() {
         call.may_have_arrived = false;
-        return (failed(connection_closed(), call.term), None);
+        return (error_response(connection_closed(), call.budget), None);
     }
     poll_fn(|cx| call.poll_opened(cx)).await
 }
@@ -115,18 +115,18 @@ impl SentRequest {
         let stream = ItemStreamId { call: id, is_input: false };
         // A lost connection also completes the call.
         if let Poll::Ready(Ok(mut first)) = items.poll_first(stream, cx) {
-            let mut term = self.term;
+            let mut budget = self.budget;
             if let Some(call) = self.channel.calls().find(id) {
                 call.term.lift();
                 call.fails_if_unresponsive = false;
-                term = call.term;
+                budget = call.term;
             }
             let headers = std::mem::take(&mut first.headers);
-            let response = Response { result: Ok(Bytes::new()), headers, load: None, term };
+            let response = Response { result: Ok(Bytes::new()), headers, load: None, term: budget };
             let link = Arc::clone(&self.channel.link);
             return Poll::Ready(match ItemReader::for_reply(link, id, first) {
                 Ok(reader) => (response, Some(Box::new(reader))),
-                Err(_) => (failed(RpcError::Disconnected, term), None),
+                Err(_) => (error_response(RpcError::Disconnected, budget), None),
             });
         }
         self.poll(cx).map(|completed| (completed.response, None))
@@ -148,7 +148,7 @@ impl ReplyItems {
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RpcError>> {
         match ready!(self.reader.poll_next(cx)) {
             Ok(None) => {
-                self.call.forget();
+                self.call.unregister();
                 Poll::Ready(Ok(None))
             }
             Ok(item) => Poll::Ready(Ok(item)),
@@ -200,7 +200,7 @@ impl CallInput {
         }
         let deadline = deadline_after(timeout);
         if let Some(call) = self.channel.calls().find(self.call) {
-            call.term.limit(deadline);
+            call.term.set_fixed(deadline);
         }
         self.channel.schedule_expiry(deadline);
     }

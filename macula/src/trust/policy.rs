@@ -63,7 +63,7 @@ pub(crate) struct PeerProofs {
     cookie_proofs: Vec<[u8; 32]>,
     credential: Bytes,
     /// The policy version under which the proofs were verified, or 0.
-    verified_under: u64,
+    verified_policy_version: u64,
     /// The position of the proved secret in [`TrustPolicy::cookies`].
     pub(crate) cookie: Option<usize>,
     /// The last certificate that was verified. It stays in use while a renewed one cannot be
@@ -79,7 +79,7 @@ impl PeerProofs {
             session,
             cookie_proofs: vec![cookie_proof],
             credential,
-            verified_under: 0,
+            verified_policy_version: 0,
             cookie: None,
             certificate: None,
             error: None,
@@ -93,7 +93,7 @@ impl PeerProofs {
             self.cookie_proofs = cookie_proofs;
         }
         self.credential = credential;
-        self.verified_under = 0;
+        self.verified_policy_version = 0;
     }
 
     pub(crate) fn is_leaf(&self) -> bool {
@@ -103,7 +103,7 @@ impl PeerProofs {
 
 /// Why the proofs of a peer are not accepted.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub(crate) enum Distrust {
+pub(crate) enum ProofError {
     #[error("the cluster secret that was proved is no longer accepted")]
     Cookie,
     #[error(transparent)]
@@ -148,7 +148,7 @@ impl TrustPolicy {
         peer: &mut PeerProofs,
         revoked: impl FnOnce(&Certificate) -> Result<(), CertificateError>,
         now: u64,
-    ) -> Result<(), Distrust> {
+    ) -> Result<(), ProofError> {
         if self.must_verify(peer) {
             self.verify(peer, now);
         }
@@ -164,20 +164,20 @@ impl TrustPolicy {
             _ if peer.cookie.is_some() => Ok(()),
             Some(error) => Err(error.into()),
             None if self.requires_certificates() => Err(CertificateError::Missing.into()),
-            None => Err(Distrust::Cookie),
+            None => Err(ProofError::Cookie),
         }
     }
 
     /// Whether the next [`check_peer`](Self::check_peer) verifies signatures, which is slow.
     pub(crate) fn must_verify(&self, peer: &PeerProofs) -> bool {
-        peer.verified_under != self.version
+        peer.verified_policy_version != self.version
     }
 
     fn verify(&self, peer: &mut PeerProofs, now: u64) {
         let is_proved =
             |cookie| peer.cookie_proofs.iter().any(|proof| peer.session.verify(cookie, proof));
         peer.cookie = self.cookies.iter().position(is_proved);
-        peer.verified_under = self.version;
+        peer.verified_policy_version = self.version;
         peer.error = None;
         if self.certs.is_some() && !peer.credential.is_empty() {
             match self.verify_credential(&peer.credential, peer.session.peer, now) {
@@ -217,8 +217,8 @@ impl TrustPolicy {
 
     /// The markers of the realm on the LAN on `day`. The first is announced, and all are accepted.
     #[cfg(feature = "lan")]
-    pub(crate) fn lan_marks(&self, day: u64) -> Vec<String> {
-        let by_name = self.certs.as_ref().map(|_| realm::lan_mark(&self.realm, b"", day));
-        self.cookies.iter().map(|cookie| cookie.lan_mark(day)).chain(by_name).collect()
+    pub(crate) fn lan_markers(&self, day: u64) -> Vec<String> {
+        let by_name = self.certs.as_ref().map(|_| realm::lan_marker(&self.realm, b"", day));
+        self.cookies.iter().map(|cookie| cookie.lan_marker(day)).chain(by_name).collect()
     }
 }

@@ -49,13 +49,13 @@ pub(super) struct EncodedEntry<'a> {
 impl<'a> EncodedEntry<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         match postcard::take_from_bytes::<Self>(bytes) {
-            Ok((entry, [])) if bytes.len() <= MAX_ENTRY_BYTES && is_name(entry.name) => Some(entry),
+            Ok((entry, [])) if bytes.len() <= MAX_ENTRY_BYTES && is_valid_name(entry.name) => Some(entry),
             _ => None,
         }
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(is_hidden)
 }
 
@@ -77,7 +77,7 @@ impl Entry {
         name: &str,
         issued_until: u64,
     ) -> Result<Self, RevokeError> {
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(RevokeError::Name);
         }
         let statement = Statement::Revocation { name, issued_until };

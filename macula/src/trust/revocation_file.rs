@@ -45,13 +45,13 @@ pub(crate) fn decode(text: &str) -> Result<Vec<Bytes>, &'static str> {
             (None, _) if line.is_empty() || line.starts_with('#') => {}
             (None, _) => return Err("expected only comments and `MACULA REVOCATION` blocks"),
             (Some(_), END) if entries.len() == MAX_ENTRIES => return Err("too many revocations"),
-            (Some(digits), END) => {
-                let bytes = STANDARD.decode(digits).ok();
+            (Some(base64_text), END) => {
+                let bytes = STANDARD.decode(base64_text).ok();
                 let bytes = bytes.filter(|bytes| EncodedEntry::decode(bytes).is_some());
                 entries.push(bytes.ok_or("a revocation is malformed")?.into());
                 block = None;
             }
-            (Some(digits), _) => digits.push_str(line),
+            (Some(base64_text), _) => base64_text.push_str(line),
         }
     }
     block.map_or(Ok(entries), |_| Err("the last revocation is truncated"))

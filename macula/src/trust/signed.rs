@@ -128,8 +128,8 @@ impl Verifier {
         };
         let chain = Vec::from_iter(signed.chain.into_iter().map(CertificateDer::from));
         let (first, intermediates) = chain.split_first().ok_or_else(malformed)?;
-        let holder = EndEntityCert::try_from(first).map_err(invalid)?;
-        let certificate = self.verify_chain(&holder, intermediates, now)?;
+        let end_entity = EndEntityCert::try_from(first).map_err(invalid)?;
+        let certificate = self.verify_chain(&end_entity, intermediates, now)?;
         let id = &certificate.id;
         if id.trust_domain != self.trust_domain {
             return Err(CertificateError::OtherDomain(certificate.id.trust_domain));
@@ -143,7 +143,7 @@ impl Verifier {
         let algorithm = algorithms.and_then(|(_, algorithms)| algorithms.first());
         let algorithm = algorithm.ok_or_else(unsupported_algorithm)?;
         let message = statement.message(&self.realm);
-        if holder.verify_signature(*algorithm, &message, signed.signature).is_err() {
+        if end_entity.verify_signature(*algorithm, &message, signed.signature).is_err() {
             return Err(CertificateError::Signature);
         }
         certificate.check_expiry(now)?;
@@ -152,11 +152,11 @@ impl Verifier {
 
     fn verify_chain(
         &self,
-        holder: &EndEntityCert<'_>,
+        end_entity: &EndEntityCert<'_>,
         intermediates: &[CertificateDer<'_>],
         now: u64,
     ) -> Result<Certificate, CertificateError> {
-        let (issued, mut expires) = validity(&holder.der())?;
+        let (issued, mut expires) = validity(&end_entity.der())?;
         let mut valid_from = issued;
         for intermediate in intermediates {
             valid_from = valid_from.max(validity(intermediate)?.0);
@@ -165,7 +165,7 @@ impl Verifier {
         let time = now.max(valid_from).min(expires);
         let algorithms = provider().signature_verification_algorithms.all;
         let usage = KeyUsage::client_auth();
-        let path = holder
+        let path = end_entity
             .verify_for_usage(
                 algorithms,
                 &self.anchors,
@@ -180,7 +180,7 @@ impl Verifier {
             expires = expires.min(validity(&intermediate.der())?.1);
         }
         Ok(Certificate {
-            id: parse_spiffe_id(holder)?,
+            id: parse_spiffe_id(end_entity)?,
             issued: system_time(issued),
             expires: system_time(expires),
             authority: fingerprint(path.anchor()),

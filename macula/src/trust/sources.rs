@@ -18,10 +18,10 @@ use crate::error::StartError;
 use crate::identity::realm::check_name;
 use crate::identity::{Cookie, CookieError, Realm};
 
-const COOKIE: &str = "MACULA_COOKIE";
-const ACCEPTED_COOKIE: &str = "MACULA_ACCEPTED_COOKIE";
-const CERTS: &str = "MACULA_CERTS";
-const ALLOW_COOKIE: &str = "MACULA_ALLOW_COOKIE";
+const COOKIE_ENV: &str = "MACULA_COOKIE";
+const ACCEPTED_COOKIE_ENV: &str = "MACULA_ACCEPTED_COOKIE";
+const CERTS_ENV: &str = "MACULA_CERTS";
+const ALLOW_COOKIE_ENV: &str = "MACULA_ALLOW_COOKIE";
 
 /// The settings of [`MeshBuilder`](crate::MeshBuilder) that concern trust.
 #[derive(Debug, Default)]
@@ -63,21 +63,21 @@ impl TrustSources {
     ) -> Result<Self, StartError> {
         let non_empty = |name| env(name).filter(|value| !value.is_empty());
         let certs_env = |name| non_empty(name).filter(|_| !settings.ignores_certs_in_env);
-        let certs = settings.certs.or_else(|| certs_env(CERTS).map(PathBuf::from));
+        let certs = settings.certs.or_else(|| certs_env(CERTS_ENV).map(PathBuf::from));
         let certs = certs.map(absolute);
         let mut sources = Self { realm: realm.to_owned(), certs, ..Self::default() };
         // A secret may contain arbitrary bytes.
         let to_cookie = |value: OsString| Cookie::new(value.into_encoded_bytes());
         let uses_env = settings.cookie.is_none()
             && !(settings.ignores_certs_in_env && sources.certs.is_some());
-        let given = env(COOKIE).filter(|value| {
+        let explicit_cookie = env(COOKIE_ENV).filter(|value| {
             // A template that no longer has a secret may leave the variable empty.
             uses_env && !(value.is_empty() && sources.certs.is_some())
         });
-        let origin = if given.is_some() { COOKIE } else { "set by the program" };
-        let given = settings.cookie.or(given.map(to_cookie).transpose()?);
+        let origin = if explicit_cookie.is_some() { COOKIE_ENV } else { "set by the program" };
+        let explicit_cookie = settings.cookie.or(explicit_cookie.map(to_cookie).transpose()?);
         let file = || Cookie::path(realm, config_dir).map(absolute);
-        sources.cookie = match (given, &sources.certs) {
+        sources.cookie = match (explicit_cookie, &sources.certs) {
             (Some(cookie), _) => CookieSource::Fixed(cookie),
             (None, Some(_)) => {
                 let file = file().ok().filter(|file| file.exists());
@@ -93,8 +93,8 @@ impl TrustSources {
         };
         check_name(realm)?;
         if sources.certs.is_some() {
-            let switch = certs_env(ALLOW_COOKIE).map(parse_switch).transpose()?;
-            match (settings.allow_cookie.or(switch), &sources.cookie) {
+            let allow_cookie = certs_env(ALLOW_COOKIE_ENV).map(parse_bool).transpose()?;
+            match (settings.allow_cookie.or(allow_cookie), &sources.cookie) {
                 (Some(true), _) | (_, CookieSource::None) => {}
                 (Some(false), _) => sources.cookie = CookieSource::None,
                 (None, CookieSource::File(file)) => {
@@ -104,7 +104,7 @@ impl TrustSources {
             }
         }
         let accepted =
-            non_empty(ACCEPTED_COOKIE).filter(|_| uses_env).map(to_cookie).transpose()?;
+            non_empty(ACCEPTED_COOKIE_ENV).filter(|_| uses_env).map(to_cookie).transpose()?;
         sources.accepted_cookie = match (&sources.cookie, settings.accepted_cookie.or(accepted)) {
             (CookieSource::None, _) | (CookieSource::Fixed(_), None) => CookieSource::None,
             (_, Some(cookie)) => CookieSource::Fixed(cookie),
@@ -230,7 +230,7 @@ pub(crate) fn absolute(path: PathBuf) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
 }
 
-fn parse_switch(value: OsString) -> Result<bool, TrustError> {
+fn parse_bool(value: OsString) -> Result<bool, TrustError> {
     match &*value.to_string_lossy().trim().to_ascii_lowercase() {
         "1" | "true" | "yes" | "on" => Ok(true),
         "0" | "false" | "no" | "off" => Ok(false),

@@ -135,14 +135,14 @@ impl SpiffeId {
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
-        const FORM: &str =
+        const FORMAT_ERROR: &str =
             "expected `spiffe://DOMAIN/nebula/REALM/ROLE/NAME`, followed by the tags";
         if text.len() > MAX_URI_BYTES {
             return Err("it must have at most 2048 bytes");
         }
-        let parts = Vec::from_iter(text.strip_prefix("spiffe://").ok_or(FORM)?.split('/'));
+        let parts = Vec::from_iter(text.strip_prefix("spiffe://").ok_or(FORMAT_ERROR)?.split('/'));
         let [domain, "nebula", realm, role, name, ref tags @ ..] = parts[..] else {
-            return Err(FORM);
+            return Err(FORMAT_ERROR);
         };
         check_domain(domain)?;
         check_name(realm).map_err(|_| "the realm name is invalid")?;

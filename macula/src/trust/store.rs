@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::policy::{Distrust, PeerProofs, TrustPolicy};
+use super::policy::{ProofError, PeerProofs, TrustPolicy};
 use super::revocation::RevocationSet;
 use super::unix_seconds;
 use crate::sync::Mutex;
@@ -50,7 +50,7 @@ impl TrustStore {
         &self,
         policy: &TrustPolicy,
         peer: &mut PeerProofs,
-    ) -> Result<(), Distrust> {
+    ) -> Result<(), ProofError> {
         policy.check_peer(peer, |it| self.revocations.lock().check(it), self.now())
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 /// The result of [`race`].
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) enum Raced<T, E> {
+pub(crate) enum RaceOutcome<T, E> {
     First(T),
     /// The fallback won. Has the error of the first attempt, unless that was still in flight.
     Fallback(T, Option<E>),
@@ -20,7 +20,7 @@ pub(crate) async fn race<T, E>(
     first: impl Future<Output = Result<T, E>>,
     head_start: Duration,
     fallback: impl Future<Output = Result<T, E>>,
-) -> Raced<T, E> {
+) -> RaceOutcome<T, E> {
     let mut first = pin!(first);
     let mut fallback = pin!(fallback);
     let outcome = match timeout(head_start, &mut first).await {
@@ -29,16 +29,16 @@ pub(crate) async fn race<T, E>(
             biased;
             outcome = &mut first => outcome,
             outcome = &mut fallback => return match outcome {
-                Ok(value) => Raced::Fallback(value, None),
-                Err(second) => first.await.map_or_else(|it| Raced::Neither(it, second), Raced::First),
+                Ok(value) => RaceOutcome::Fallback(value, None),
+                Err(second) => first.await.map_or_else(|it| RaceOutcome::Neither(it, second), RaceOutcome::First),
             },
         },
     };
     match outcome {
-        Ok(value) => Raced::First(value),
+        Ok(value) => RaceOutcome::First(value),
         Err(error) => match fallback.await {
-            Ok(value) => Raced::Fallback(value, Some(error)),
-            Err(second) => Raced::Neither(error, second),
+            Ok(value) => RaceOutcome::Fallback(value, Some(error)),
+            Err(second) => RaceOutcome::Neither(error, second),
         },
     }
 }
@@ -56,12 +56,12 @@ mod tests {
             outcome
         };
         for (first, fallback, expected, seconds) in [
-            ((1, Ok(1)), (0, Ok(2)), Raced::First(1), 1),
-            ((1, Err(1)), (0, Ok(2)), Raced::Fallback(2, Some(1)), 1),
-            ((9, Ok(1)), (1, Ok(2)), Raced::Fallback(2, None), 3),
-            ((9, Ok(1)), (1, Err(2)), Raced::First(1), 9),
-            ((3, Err(1)), (5, Ok(2)), Raced::Fallback(2, Some(1)), 7),
-            ((9, Err(1)), (1, Err(2)), Raced::Neither(1, 2), 9),
+            ((1, Ok(1)), (0, Ok(2)), RaceOutcome::First(1), 1),
+            ((1, Err(1)), (0, Ok(2)), RaceOutcome::Fallback(2, Some(1)), 1),
+            ((9, Ok(1)), (1, Ok(2)), RaceOutcome::Fallback(2, None), 3),
+            ((9, Ok(1)), (1, Err(2)), RaceOutcome::First(1), 9),
+            ((3, Err(1)), (5, Ok(2)), RaceOutcome::Fallback(2, Some(1)), 7),
+            ((9, Err(1)), (1, Err(2)), RaceOutcome::Neither(1, 2), 9),
         ] {
             let began = Instant::now();
             assert_eq!(race(after(first), Duration::from_secs(2), after(fallback)).await, expected);

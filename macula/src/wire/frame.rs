@@ -57,7 +57,7 @@ impl FrameDecoder {
         let length =
             u32::from_le_bytes(*self.partial.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
         let head = self.partial.get(LENGTH_PREFIX_BYTES..).filter(|_| length > limit)?;
-        Message::peek_call(head)
+        Message::peek_call_id(head)
     }
 
     /// The next complete frame, if any. Zero-copy unless the frame spans several reads.

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes};
 
 use super::frame::{FieldReader, put_varint};
-use super::message::{put_stream, read_stream};
+use super::message::{put_stream_id, read_stream_id};
 use super::{ItemStreamId, WireError};
 
 /// The length prefix that ends a QUIC item stream whose items continue as
@@ -74,12 +74,12 @@ impl LinkMessage {
         }
     }
 
-    /// Encodes the message as a frame that is completed by `following` more bytes.
-    pub(crate) fn frame(&self, following: usize) -> Bytes {
+    /// Encodes the message as a frame that is completed by `trailing_len` more bytes.
+    pub(crate) fn frame(&self, trailing_len: usize) -> Bytes {
         let mut out = Vec::with_capacity(24);
         out.put_u32_le(0);
         self.encode(&mut out);
-        let length = u32::try_from(out.len() - 4 + following).unwrap_or(u32::MAX);
+        let length = u32::try_from(out.len() - 4 + trailing_len).unwrap_or(u32::MAX);
         if let Some(prefix) = out.first_chunk_mut() {
             *prefix = length.to_le_bytes();
         }
@@ -101,7 +101,7 @@ impl LinkMessage {
                 out.extend_from_slice(bytes);
             }
             Self::ItemFragment { id, follows_stream, bytes } => {
-                put_stream(out, *id);
+                put_stream_id(out, *id);
                 out.put_u8((*follows_stream).into());
                 out.extend_from_slice(bytes);
             }
@@ -129,7 +129,7 @@ impl LinkMessage {
                 return Ok(Self::BodyFragment { slot: fields.u8()?, bytes: fields.rest() });
             }
             ITEM_FRAGMENT => {
-                let id = read_stream(&mut fields)?;
+                let id = read_stream_id(&mut fields)?;
                 let follows_stream = match fields.u8()? {
                     flag @ 0..=1 => flag == 1,
                     _ => return Err(WireError::BadField),

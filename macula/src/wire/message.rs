@@ -16,7 +16,7 @@ pub(crate) enum Message {
         key: [u8; 8],
         remaining: Duration,
         /// The total time by which the deadline may be extended, in at most `extensions` steps.
-        room: Duration,
+        extension_budget: Duration,
         extensions: u32,
         headers: Headers,
         body: Bytes,
@@ -130,7 +130,7 @@ impl Message {
     /// Appends the content of a frame.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Request { id, method, key, remaining, room, extensions, headers, body } => {
+            Self::Request { id, method, key, remaining, extension_budget, extensions, headers, body } => {
                 out.reserve(MAX_FIELDS_BYTES + headers.block().len() + body.len());
                 out.put_u8(if headers.is_empty() {
                     kind::REQUEST
@@ -141,7 +141,7 @@ impl Message {
                 out.put_u64_le(*method);
                 out.extend_from_slice(key);
                 put_micros(out, *remaining);
-                put_micros(out, *room);
+                put_micros(out, *extension_budget);
                 put_varint(out, u64::from(*extensions));
                 put_headers(out, headers);
                 out.extend_from_slice(body);
@@ -201,11 +201,11 @@ impl Message {
             }
             Self::Items(id) => {
                 out.put_u8(kind::ITEMS);
-                put_stream(out, *id);
+                put_stream_id(out, *id);
             }
             Self::Credit { id, bytes } => {
                 out.put_u8(kind::CREDIT);
-                put_stream(out, *id);
+                put_stream_id(out, *id);
                 put_varint(out, *bytes);
             }
             Self::Link(message) => message.encode(out),
@@ -214,7 +214,7 @@ impl Message {
     }
 
     /// Reads the call id from the first bytes of a message: `Ok` for a request, `Err` for a reply.
-    pub(super) fn peek_call(head: &[u8]) -> Option<Result<u64, u64>> {
+    pub(super) fn peek_call_id(head: &[u8]) -> Option<Result<u64, u64>> {
         // The kind and the id take at most eleven bytes.
         let mut fields = FieldReader::new(Bytes::copy_from_slice(head.get(..11).unwrap_or(head)));
         match fields.u8().ok()? {
@@ -283,7 +283,7 @@ impl Message {
                 let method = fields.u64()?;
                 let key = fields.array()?;
                 let remaining = fields.micros()?;
-                let room = fields.micros()?;
+                let extension_budget = fields.micros()?;
                 let extensions = fields.varint()?.try_into().map_err(|_| WireError::BadField)?;
                 let headers = match kind {
                     kind::REQUEST => Headers::new(),
@@ -295,7 +295,7 @@ impl Message {
                     method,
                     key,
                     remaining,
-                    room,
+                    extension_budget,
                     extensions,
                     headers,
                     body,
@@ -337,8 +337,8 @@ impl Message {
                 };
                 return Ok(Self::StreamReply { call, state, headers, items: fields.rest() });
             }
-            kind::ITEMS => Self::Items(read_stream(&mut fields)?),
-            kind::CREDIT => Self::Credit { id: read_stream(&mut fields)?, bytes: fields.varint()? },
+            kind::ITEMS => Self::Items(read_stream_id(&mut fields)?),
+            kind::CREDIT => Self::Credit { id: read_stream_id(&mut fields)?, bytes: fields.varint()? },
             trust_message::FIRST_KIND..=trust_message::LAST_KIND => {
                 return TrustMessage::decode(kind, fields).map(Self::Trust);
             }
@@ -374,12 +374,12 @@ fn read_header_block(fields: &mut FieldReader, length: u64) -> Result<Headers, W
     Headers::read(&block).ok_or(WireError::BadField)
 }
 
-pub(super) fn put_stream(out: &mut Vec<u8>, id: ItemStreamId) {
+pub(super) fn put_stream_id(out: &mut Vec<u8>, id: ItemStreamId) {
     put_varint(out, id.call);
     out.put_u8(id.is_input.into());
 }
 
-pub(super) fn read_stream(fields: &mut FieldReader) -> Result<ItemStreamId, WireError> {
+pub(super) fn read_stream_id(fields: &mut FieldReader) -> Result<ItemStreamId, WireError> {
     let call = fields.varint()?;
     match fields.u8()? {
         direction @ 0..=1 => Ok(ItemStreamId { call, is_input: direction == 1 }),

@@ -118,11 +118,11 @@ impl<'n> IntoFuture for Acquire<'n> {
 async fn request(
     mut claim: ClaimGuard,
     wait: bool,
-    limit: Option<Duration>,
+    max_wait: Option<Duration>,
 ) -> Result<Lock, LockError> {
     let started_at = Instant::now();
-    let acquired = match limit {
-        Some(limit) => timeout(limit, acquire(&mut claim, wait, limit)).await,
+    let acquired = match max_wait {
+        Some(max_wait) => timeout(max_wait, acquire(&mut claim, wait, max_wait)).await,
         None => Ok(acquire(&mut claim, wait, MAX_UNAVAILABLE).await),
     };
     let holder = match acquired {
@@ -191,7 +191,7 @@ async fn acquire(
             ClaimState::Taken(_) if is_job => mode = None,
             ClaimState::Taken(holder) => return Ok(Err(holder)),
             ClaimState::Full => {
-                manager.rejections.explain(&manager.voters, &guard.name).await;
+                manager.rejections.log_reached_limit(&manager.voters, &guard.name).await;
                 return Err(LockError::Full);
             }
             ClaimState::Waiting(_) => {}

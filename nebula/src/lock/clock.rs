@@ -69,7 +69,7 @@ struct SuspendedTime {
     /// `measured`, because a jump that was not a suspend must not hide a later suspend.
     assumed: Duration,
     /// Whether the last attempt to read the uptime failed, so that `measured` may be too low.
-    is_stale: bool,
+    last_read_failed: bool,
 }
 
 impl SuspendedTime {
@@ -81,7 +81,7 @@ impl SuspendedTime {
             last_in_sync,
             measured: Duration::ZERO,
             assumed: Duration::ZERO,
-            is_stale: false,
+            last_read_failed: false,
         }
     }
 
@@ -100,9 +100,9 @@ impl SuspendedTime {
         if has_diverged {
             self.last_in_sync = (clocks.instant, clocks.wall_clock);
         }
-        if has_diverged || self.is_stale {
+        if has_diverged || self.last_read_failed {
             let elapsed = self.first_uptime.and_then(|first| Some(uptime()?.saturating_sub(first)));
-            self.is_stale = self.first_uptime.is_some() && elapsed.is_none();
+            self.last_read_failed = self.first_uptime.is_some() && elapsed.is_none();
             if let Some(elapsed) = elapsed {
                 let awake = clocks.instant - self.first;
                 self.measured = self.measured.max(elapsed.saturating_sub(awake));

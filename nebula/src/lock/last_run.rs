@@ -23,7 +23,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LastRun {
     /// Start time in milliseconds since the Unix epoch, by its node's clock.
-    wall_clock: u64,
+    started_at_ms: u64,
     /// The age of the run at the instant `measured_at`.
     ago: Duration,
     measured_at: Instant,
@@ -32,7 +32,7 @@ pub(super) struct LastRun {
 impl LastRun {
     /// A run that begins now.
     pub(super) fn begin() -> Self {
-        Self { wall_clock: now_ms(), ago: Duration::ZERO, measured_at: Instant::now() }
+        Self { started_at_ms: now_ms(), ago: Duration::ZERO, measured_at: Instant::now() }
     }
 
     /// Time since the run started.
@@ -65,8 +65,8 @@ impl LastRunStore {
             // Without this sync, the job would run at every start of its node.
             let _ = timeout(SYNC_TIMEOUT, self.shared.synced()).await;
         }
-        let (wall_clock, ago) = latest(recorded, self.shared.get(name), now_ms())?;
-        Some(LastRun { wall_clock, ago: Duration::from_millis(ago), measured_at: Instant::now() })
+        let (started_at_ms, ago) = latest(recorded, self.shared.get(name), now_ms())?;
+        Some(LastRun { started_at_ms, ago: Duration::from_millis(ago), measured_at: Instant::now() })
     }
 
     /// Records a run of the job that holds this lock.
@@ -74,7 +74,7 @@ impl LastRunStore {
         if let Some(claim) = lock.claim().filter(|_| manager.voters.all_support("keep_run")) {
             let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);
-                let run = JobRun { began: run.wall_clock, ago };
+                let run = JobRun { began: run.started_at_ms, ago };
                 voters.keep_run(claim, lock.name().to_owned(), run).to(target).no_wait()
             });
             if let Err(error) = recorded.await {
@@ -86,7 +86,7 @@ impl LastRunStore {
                 );
             }
         }
-        if let Err(error) = self.shared.insert(lock.name(), run.wall_clock) {
+        if let Err(error) = self.shared.insert(lock.name(), run.started_at_ms) {
             tracing::debug!(
                 target: "nebula::lock::jobs",
                 job = lock.name(),

@@ -73,7 +73,7 @@ impl RejectionLog {
     }
 
     /// Logs which limit rejected a request, subject to the rate limit.
-    pub(super) async fn explain(&self, voters: &VoterClient, name: &str) {
+    pub(super) async fn log_reached_limit(&self, voters: &VoterClient, name: &str) {
         if self.may_log() {
             let held = voters
                 .call_leader(LOOKUP_TIMEOUT, |voters, target| voters.held().to(target).no_wait());

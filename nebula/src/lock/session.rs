@@ -227,9 +227,9 @@ impl LockManager {
                     self.state.send_replace(SessionState::None);
                     // The voters may keep the session for a few more seconds, and a new leader
                     // restarts the expiry timer.
-                    let limit = if is_open { CLOSE_TIMEOUT } else { 2 * EXPIRES_AFTER };
+                    let max_wait = if is_open { CLOSE_TIMEOUT } else { 2 * EXPIRES_AFTER };
                     let closed =
-                        tokio::spawn(Arc::clone(&self).close_session(session.id, limit).boxed());
+                        tokio::spawn(Arc::clone(&self).close_session(session.id, max_wait).boxed());
                     if is_open {
                         // An error means that the runtime has stopped.
                         let _ = closed.await;
@@ -244,11 +244,11 @@ impl LockManager {
     }
 
     /// Closes a session at the voters, so that its locks become available immediately.
-    async fn close_session(self: Arc<Self>, session: SessionId, limit: Duration) {
+    async fn close_session(self: Arc<Self>, session: SessionId, max_wait: Duration) {
         let closed = self
             .voters
-            .call_leader(limit, |voters, target| voters.close(session).to(target).no_wait());
-        let _ = timeout(limit, closed).await;
+            .call_leader(max_wait, |voters, target| voters.close(session).to(target).no_wait());
+        let _ = timeout(max_wait, closed).await;
     }
 
     async fn open(&self) -> Result<Arc<VoterSession>, LockError> {

@@ -63,9 +63,9 @@ impl Election {
         let mut status = service.watch();
         let mut logged_error = None;
         loop {
-            let admin = service.status().admin;
-            set_standby(&service, admin != DesiredState::Inactive);
-            match admin {
+            let desired_state = service.status().admin;
+            set_standby(&service, desired_state != DesiredState::Inactive);
+            match desired_state {
                 DesiredState::Paused => {}
                 DesiredState::Active => stand_by(&service).await,
                 // An operator deactivated the service here, or it was stopped permanently.

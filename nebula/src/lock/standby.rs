@@ -29,7 +29,7 @@ pub(super) struct Standby {
     permits: Semaphore,
     /// The jobs that have no permit, by the names of their locks.
     unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<AcquireMode<'static>>>>>,
-    added: Notify,
+    job_added: Notify,
 }
 
 /// How a job may request its lock: by queueing, or by try-lock.
@@ -46,7 +46,7 @@ impl Standby {
         Self {
             permits: Semaphore::new(MAX_QUEUED),
             unqueued: Mutex::default(),
-            added: Notify::new(),
+            job_added: Notify::new(),
         }
     }
 
@@ -55,7 +55,7 @@ impl Standby {
         let unqueued = async {
             let (sender, mode) = oneshot::channel();
             self.unqueued.lock().entry(Arc::clone(name)).or_default().push(sender);
-            self.added.notify_one();
+            self.job_added.notify_one();
             mode.await
         };
         tokio::select! {
@@ -70,7 +70,7 @@ impl Standby {
         loop {
             let names = self.names();
             let batch_ready = async {
-                self.added.notified().await;
+                self.job_added.notified().await;
                 sleep(BATCH_WINDOW).await;
             };
             if names.is_empty() {

@@ -46,10 +46,10 @@ impl VoterClient {
     }
 
     /// Calls the Raft leader. If it has lost leadership or does not respond, tries other voters for
-    /// up to `limit`, so the call may be sent several times.
+    /// up to `max_wait`, so the call may be sent several times.
     pub(super) async fn call_leader<'c, T, C>(
         &'c self,
-        limit: Duration,
+        max_wait: Duration,
         call: impl Fn(&'c LockVotersClient, NodeId) -> C,
     ) -> Result<T, LockError>
     where
@@ -66,7 +66,7 @@ impl VoterClient {
             else {
                 let since = *failing_since.get_or_insert_with(Instant::now);
                 if tried.is_empty() {
-                    self.wait_for_voters(since, limit).await?;
+                    self.wait_for_voters(since, max_wait).await?;
                 }
                 tried.clear();
                 sleep(RETRY_DELAY).await;
@@ -95,7 +95,7 @@ impl VoterClient {
                 }
             };
             tried.insert(target);
-            if failing_since.get_or_insert_with(Instant::now).elapsed() >= limit {
+            if failing_since.get_or_insert_with(Instant::now).elapsed() >= max_wait {
                 return Err(LockError::Unavailable { reason });
             }
         }
@@ -132,11 +132,11 @@ impl VoterClient {
 
     /// Waits for a provider like any other call. Waits longer if voters were known before, because
     /// a partitioned node eventually declares them dead.
-    async fn wait_for_voters(&self, since: Instant, limit: Duration) -> Result<(), LockError> {
+    async fn wait_for_voters(&self, since: Instant, max_wait: Duration) -> Result<(), LockError> {
         if self.node.mesh().is_draining() {
             return Err(LockError::NodeStopped);
         }
-        let reason = match self.client.holder(String::new()).timeout(limit).await {
+        let reason = match self.client.holder(String::new()).timeout(max_wait).await {
             Ok(_) | Err(CallError::App(_)) => return Ok(()),
             Err(CallError::NoProvider(_)) if !self.has_known_voters.load(Ordering::Relaxed) => {
                 return Err(LockError::NoVoters);
@@ -146,7 +146,7 @@ impl VoterClient {
             }
             Err(error) => error.to_string(),
         };
-        if since.elapsed() >= limit {
+        if since.elapsed() >= max_wait {
             return Err(LockError::Unavailable { reason });
         }
         Ok(())

@@ -137,7 +137,7 @@ impl CacheConfig {
             && (self.all_idempotent || self.methods.iter().any(|name| name == call.method()))
     }
 
-    fn bounds(&self) -> LruSizeLimits {
+    fn size_limits(&self) -> LruSizeLimits {
         let entries = self.capacity as usize;
         LruSizeLimits { entries, bytes: usize::try_from(self.max_bytes).unwrap_or(usize::MAX) }
     }
@@ -244,7 +244,7 @@ impl Cache {
 
 impl ReplyCacheInner {
     /// Answers the call from the cache. Returns whether it was a hit.
-    fn answer(&self, call: &mut Inbound<'_>, key: &ReplyCacheKey) -> bool {
+    fn try_reply_from_cache(&self, call: &mut Inbound<'_>, key: &ReplyCacheKey) -> bool {
         let ttl = self.settings.current().ttl_ms.saturating_mul(1_000_000);
         let reply = self.state.lock().replies.get(key, self.clock.nanos(), ttl).cloned();
         reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
@@ -318,8 +318,8 @@ impl Plugin for Cache {
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
         self.0.settings.load(host, |config| check_methods(host, config))?;
-        let bounds = self.0.settings.current().bounds();
-        self.0.state.lock().replies.shrink(bounds);
+        let size_limits = self.0.settings.current().size_limits();
+        self.0.state.lock().replies.shrink(size_limits);
         Ok(Updated::Kept)
     }
 
@@ -330,7 +330,7 @@ impl Plugin for Cache {
             return call.next().await;
         }
         let Some(key) = key(&call, &config) else { return call.next().await };
-        if inner.answer(&mut call, &key) {
+        if inner.try_reply_from_cache(&mut call, &key) {
             return Ok(());
         }
         let mut flight = None;
@@ -339,7 +339,7 @@ impl Plugin for Cache {
                 Ok(guard) => flight = Some(guard),
                 Err(finished) => finished.cancelled().await,
             }
-            if inner.answer(&mut call, &key) {
+            if inner.try_reply_from_cache(&mut call, &key) {
                 return Ok(());
             }
         }
@@ -349,13 +349,13 @@ impl Plugin for Cache {
             && let Some(reply) = call.encoded_reply()
         {
             let now = inner.clock.nanos();
-            let bounds = inner.settings.current().bounds();
+            let size_limits = inner.settings.current().size_limits();
             let mut state = inner.state.lock();
             if state.epoch == epoch {
                 // Copy to drop spare capacity: the encoder's buffer may be twice as large as the
                 // reply.
                 let reply = Bytes::copy_from_slice(&reply);
-                state.replies.insert(key, reply, now, bounds);
+                state.replies.insert(key, reply, now, size_limits);
             }
         }
         drop(flight);

@@ -69,7 +69,7 @@ impl ConcurrencyLimitConfig {
 /// The number of running calls. All are counted, since a limit may be set while they run.
 #[derive(Debug, Default)]
 struct RunningCallCounts {
-    all: u32,
+    total: u32,
     by_method: BTreeMap<&'static str, u32>,
 }
 
@@ -104,18 +104,18 @@ impl ConcurrencyLimit {
         self
     }
 
-    fn enter(&self, method: &'static str) -> Result<RunningCallGuard<'_>, Refusal> {
+    fn try_acquire(&self, method: &'static str) -> Result<RunningCallGuard<'_>, Refusal> {
         let config = self.settings.current();
         let mut running = self.running.lock();
         let method_count = running.by_method.get(method).copied().unwrap_or(0);
         let is_full = |limit: Option<&u32>, running| limit.is_some_and(|limit| running >= *limit);
-        if is_full(config.limit.as_ref(), running.all)
+        if is_full(config.limit.as_ref(), running.total)
             || is_full(config.methods.get(method), method_count)
         {
             let retry_after = Duration::from_millis(config.retry_after_ms.into());
             return Err(Refusal::Overloaded { retry_after });
         }
-        running.all += 1;
+        running.total += 1;
         running.by_method.insert(method, method_count + 1);
         Ok(RunningCallGuard(self, method))
     }
@@ -141,7 +141,7 @@ impl Plugin for ConcurrencyLimit {
     }
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
-        let _guard = self.enter(call.method())?;
+        let _guard = self.try_acquire(call.method())?;
         call.next().await
     }
 }
@@ -150,7 +150,7 @@ impl Drop for RunningCallGuard<'_> {
     fn drop(&mut self) {
         let Self(limit, method) = self;
         let mut running = limit.running.lock();
-        running.all = running.all.saturating_sub(1);
+        running.total = running.total.saturating_sub(1);
         if let Some(method_count) = running.by_method.get_mut(method) {
             *method_count = method_count.saturating_sub(1);
         }

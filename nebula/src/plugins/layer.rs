@@ -52,7 +52,7 @@ pub struct TowerPlugin<S> {
     name: Cow<'static, str>,
     /// In a mutex because services need not be `Sync`.
     service: Mutex<S>,
-    refusal: fn(BoxError) -> Refusal,
+    map_error: fn(BoxError) -> Refusal,
     encodes_args: bool,
 }
 
@@ -99,7 +99,7 @@ where
         layer: impl Layer<TowerNext, Service = S>,
     ) -> Self {
         let service = Mutex::new(layer.layer(TowerNext));
-        Self { name: name.into(), service, refusal: into_refusal, encodes_args: false }
+        Self { name: name.into(), service, map_error: into_refusal, encodes_args: false }
     }
 
     /// Also passes the [encoded arguments](TowerCall::args) to the layer. They are then encoded for
@@ -112,8 +112,8 @@ where
 
     /// Maps the layer's errors to the `Refusal` that the caller receives.
     #[must_use]
-    pub fn refuse_with(mut self, refusal: fn(BoxError) -> Refusal) -> Self {
-        self.refusal = refusal;
+    pub fn refuse_with(mut self, map_error: fn(BoxError) -> Refusal) -> Self {
+        self.map_error = map_error;
         self
     }
 }
@@ -217,7 +217,7 @@ where
             // If the receiver was dropped, the layer's own result is used.
             let _ = sender.send(inner_result);
         };
-        match result.map_err(|error| (self.refusal)(error.into()))? {
+        match result.map_err(|error| (self.map_error)(error.into()))? {
             TowerReply::FromBelow { .. } => Ok(()),
             TowerReply::Encoded(reply) => {
                 call.answer_encoded(&reply).map_err(|error| Refusal::Failed(error.0))

@@ -44,8 +44,8 @@ pub struct Metrics {
 /// The metrics of one method.
 #[derive(Debug)]
 struct MethodMetrics {
-    ended: [Counter; OUTCOMES.len()],
-    seconds: Histogram,
+    calls_by_outcome: [Counter; OUTCOMES.len()],
+    duration: Histogram,
     in_flight: InFlightGauge,
 }
 
@@ -78,10 +78,10 @@ impl MethodMetrics {
         let service = method.service_name();
         let method = method.method_name();
         Self {
-            ended: OUTCOMES.map(|outcome| {
+            calls_by_outcome: OUTCOMES.map(|outcome| {
                 counter!(TOTAL, "service" => service, "method" => method, "outcome" => outcome)
             }),
-            seconds: histogram!(SECONDS, "service" => service, "method" => method),
+            duration: histogram!(SECONDS, "service" => service, "method" => method),
             in_flight: InFlightGauge(gauge!(IN_FLIGHT, "service" => service, "method" => method)),
         }
     }
@@ -128,8 +128,8 @@ impl Plugin for Metrics {
         let Some(series) = self.series(call.info()) else { return };
         let outcome = outcome(call.ended());
         if let Some(index) = OUTCOMES.iter().position(|name| *name == outcome) {
-            series.ended[index].increment(1);
+            series.calls_by_outcome[index].increment(1);
         }
-        series.seconds.record(call.elapsed().as_secs_f64());
+        series.duration.record(call.elapsed().as_secs_f64());
     }
 }

@@ -16,7 +16,7 @@ use nebula_codec::keys::has_list;
 use super::SharedError;
 use super::encoded::Encoded;
 use super::hub::ObjectHub;
-use super::key_forms::{KeyForms, KeyReader};
+use super::key_forms::{KeyEncodings, EntryDecoder};
 use super::protocol::ExchangeProtocol;
 use super::watchers::PendingChange;
 use crate::node::Node;
@@ -107,8 +107,8 @@ pub(super) mod private {
 
 /// The number of changed keys that are taken and decoded in one batch.
 const READ_BATCH_SIZE: usize = 256;
-/// The maximum number of objects whose [`KeyForms`] are cached.
-const MAX_KEY_FORMS: usize = 1024;
+/// The maximum number of objects whose [`KeyEncodings`] are cached.
+const MAX_CACHED_OBJECTS: usize = 1024;
 /// How many keys of an object are checked for a deterministic encoding.
 const MAX_CHECKED_KEYS: usize = 64;
 
@@ -116,14 +116,14 @@ const MAX_CHECKED_KEYS: usize = 64;
 pub(super) struct ObjectHandle<S: ExchangeProtocol> {
     pub(super) hub: Arc<ObjectHub<S>>,
     pub(super) id: S::Id,
-    pub(super) reader: KeyReader,
+    pub(super) decoder: EntryDecoder,
 }
 
 impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// Calls `work` with the state and the object's keys, as decoded by this program's key type.
-    pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
+    pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyEncodings) -> R) -> R {
         let id = &self.id;
-        let keys = self.key_forms();
+        let keys = self.key_encodings();
         // This runs application code, which must not use the object itself.
         let mut keys = keys.lock();
         loop {
@@ -145,29 +145,29 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
             for (first, key) in changed {
                 // A key may have many values, and one decodable value is enough.
                 let values = match first {
-                    Some(first) if !(self.reader.can_decode)(&first, S::name(id)) => {
-                        self.hub.with(|state| state.values(id, &KeyForms::default(), &key))
+                    Some(first) if !(self.decoder.can_decode)(&first, S::name(id)) => {
+                        self.hub.with(|state| state.values(id, &KeyEncodings::default(), &key))
                     }
                     first => Vec::from_iter(first),
                 };
-                keys.update(key, &values, &self.reader, S::name(id));
+                keys.update(key, &values, &self.decoder, S::name(id));
             }
         }
     }
 
     /// Like [`with_keys`](Self::with_keys), but `work` only does equality lookups. Most key types
-    /// have a single encoding, so such lookups need no [`KeyForms`].
-    pub(super) fn with_equal_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
-        if self.reader.has_one_form {
-            return self.hub.with(|state| work(state, &KeyForms::default()));
+    /// have a single encoding, so such lookups need no [`KeyEncodings`].
+    pub(super) fn with_key_lookup<R>(&self, mut work: impl FnMut(&mut S, &KeyEncodings) -> R) -> R {
+        if self.decoder.has_single_encoding {
+            return self.hub.with(|state| work(state, &KeyEncodings::default()));
         }
         self.with_keys(work)
     }
 
-    fn key_forms(&self) -> Arc<Mutex<KeyForms>> {
+    fn key_encodings(&self) -> Arc<Mutex<KeyEncodings>> {
         let mut all = self.hub.keys.lock();
-        let keys = Arc::clone(all.entry((self.id.clone(), self.reader.types)).or_default());
-        if all.len() > MAX_KEY_FORMS
+        let keys = Arc::clone(all.entry((self.id.clone(), self.decoder.type_id)).or_default());
+        if all.len() > MAX_CACHED_OBJECTS
             && let Some(((id, _), old)) =
                 all.extract_if(.., |_, old| Arc::strong_count(old) == 1).next()
         {
@@ -182,13 +182,13 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// Checks that a new key has a deterministic encoding, so that lookups will find it.
     pub(super) fn check_key(&self, key: &Encoded) -> Result<(), SharedError> {
         // Only lists can have a nondeterministic order.
-        if self.reader.has_one_form || !has_list(key, 2) {
+        if self.decoder.has_single_encoding || !has_list(key, 2) {
             return Ok(());
         }
-        let keys = self.key_forms();
+        let keys = self.key_encodings();
         let mut keys = keys.lock();
         if keys.checked_keys < MAX_CHECKED_KEYS {
-            if !(self.reader.is_deterministic)(key) {
+            if !(self.decoder.is_deterministic)(key) {
                 return Err(SharedError::Unordered);
             }
             keys.checked_keys += 1;
@@ -197,10 +197,10 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     }
 
     /// The next change for a watcher. `None` after the node has stopped.
-    pub(super) fn poll_change(&self, watcher: u64, task: &Context<'_>) -> Poll<Option<KeyChange>> {
-        let next = self.with_equal_keys(|state, keys| {
+    pub(super) fn poll_change(&self, watcher: u64, cx: &Context<'_>) -> Poll<Option<KeyChange>> {
+        let next = self.with_key_lookup(|state, keys| {
             let PendingChange { key, was_present } =
-                state.objects().next_change(&self.id, watcher, task.waker())?;
+                state.objects().next_change(&self.id, watcher, cx.waker())?;
             Some(KeyChange { values: state.values(&self.id, keys, &key), key, was_present })
         });
         let Some(mut change) = next else {
@@ -208,10 +208,10 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         };
         // The same key may still be stored under another encoding.
         if change.values.is_empty()
-            && let Some(local) = self.reader.other_form(&change.key, S::name(&self.id))
+            && let Some(local) = self.decoder.reencode_if_different(&change.key, S::name(&self.id))
         {
             change.values =
-                self.with_equal_keys(|state, keys| state.values(&self.id, keys, &local));
+                self.with_key_lookup(|state, keys| state.values(&self.id, keys, &local));
         }
         Poll::Ready(Some(change))
     }
@@ -275,7 +275,7 @@ pub(super) trait WatchedObject: Send + Sync {
     fn watch(&self) -> u64;
 
     /// The next change. `None` after the node has stopped.
-    fn poll_next(&self, id: u64, task: &mut Context<'_>) -> Poll<Option<KeyChange>>;
+    fn poll_next(&self, id: u64, cx: &mut Context<'_>) -> Poll<Option<KeyChange>>;
 
     /// Removes a watcher.
     fn unwatch(&self, id: u64);
@@ -290,14 +290,14 @@ impl<T> Watch<T> {
     /// Receives the next change. Returns `None` once the node has stopped. This method is cancel
     /// safe.
     pub async fn next(&mut self) -> Option<T> {
-        poll_fn(|task| self.poll_change(task)).await
+        poll_fn(|cx| self.poll_change(cx)).await
     }
 
-    fn poll_change(&mut self, task: &mut Context<'_>) -> Poll<Option<T>> {
+    fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
         // A reading loop must yield to the tasks that receive changes.
-        ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
+        ready!(pin!(tokio::task::coop::consume_budget()).poll(cx));
         loop {
-            let Some(change) = ready!(self.object.poll_next(self.id, task)) else {
+            let Some(change) = ready!(self.object.poll_next(self.id, cx)) else {
                 return Poll::Ready(None);
             };
             if let Some(change) = (self.decode)(self.object.name(), &change) {
@@ -310,8 +310,8 @@ impl<T> Watch<T> {
 impl<T> Stream for Watch<T> {
     type Item = T;
 
-    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<T>> {
-        self.get_mut().poll_change(task)
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        self.get_mut().poll_change(cx)
     }
 }
 

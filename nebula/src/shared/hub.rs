@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::SharedError;
-use super::key_forms::KeyForms;
+use super::key_forms::KeyEncodings;
 use super::metrics::SharedMetrics;
 use super::protocol::{ExchangeProtocol, SendDecision};
 use crate::builtin::{node_of, run_in_task, spawn};
@@ -26,19 +26,19 @@ use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
 use crate::service::instance::Service;
 
-/// How long [`ObjectHub::confirmed`] waits.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long [`ObjectHub::wait_for_acks`] waits.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long [`ObjectHub::synced`] waits.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The key forms of objects, by object id and by the Rust types used to read them.
-type KeyFormsByObject<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
+type KeyEncodingsByObject<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyEncodings>>>;
 
 /// A node's state for one kind of object.
 pub(super) struct ObjectHub<S: ExchangeProtocol> {
     state: Mutex<S>,
     /// The key forms of objects, for each set of types that reads them.
-    pub(super) keys: Mutex<KeyFormsByObject<S::Id>>,
+    pub(super) keys: Mutex<KeyEncodingsByObject<S::Id>>,
     /// Signalled when there is something to send.
     pub(super) changed: watch::Sender<()>,
     /// Signalled when a peer has acknowledged changes, or has sent changes of its own.
@@ -125,20 +125,20 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     }
 
     /// Waits until `nodes` peers have acknowledged all changes that this node has made so far.
-    pub(super) async fn confirmed(
+    pub(super) async fn wait_for_acks(
         self: Arc<Self>,
         node: &Node,
         nodes: usize,
     ) -> Result<(), SharedError> {
         let wait = async move {
-            let deadline = Instant::now() + CONFIRM_TIMEOUT;
-            self.wait_until(|| !self.with(|state| state.is_held())).await?;
+            let deadline = Instant::now() + ACK_TIMEOUT;
+            self.wait_until(|| !self.with(|state| state.is_buffering())).await?;
             let last = self.with(|state| {
                 state.flush_buffered();
                 state.last_change()
             });
             self.notify_changed();
-            let reached = || self.with(|state| state.peers().count_confirmed(last));
+            let reached = || self.with(|state| state.peers().count_acked(last));
             match timeout_at(deadline, self.wait_until(|| reached() >= nodes)).await {
                 Ok(result) => result,
                 Err(_) => Err(SharedError::NotConfirmed { reached: reached(), wanted: nodes }),
@@ -306,8 +306,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 .ok();
             let (is_progress, is_caught_up, peers) = self.with(|state| {
                 let is_progress = state.peers().has(&peer) && state.on_reply(peer.id, answer);
-                let confirmed = state.peers().get(peer.id).and_then(|peer| peer.confirmed);
-                (is_progress, confirmed >= Some(last), state.peers().len())
+                let acked = state.peers().get(peer.id).and_then(|peer| peer.acked);
+                (is_progress, acked >= Some(last), state.peers().len())
             });
             // A reply that acknowledges nothing new may still complete a handover.
             self.notify_progress();

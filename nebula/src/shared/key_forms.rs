@@ -19,23 +19,23 @@ const DETERMINISM_CHECKS: usize = 32;
 
 /// The decoding functions for this program's key and value types of an object.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeyReader {
-    pub(super) types: TypeId,
+pub(super) struct EntryDecoder {
+    pub(super) type_id: TypeId,
     /// Whether equal keys are always encoded in the same way.
-    pub(super) has_one_form: bool,
+    pub(super) has_single_encoding: bool,
     /// Re-encodes a stored key as this program would. `None` if it cannot be decoded.
-    pub(super) local_form: fn(key: &Encoded, name: &str) -> Option<Encoded>,
+    pub(super) local_encoding: fn(key: &Encoded, name: &str) -> Option<Encoded>,
     /// Whether this program can decode a value.
     pub(super) can_decode: fn(value: &Encoded, name: &str) -> bool,
     /// Whether a key's encoding is deterministic. Otherwise lookups would miss it.
     pub(super) is_deterministic: fn(key: &Encoded) -> bool,
 }
 
-impl KeyReader {
+impl EntryDecoder {
     /// Creates the decoders for key-value entries.
     pub(super) fn for_entries<K: Wire, V: Wire>() -> Self {
         Self {
-            types: TypeId::of::<(K, V)>(),
+            type_id: TypeId::of::<(K, V)>(),
             can_decode: |value, name| value.decode::<V>(name).is_some(),
             ..Self::for_keys::<K>()
         }
@@ -44,9 +44,9 @@ impl KeyReader {
     /// Creates the decoders for keys that have no values.
     pub(super) fn for_keys<K: Wire>() -> Self {
         Self {
-            types: TypeId::of::<K>(),
-            has_one_form: has_one_form::<K>(),
-            local_form: |key, name| Encoded::key(&key.decode::<K>(name)?).ok(),
+            type_id: TypeId::of::<K>(),
+            has_single_encoding: has_single_encoding::<K>(),
+            local_encoding: |key, name| Encoded::key(&key.decode::<K>(name)?).ok(),
             can_decode: |_, _| true,
             is_deterministic: |key| {
                 let reencode = || Encoded::key(&codec::decode::<K>(key, Format::Cbor).ok()?).ok();
@@ -56,15 +56,15 @@ impl KeyReader {
     }
 
     /// This program's encoding of a stored key, if it differs from the stored one.
-    pub(super) fn other_form(&self, key: &Encoded, name: &str) -> Option<Encoded> {
-        let local_form = if self.has_one_form { None } else { (self.local_form)(key, name) };
-        local_form.filter(|local| local != key)
+    pub(super) fn reencode_if_different(&self, key: &Encoded, name: &str) -> Option<Encoded> {
+        let local_encoding = if self.has_single_encoding { None } else { (self.local_encoding)(key, name) };
+        local_encoding.filter(|local| local != key)
     }
 }
 
 /// Whether `K` is a string or integer type, whose values are encoded identically by all compatible
 /// types.
-fn has_one_form<K: 'static>() -> bool {
+fn has_single_encoding<K: 'static>() -> bool {
     let strings = [TypeId::of::<String>(), TypeId::of::<Box<str>>(), TypeId::of::<char>()];
     let unsigned =
         [TypeId::of::<u8>(), TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
@@ -76,46 +76,46 @@ fn has_one_form<K: 'static>() -> bool {
 
 /// The keys of an object, as decoded with this program's types.
 #[derive(Debug, Default)]
-pub(super) struct KeyForms {
+pub(super) struct KeyEncodings {
     /// The watcher that reports changed keys.
     pub(super) watcher: Option<u64>,
     /// This program's encoding of each stored key that is encoded differently.
-    local_forms: BTreeMap<Encoded, Encoded>,
-    /// The reverse index of `local_forms`.
-    other_forms: BTreeMap<Encoded, BTreeSet<Encoded>>,
+    local_encodings: BTreeMap<Encoded, Encoded>,
+    /// The reverse index of `local_encodings`.
+    foreign_encodings: BTreeMap<Encoded, BTreeSet<Encoded>>,
     /// Stored keys for which this program cannot decode the key or the values.
-    hidden: BTreeSet<Encoded>,
+    undecodable: BTreeSet<Encoded>,
     /// The number of keys whose encoding was found to be deterministic.
     pub(super) checked_keys: usize,
 }
 
-impl KeyForms {
+impl KeyEncodings {
     /// Records a change to a stored key. `values` are its current values.
     pub(super) fn update(
         &mut self,
         key: Encoded,
         values: &[Encoded],
-        reader: &KeyReader,
+        decoder: &EntryDecoder,
         name: &str,
     ) {
-        if let Some(local) = self.local_forms.remove(&key)
-            && let Some(others) = self.other_forms.get_mut(&local)
+        if let Some(local) = self.local_encodings.remove(&key)
+            && let Some(others) = self.foreign_encodings.get_mut(&local)
         {
             others.remove(&key);
             if others.is_empty() {
-                self.other_forms.remove(&local);
+                self.foreign_encodings.remove(&local);
             }
         }
-        self.hidden.remove(&key);
+        self.undecodable.remove(&key);
         if values.is_empty() {
             return;
         }
-        let is_decodable = values.iter().any(|value| (reader.can_decode)(value, name));
-        match (reader.local_form)(&key, name).filter(|_| is_decodable) {
-            None => drop(self.hidden.insert(key)),
+        let is_decodable = values.iter().any(|value| (decoder.can_decode)(value, name));
+        match (decoder.local_encoding)(&key, name).filter(|_| is_decodable) {
+            None => drop(self.undecodable.insert(key)),
             Some(local) if local != key => {
-                self.other_forms.entry(local.clone()).or_default().insert(key.clone());
-                self.local_forms.insert(key, local);
+                self.foreign_encodings.entry(local.clone()).or_default().insert(key.clone());
+                self.local_encodings.insert(key, local);
             }
             Some(_) => {}
         }
@@ -123,33 +123,33 @@ impl KeyForms {
 
     /// Whether each key is stored under only one encoding.
     pub(super) fn are_unique(&self) -> bool {
-        self.local_forms.is_empty()
+        self.local_encodings.is_empty()
     }
 
     /// All forms under which this key may be stored. `key` may itself be a stored form.
-    pub(super) fn equal<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
-        let local = self.local_forms.get(key).unwrap_or(key);
-        once(local).chain(self.other_forms.get(local).into_iter().flatten())
+    pub(super) fn equivalents<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
+        let local = self.local_encodings.get(key).unwrap_or(key);
+        once(local).chain(self.foreign_encodings.get(local).into_iter().flatten())
     }
 
     /// The forms of this key that this program can decode.
-    pub(super) fn readable<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
-        self.equal(key).filter(move |key| !self.hidden.contains(*key))
+    pub(super) fn decodable<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
+        self.equivalents(key).filter(move |key| !self.undecodable.contains(*key))
     }
 
     /// Whether `key` is the first stored and decodable form among its equal forms. Used to list
     /// each key only once.
     pub(super) fn is_first(&self, key: &Encoded, is_stored: impl Fn(&Encoded) -> bool) -> bool {
-        self.readable(key).find(|key| is_stored(key)) == Some(key)
+        self.decodable(key).find(|key| is_stored(key)) == Some(key)
     }
 
     /// The number of distinct decodable keys. `stored` is the number of stored keys.
     pub(super) fn count(&self, stored: usize, is_stored: impl Fn(&Encoded) -> bool) -> usize {
-        let duplicates = self.other_forms.iter().map(|(local, others)| {
-            let is_local_stored = is_stored(local) && !self.hidden.contains(local);
+        let duplicates = self.foreign_encodings.iter().map(|(local, others)| {
+            let is_local_stored = is_stored(local) && !self.undecodable.contains(local);
             others.len() + usize::from(is_local_stored) - 1
         });
-        stored - self.hidden.len() - duplicates.sum::<usize>()
+        stored - self.undecodable.len() - duplicates.sum::<usize>()
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn readable_key_is_counted_and_listed_though_an_equal_one_cannot_be_read() {
-        let (reader, name) = (KeyReader::for_entries::<User, u8>(), || "ada".to_owned());
+        let (decoder, name) = (EntryDecoder::for_entries::<User, u8>(), || "ada".to_owned());
         let forms = [
             key(&User { tenant: 0, name: name() }),
             key(&WithoutTenant { name: name() }),
@@ -191,21 +191,21 @@ mod tests {
         ];
         let (number, text) =
             (Encoded::value(&1_u8).unwrap(), Encoded::value(&"one".to_owned()).unwrap());
-        for readable in 0..8_usize {
+        for decodable in 0..8_usize {
             for stored in 0..8_usize {
                 let (mut keys, is_in) =
-                    (KeyForms::default(), |set: usize, at: usize| set >> at & 1 == 1);
+                    (KeyEncodings::default(), |set: usize, at: usize| set >> at & 1 == 1);
                 for (at, form) in forms.iter().enumerate().filter(|(at, _)| is_in(stored, *at)) {
-                    let value = if is_in(readable, at) { &number } else { &text };
-                    keys.update(form.clone(), std::slice::from_ref(value), &reader, "users");
+                    let value = if is_in(decodable, at) { &number } else { &text };
+                    keys.update(form.clone(), std::slice::from_ref(value), &decoder, "users");
                 }
                 let is_stored = |key: &Encoded| {
                     forms.iter().enumerate().any(|(at, form)| form == key && is_in(stored, at))
                 };
-                let expected = usize::from(readable & stored != 0);
+                let expected = usize::from(decodable & stored != 0);
                 let listed =
                     forms.iter().filter(|key| is_stored(key) && keys.is_first(key, is_stored));
-                assert_eq!(listed.count(), expected, "{readable:b} of {stored:b}");
+                assert_eq!(listed.count(), expected, "{decodable:b} of {stored:b}");
                 let stored_forms: BTreeSet<_> = forms.iter().filter(|key| is_stored(key)).collect();
                 assert_eq!(keys.count(stored_forms.len(), is_stored), expected);
             }

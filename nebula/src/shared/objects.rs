@@ -99,15 +99,15 @@ impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
             object.keys.remove(key);
         }
         if is_changed {
-            object.watchers.mark(key, before, after, &mut self.wakers);
+            object.watchers.mark_changed(key, before, after, &mut self.wakers);
         }
         self.drop_if_unused(id);
     }
 
-    /// Adds a watcher of an object, and returns its id. `first` is reported initially, in addition
+    /// Adds a watcher of an object, and returns its id. `initial_key` is reported initially, in addition
     /// to the existing keys.
-    pub(super) fn watch(&mut self, id: &I, first: Option<Encoded>) -> u64 {
-        self.all.entry(id.clone()).or_default().watchers.add(first)
+    pub(super) fn watch(&mut self, id: &I, initial_key: Option<Encoded>) -> u64 {
+        self.all.entry(id.clone()).or_default().watchers.add(initial_key)
     }
 
     /// Removes a watcher.

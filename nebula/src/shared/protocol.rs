@@ -10,7 +10,7 @@ use std::sync::Arc;
 use macula::identity::NodeId;
 
 use super::encoded::Encoded;
-use super::key_forms::KeyForms;
+use super::key_forms::KeyEncodings;
 use super::metrics::ExchangeStats;
 use super::objects::{KeyEntries, ObjectTable};
 use crate::client::reply::NodeRef;
@@ -33,7 +33,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     fn name(id: &Self::Id) -> &str;
 
     /// The visible values of a key, including those of equal keys.
-    fn values(&self, id: &Self::Id, keys: &KeyForms, key: &Encoded) -> Vec<Encoded>;
+    fn values(&self, id: &Self::Id, keys: &KeyEncodings, key: &Encoded) -> Vec<Encoded>;
 
     /// The first of the [`values`](Self::values) stored under this exact encoding of the key.
     fn first_value(&self, id: &Self::Id, key: &Encoded) -> Option<Encoded>;
@@ -47,7 +47,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     fn flush_buffered(&mut self) {}
 
     /// Whether this node's changes are held back, and may still be renumbered.
-    fn is_held(&self) -> bool {
+    fn is_buffering(&self) -> bool {
         false
     }
 
@@ -80,7 +80,7 @@ pub(super) struct ExchangePeer<P> {
     /// A random id that distinguishes restarts of the node.
     pub(super) run: u64,
     /// The last local change that the peer has acknowledged. `None` until it has reported one.
-    pub(super) confirmed: Option<u64>,
+    pub(super) acked: Option<u64>,
     /// State specific to the kind of object.
     pub(super) state: P,
 }
@@ -104,7 +104,7 @@ impl<P: Default> ExchangePeers<P> {
             self.all.entry(id).or_insert_with(|| {
                 let node = Arc::new(node);
                 new.push(Arc::clone(&node));
-                ExchangePeer { node, run, confirmed: None, state: P::default() }
+                ExchangePeer { node, run, acked: None, state: P::default() }
             });
         }
         new
@@ -128,8 +128,8 @@ impl<P: Default> ExchangePeers<P> {
     }
 
     /// The number of peers that have acknowledged all changes up to this sequence number.
-    pub(super) fn count_confirmed(&self, number: u64) -> usize {
-        self.all.values().filter(|peer| peer.confirmed >= Some(number)).count()
+    pub(super) fn count_acked(&self, number: u64) -> usize {
+        self.all.values().filter(|peer| peer.acked >= Some(number)).count()
     }
 }
 

@@ -47,11 +47,11 @@ impl Watchers {
         self.all.is_empty()
     }
 
-    /// Adds a watcher that receives the existing keys, and then `first`. Returns its id.
-    pub(super) fn add(&mut self, first: Option<Encoded>) -> u64 {
+    /// Adds a watcher that receives the existing keys, and then `initial_key`. Returns its id.
+    pub(super) fn add(&mut self, initial_key: Option<Encoded>) -> u64 {
         let mut watcher = Watcher { initial_cursor: Some(Bound::Unbounded), ..Watcher::default() };
-        if let Some(first) = first {
-            watcher.mark(&first, false, true);
+        if let Some(initial_key) = initial_key {
+            watcher.mark_changed(&initial_key, false, true);
         }
         let id = self.next_id;
         self.next_id += 1;
@@ -65,7 +65,7 @@ impl Watchers {
 
     /// Marks a key as changed. `before` and `after` are whether the key had a value before and
     /// after the change. Tasks to wake are added to `wakers`.
-    pub(super) fn mark(
+    pub(super) fn mark_changed(
         &mut self,
         key: &Encoded,
         before: bool,
@@ -73,7 +73,7 @@ impl Watchers {
         wakers: &mut Vec<Waker>,
     ) {
         for watcher in self.all.values_mut() {
-            watcher.mark(key, before, after);
+            watcher.mark_changed(key, before, after);
             wakers.extend(watcher.waker.take());
         }
     }
@@ -128,7 +128,7 @@ impl Watcher {
             .is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
     }
 
-    fn mark(&mut self, key: &Encoded, before: bool, after: bool) {
+    fn mark_changed(&mut self, key: &Encoded, before: bool, after: bool) {
         match self.changed.get(key) {
             // The key was added and removed since the last report.
             Some(&(position, false)) if !after => {

@@ -35,11 +35,11 @@ fn sign(message: &[u8]) -> [u8; 64] {
 }
 
 fn seal(record: NodeRecord) -> Result<SignedRecord, RecordError> {
-    SignedRecord::seal(record, REALM, sign)
+    SignedRecord::sign(record, REALM, sign)
 }
 
 fn open(bytes: impl Into<Bytes>) -> Result<SignedRecord, RecordError> {
-    SignedRecord::open(bytes.into(), REALM, NodeId::verify)
+    SignedRecord::verify(bytes.into(), REALM, NodeId::verify)
 }
 
 /// Appends a valid signature to arbitrary bytes.
@@ -53,7 +53,7 @@ fn signed(mut body: Vec<u8>) -> Vec<u8> {
 fn sealed_record_opens_unchanged() {
     let sealed = seal(record()).unwrap();
     assert_eq!(**sealed.record(), record());
-    assert_eq!(sealed.record().stamp(), (3, 9));
+    assert_eq!(sealed.record().full_version(), (3, 9));
     assert_eq!(open(sealed.bytes().clone()), Ok(sealed));
 }
 
@@ -71,11 +71,11 @@ fn record_with_an_altered_byte_is_rejected() {
 fn record_of_another_realm_or_key_is_rejected() {
     let node = record().node;
     let bytes = seal(record()).unwrap().bytes().clone();
-    let elsewhere = SignedRecord::open(bytes, *b"realm-02", NodeId::verify);
+    let elsewhere = SignedRecord::verify(bytes, *b"realm-02", NodeId::verify);
     assert_eq!(elsewhere, Err(RecordError::Signature { node }));
 
     let other = SecretKey::from_bytes([8; 32]);
-    let forged = SignedRecord::seal(record(), REALM, |m| other.sign(m)).unwrap();
+    let forged = SignedRecord::sign(record(), REALM, |m| other.sign(m)).unwrap();
     assert_eq!(open(forged.bytes().clone()), Err(RecordError::Signature { node }));
 }
 
@@ -96,7 +96,7 @@ fn record_that_is_too_short_or_too_long_or_has_trailing_bytes_is_rejected() {
 fn record_is_not_decoded_before_its_signature_is_verified() {
     let mut body = record().node.as_bytes().to_vec();
     body.extend_from_slice(&[0xff; 200]);
-    let refused = SignedRecord::open(body.clone().into(), REALM, |_, _, _| false);
+    let refused = SignedRecord::verify(body.clone().into(), REALM, |_, _, _| false);
     assert!(matches!(refused, Err(RecordError::Signature { .. })));
     assert_eq!(open(signed(body)), Err(RecordError::Malformed));
 }
@@ -174,7 +174,7 @@ fn oversized_record_is_rejected_before_signing() {
     let mut large = record();
     large.services[0].methods = vec![large.services[0].methods[0].clone(); 256];
     large.services = vec![large.services[0].clone(); 256];
-    let refused = SignedRecord::seal(large, REALM, |_| panic!("oversized record was signed"));
+    let refused = SignedRecord::sign(large, REALM, |_| panic!("oversized record was signed"));
     assert!(matches!(refused, Err(RecordError::TooLarge { bytes }) if bytes > 1 << 20));
 }
 
@@ -201,7 +201,7 @@ proptest! {
     fn open_never_panics_on_any_bytes_with_an_accepted_signature(tail in prop::collection::vec(any::<u8>(), 0..600)) {
         let mut body = record().node.as_bytes().to_vec();
         body.extend_from_slice(&tail);
-        let opened = SignedRecord::open(with_invalid_signature(body).into(), REALM, |_, _, _| true);
+        let opened = SignedRecord::verify(with_invalid_signature(body).into(), REALM, |_, _, _| true);
         if let Ok(sealed) = opened {
             prop_assert_eq!(sealed.record().check(), Ok(()));
         }
@@ -212,7 +212,7 @@ proptest! {
         let mut bytes = seal_unsigned().to_vec();
         let at = at.min(bytes.len() - 1);
         bytes[at] = byte;
-        if let Ok(sealed) = SignedRecord::open(bytes.into(), REALM, |_, _, _| true) {
+        if let Ok(sealed) = SignedRecord::verify(bytes.into(), REALM, |_, _, _| true) {
             prop_assert_eq!(sealed.record().check(), Ok(()));
         }
     }
@@ -224,5 +224,5 @@ fn with_invalid_signature(mut body: Vec<u8>) -> Vec<u8> {
 }
 
 fn seal_unsigned() -> Bytes {
-    SignedRecord::seal(record(), REALM, |_| [0; 64]).unwrap().bytes().clone()
+    SignedRecord::sign(record(), REALM, |_| [0; 64]).unwrap().bytes().clone()
 }

@@ -37,7 +37,7 @@ impl Default for CallCounters {
 }
 
 impl CallCounters {
-    pub(crate) fn note(&self, latency: Duration, has_failed: bool) {
+    pub(crate) fn record(&self, latency: Duration, has_failed: bool) {
         self.ended.fetch_add(1, Relaxed);
         if has_failed {
             self.failed.fetch_add(1, Relaxed);
@@ -48,12 +48,12 @@ impl CallCounters {
     }
 
     /// Counts a call that was rejected before its handler ran.
-    pub(crate) fn note_refused(&self) {
+    pub(crate) fn record_rejection(&self) {
         self.refused.fetch_add(1, Relaxed);
     }
 
     /// Counts a call that failed because of overload.
-    pub(crate) fn note_overload(&self) {
+    pub(crate) fn record_overload(&self) {
         self.overloads.fetch_add(1, Relaxed);
     }
 
@@ -199,13 +199,13 @@ mod tests {
                 break;
             }
             let counters = CallCounters::default();
-            counters.note(latency, false);
+            counters.record(latency, false);
             let shown = counters.read().percentile(50);
             let ratio = shown.as_secs_f64() / latency.as_secs_f64();
             assert!((0.88..=1.13).contains(&ratio), "{latency:?} is reported as {shown:?}");
         }
         let counters = CallCounters::default();
-        counters.note(Duration::MAX, true);
+        counters.record(Duration::MAX, true);
         assert!(counters.read().percentile(99) > Duration::from_secs(50));
     }
 
@@ -213,10 +213,10 @@ mod tests {
     fn counts_of_an_interval_exclude_earlier_calls() {
         let ms = Duration::from_millis;
         let counters = CallCounters::default();
-        (0..10).for_each(|_| counters.note(ms(1), false));
+        (0..10).for_each(|_| counters.record(ms(1), false));
         let before = counters.read();
-        (0..98).for_each(|_| counters.note(ms(100), false));
-        (0..2).for_each(|_| counters.note(ms(1000), true));
+        (0..98).for_each(|_| counters.record(ms(100), false));
+        (0..2).for_each(|_| counters.record(ms(1000), true));
         let counts = counters.read().since(&before);
         assert_eq!((counts.ended, counts.failed), (100, 2));
         let near =
@@ -229,7 +229,7 @@ mod tests {
         assert!(near(total.percentile(5), 1) && near(total.percentile(10), 100));
         assert_eq!(CallCounts::default().percentile(99), Duration::ZERO);
         let again = CallCounters::default();
-        again.note(ms(1), false);
+        again.record(ms(1), false);
         assert_eq!(again.read().since(&before), again.read());
     }
 }

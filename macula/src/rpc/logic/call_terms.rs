@@ -28,7 +28,7 @@ pub struct DeadlineBudget {
     deadline: Instant,
     /// The remaining extension time. Stored as microseconds to keep the struct small, because it is
     /// copied with every call.
-    room: u64,
+    extension_budget_micros: u64,
     extensions_left: u32,
 }
 
@@ -50,15 +50,15 @@ pub enum NotExtended {
 }
 
 impl DeadlineBudget {
-    /// Creates a budget whose `deadline` may be extended by `room` in total, in up to `extensions`
+    /// Creates a budget whose `deadline` may be extended by `extension_budget` in total, in up to `extensions`
     /// steps.
     ///
-    /// `room` is capped at 24 hours and truncated to whole microseconds. `extensions` is capped at
+    /// `extension_budget` is capped at 24 hours and truncated to whole microseconds. `extensions` is capped at
     /// 1000.
     #[inline]
-    pub fn new(deadline: Instant, room: Duration, extensions: u32) -> Self {
-        let room = micros(room.min(MAX_TIME_LEFT));
-        Self { deadline, room, extensions_left: extensions.min(MAX_EXTENSIONS) }
+    pub fn new(deadline: Instant, extension_budget: Duration, extensions: u32) -> Self {
+        let extension_budget_micros = micros(extension_budget.min(MAX_TIME_LEFT));
+        Self { deadline, extension_budget_micros, extensions_left: extensions.min(MAX_EXTENSIONS) }
     }
 
     /// Creates a budget whose deadline cannot be extended.
@@ -72,7 +72,7 @@ impl DeadlineBudget {
     }
 
     /// Sets a fixed deadline that cannot be extended.
-    pub(crate) fn limit(&mut self, deadline: Instant) {
+    pub(crate) fn set_fixed(&mut self, deadline: Instant) {
         *self = Self::fixed(deadline);
     }
 
@@ -84,7 +84,7 @@ impl DeadlineBudget {
 
     /// The remaining time by which the deadline can be extended.
     pub fn room(&self) -> Duration {
-        Duration::from_micros(self.room)
+        Duration::from_micros(self.extension_budget_micros)
     }
 
     /// The number of extensions that are left.
@@ -109,12 +109,12 @@ impl DeadlineBudget {
         if self.extensions_left == 0 {
             return Err(NotExtended::Spent);
         }
-        let granted = requested.min(self.room);
+        let granted = requested.min(self.extension_budget_micros);
         if granted == 0 {
             return Err(NotExtended::Latest);
         }
         self.extensions_left -= 1;
-        self.room -= granted;
+        self.extension_budget_micros -= granted;
         let granted = Duration::from_micros(granted);
         self.deadline += granted;
         Ok(granted)
@@ -171,7 +171,7 @@ impl ReplyHeaderCollector {
     }
 
     /// Abandons the body: its headers are removed, and further ones are ignored.
-    pub(crate) fn give_up_body(&mut self) {
+    pub(crate) fn abandon_body(&mut self) {
         self.is_body_abandoned = true;
         if let Some(without_body) = self.without_body.take() {
             self.all = without_body;
@@ -229,13 +229,13 @@ mod tests {
         /// the budget, never more often than allowed, and never after it has passed.
         #[test]
         fn deadline_budget_never_grants_more_time_or_extensions_than_allowed(
-            room in 0_u64..5_000_000_000,
+            extension_budget in 0_u64..5_000_000_000,
             budget in 0_u32..20,
             requested in prop::collection::vec((0_u64..2_000_000_000, 0_u64..200_000_000), 0..60),
         ) {
             let first = start() + 100 * MS;
             let mut now = start();
-            let mut term = DeadlineBudget::new(first, Duration::from_nanos(room), budget);
+            let mut term = DeadlineBudget::new(first, Duration::from_nanos(extension_budget), budget);
             let (mut sum, mut times) = (Duration::ZERO, 0);
             for (by, pause) in requested {
                 now += Duration::from_nanos(pause);
@@ -250,7 +250,7 @@ mod tests {
                     Err(_) => prop_assert_eq!(term, before),
                 }
                 prop_assert_eq!(term.deadline(), first + sum);
-                prop_assert!(sum <= Duration::from_nanos(room));
+                prop_assert!(sum <= Duration::from_nanos(extension_budget));
                 prop_assert_eq!(term.extensions(), budget - times);
             }
         }
@@ -259,12 +259,12 @@ mod tests {
         /// caller started a little earlier.
         #[test]
         fn deadline_budgets_of_caller_and_server_grant_the_same_extensions(
-            room in 0_u64..1_000_000_000,
+            extension_budget in 0_u64..1_000_000_000,
             budget in 0_u32..10,
             requested in prop::collection::vec(0_u64..400_000_000, 0..20),
         ) {
             let now = start();
-            let mut caller = DeadlineBudget::new(now + 100 * MS, Duration::from_nanos(room), budget);
+            let mut caller = DeadlineBudget::new(now + 100 * MS, Duration::from_nanos(extension_budget), budget);
             let told = Duration::from_micros(caller.room().as_micros() as u64);
             let mut server = DeadlineBudget::new(now + 103 * MS, told, caller.extensions());
             for by in requested {
@@ -292,7 +292,7 @@ mod tests {
         headers.insert("plugin", "plugin").unwrap();
         let all = [("body", "body"), ("both", "plugin"), ("first", "body"), ("plugin", "plugin")];
         assert_eq!(entries(&headers), all);
-        headers.give_up_body();
+        headers.abandon_body();
         let without_body = [("both", "plugin"), ("first", "plugin"), ("plugin", "plugin")];
         assert_eq!(entries(&headers), without_body);
         assert_eq!(headers.insert_from_body("late", "body"), Ok(false));
@@ -316,7 +316,7 @@ mod tests {
     fn reply_headers_stay_when_an_abandoned_body_has_set_none() {
         let mut headers = ReplyHeaderCollector::new(false);
         headers.insert("k", "plugin").unwrap();
-        headers.give_up_body();
+        headers.abandon_body();
         assert_eq!(entries(&headers), [("k", "plugin")]);
     }
 
@@ -337,7 +337,7 @@ mod tests {
         }
         assert_eq!(headers.insert_from_body("z", ""), Err(HeaderError::TooMany));
         let without_body = headers.all().len();
-        headers.give_up_body();
+        headers.abandon_body();
         assert_eq!((headers.all().len(), headers.all().get("a")), (without_body, Some(&*long)));
         assert_eq!(headers.all().get("e"), Some("v"));
     }

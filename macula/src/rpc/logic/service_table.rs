@@ -46,15 +46,15 @@ impl ServiceTable {
                 Some(size) => *size,
                 None => service.record().size()?,
             });
-            for (position, method) in service.methods.iter().enumerate() {
+            for (method_index, method) in service.methods.iter().enumerate() {
                 let path = |service: &Service, method: &Method| {
                     format!("{}/{}", service.name, method.name)
                 };
-                if let Some((other, other_position)) =
-                    methods.insert(method.id, (service.clone(), position))
+                if let Some((other, other_index)) =
+                    methods.insert(method.id, (service.clone(), method_index))
                 {
                     let other =
-                        other.methods.get(other_position).map(|method| path(&other, method));
+                        other.methods.get(other_index).map(|method| path(&other, method));
                     let other = other.unwrap_or_default();
                     return Err(ServeError::MethodCollision(other, path(service, method)));
                 }
@@ -78,7 +78,7 @@ impl ServiceTable {
     pub(crate) fn records(&self) -> Vec<ServiceRecord> {
         let advertised = || self.services.iter().filter(|service| service.advertised);
         let with_all_hashes: Vec<_> =
-            advertised().map(|service| service.record_with_more_keys()).collect();
+            advertised().map(|service| service.record_with_all_hashes()).collect();
         match postcard::to_stdvec(&with_all_hashes) {
             Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => with_all_hashes,
             _ => advertised().map(|service| service.record()).collect(),
@@ -86,8 +86,8 @@ impl ServiceTable {
     }
 
     pub(crate) fn find(&self, method: u64) -> Option<(&Arc<Service>, usize, &Method)> {
-        let (service, position) = self.methods.get(&method)?;
-        Some((service, *position, service.methods.get(*position)?))
+        let (service, method_index) = self.methods.get(&method)?;
+        Some((service, *method_index, service.methods.get(*method_index)?))
     }
 }
 
@@ -125,8 +125,8 @@ mod tests {
         let hidden = Service::clone(&service("b", &[7])).advertised(false);
         let table = ServiceTable::new(&[service("a", &[3, 5]), hidden.into()]).unwrap();
         let find = |id| {
-            let (service, position, method) = table.find(id)?;
-            Some((&*service.name, position, method.id))
+            let (service, method_index, method) = table.find(id)?;
+            Some((&*service.name, method_index, method.id))
         };
         assert_eq!(find(3), Some(("a", 0, 3)));
         assert_eq!(find(5), Some(("a", 1, 5)));

@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
-use super::polls::{BLOCKING_THRESHOLD, TimedCall, note};
+use super::polls::{BLOCKING_THRESHOLD, TimedCall, record_poll};
 use super::task_pool::IdleTask;
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
@@ -35,9 +35,9 @@ pub(super) struct IncomingCall {
     control: CallControl,
     /// The call is registered, so that it can be cancelled.
     registered: bool,
-    answered: bool,
+    has_replied: bool,
     /// Bytes of the reply waiting to be sent on a dedicated stream.
-    unsent: usize,
+    unsent_bytes: usize,
 }
 
 enum HandlerOutcome {
@@ -51,7 +51,7 @@ impl IncomingCall {
         channel.server.serving.fetch_add(1, Ordering::SeqCst);
         channel.running.add();
         channel.note_use();
-        Self { channel, id, key, control, registered: false, answered: false, unsent: 0 }
+        Self { channel, id, key, control, registered: false, has_replied: false, unsent_bytes: 0 }
     }
 
     /// Polls the handler once inline, and moves it to a task if it is pending. `now` is the current
@@ -65,7 +65,7 @@ impl IncomingCall {
         mut permit: Permit,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
-        let position = incoming.method;
+        let method_index = incoming.method;
         let executor = &channel.server.executor;
         let may_block = method.polls.count_call();
         let needs_task = may_block || method.spawn;
@@ -73,7 +73,7 @@ impl IncomingCall {
             permit.observe(method.id, &self.control);
             self.register()?;
             let task_service = Arc::clone(service);
-            let call = self.timed(service, position, may_block, |call| async move {
+            let call = self.into_timed_call(service, method_index, may_block, |call| async move {
                 call.run(&task_service, incoming, permit).await
             });
             channel.tasks.start(call, executor);
@@ -87,12 +87,12 @@ impl IncomingCall {
         let elapsed = *now - started_at;
         // Most polls are too short to be recorded.
         if elapsed > BLOCKING_THRESHOLD {
-            note(service, Some(method), elapsed, false);
+            record_poll(service, Some(method), elapsed, false);
         }
         match polled {
             Handled::Done(result) => {
                 let status = self.finish(result, permit);
-                count(&method.counters, elapsed, status);
+                record_completion(&method.counters, elapsed, status);
                 if let Some(task) = task {
                     channel.tasks.put_back(task);
                 }
@@ -102,7 +102,7 @@ impl IncomingCall {
                 self.register()?;
                 let counters = Arc::clone(&method.counters);
                 let may_expire = !service.handler.passes_calls_on();
-                let call = self.timed(service, position, may_block, |call| {
+                let call = self.into_timed_call(service, method_index, may_block, |call| {
                     call.run_to_completion(run, permit, counters, started_at, may_expire)
                 });
                 channel.tasks.resume(task, call, executor);
@@ -125,7 +125,7 @@ impl IncomingCall {
         let queue_deadline =
             deadline - rejection_margin(time_left, self.channel.link.last_round_trip());
         let task_service = Arc::clone(service);
-        let call = self.timed(service, incoming.method, false, |call| async move {
+        let call = self.into_timed_call(service, incoming.method, false, |call| async move {
             let control = call.control.clone();
             let drain_started = call.channel.server.drain_started.clone();
             let method = task_service.methods.get(incoming.method);
@@ -133,16 +133,16 @@ impl IncomingCall {
                 // If the call terminates just as it gets a permit, the handler does not run.
                 biased;
                 () = control.cancelled().cancelled() => call.finish_without_reply(),
-                () = drain_started.cancelled() => call.refuse(ReplyStatus::Draining, method),
+                () = drain_started.cancelled() => call.reject(ReplyStatus::Draining, method),
                 () = sleep_until(queue_deadline) => {
-                    method.inspect(|method| method.counters.note_overload());
-                    call.refuse(ReplyStatus::Expired, method);
+                    method.inspect(|method| method.counters.record_overload());
+                    call.reject(ReplyStatus::Expired, method);
                 }
                 permit_grant = permit_grant => match permit_grant {
                     Ok(permit) => call.run(&task_service, incoming, permit).await,
                     Err(retry_after) => {
-                        method.inspect(|method| method.counters.note_overload());
-                        call.refuse(ReplyStatus::Overloaded { retry_after }, method);
+                        method.inspect(|method| method.counters.record_overload());
+                        call.reject(ReplyStatus::Overloaded { retry_after }, method);
                     }
                 },
             }
@@ -151,18 +151,18 @@ impl IncomingCall {
         Ok(())
     }
 
-    /// Prepares a call to the method at index `position` for a task of its own.
-    fn timed<F: Future<Output = ()> + Send + 'static>(
+    /// Prepares a call to the method at index `method_index` for a task of its own.
+    fn into_timed_call<F: Future<Output = ()> + Send + 'static>(
         self,
         service: &Arc<Service>,
-        position: usize,
+        method_index: usize,
         first_poll_blocks: bool,
         task: impl FnOnce(Self) -> F,
     ) -> TimedCall {
         let control = self.control.clone();
         TimedCall::new(
             Arc::clone(service),
-            position,
+            method_index,
             control,
             first_poll_blocks,
             task(self).boxed(),
@@ -183,13 +183,13 @@ impl IncomingCall {
         let started_at = Instant::now();
         let Some(method) = service.methods.get(incoming.method) else { return };
         if self.control.deadline() <= started_at {
-            return self.refuse(ReplyStatus::Expired, Some(method));
+            return self.reject(ReplyStatus::Expired, Some(method));
         }
         permit.observe(method.id, &self.control);
         match begin(service, incoming, self.key, true, Waker::noop()) {
             Handled::Done(result) => {
                 let status = self.finish(result, permit);
-                count(&method.counters, started_at.elapsed(), status);
+                record_completion(&method.counters, started_at.elapsed(), status);
             }
             Handled::Running(run) => {
                 self.run_to_completion(run, permit, Arc::clone(&method.counters), started_at, true)
@@ -226,10 +226,10 @@ impl IncomingCall {
         let status = match end {
             HandlerOutcome::Returned(result) => self.finish(result, permit),
             HandlerOutcome::Cancelled => {
-                let is_late = is_nearly_expired(started_at, control.deadline(), Instant::now())
+                let is_timed_out = is_nearly_expired(started_at, control.deadline(), Instant::now())
                     && !control.has_no_deadline();
                 self.finish_without_reply();
-                if !is_late {
+                if !is_timed_out {
                     return;
                 }
                 ReplyStatus::Overran
@@ -241,7 +241,7 @@ impl IncomingCall {
                 ReplyStatus::Overran
             }
         };
-        count(&counters, started_at.elapsed(), status);
+        record_completion(&counters, started_at.elapsed(), status);
     }
 }
 
@@ -256,22 +256,22 @@ fn rejection_margin(time_left: Duration, round_trip: Duration) -> Duration {
 }
 
 /// Counts a call whose handler finished with this status.
-fn count(counters: &CallCounters, elapsed: Duration, status: ReplyStatus) {
-    counters.note(elapsed, !matches!(status, ReplyStatus::Done));
+fn record_completion(counters: &CallCounters, elapsed: Duration, status: ReplyStatus) {
+    counters.record(elapsed, !matches!(status, ReplyStatus::Done));
     if let ReplyStatus::Overloaded { .. } = status {
-        counters.note_overload();
+        counters.record_overload();
     }
 }
 
 impl Drop for IncomingCall {
     fn drop(&mut self) {
-        if !self.answered {
-            self.answer(ReplyStatus::Aborted, Answer::default(), Vec::new());
+        if !self.has_replied {
+            self.reply_on_lane(ReplyStatus::Aborted, Answer::default(), Vec::new());
         }
         if self.registered {
             self.channel.running.end(self.id);
         }
-        self.channel.running.remove(self.unsent);
+        self.channel.running.remove(self.unsent_bytes);
         let server = &self.channel.server;
         if server.serving.fetch_sub(1, Ordering::SeqCst) == 1
             && server.is_idle_awaited.load(Ordering::SeqCst)

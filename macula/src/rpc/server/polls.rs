@@ -66,7 +66,7 @@ impl BlockingHistory {
 
     /// Records the duration of a poll. Returns whether to log it: a poll is logged if it took at
     /// least twice as long as the last logged one.
-    fn note(&self, took: Duration) -> bool {
+    fn record(&self, took: Duration) -> bool {
         if took <= BLOCKING_THRESHOLD {
             return false;
         }
@@ -87,20 +87,20 @@ impl BlockingHistory {
 pub(super) struct TimedCall {
     future: BoxFuture<'static, ()>,
     service: Arc<Service>,
-    position: usize,
+    method_index: usize,
     pub(super) control: CallControl,
     first_poll_blocks: bool,
     thread: BlockingThread,
 }
 
 impl TimedCall {
-    /// Wraps a call to the method at index `position`.
+    /// Wraps a call to the method at index `method_index`.
     ///
     /// `first_poll_blocks` marks the first poll as likely to block, because calls that start before
     /// that poll may exhaust the `blocking_calls_left` count.
     pub(super) fn new(
         service: Arc<Service>,
-        position: usize,
+        method_index: usize,
         control: CallControl,
         first_poll_blocks: bool,
         future: BoxFuture<'static, ()>,
@@ -108,7 +108,7 @@ impl TimedCall {
         Self {
             future,
             service,
-            position,
+            method_index,
             control,
             first_poll_blocks,
             thread: BlockingThread::default(),
@@ -117,11 +117,11 @@ impl TimedCall {
 
     /// Also returns the duration of the poll.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> (Poll<()>, Duration) {
-        let method = self.service.methods.get(self.position);
+        let method = self.service.methods.get(self.method_index);
         // A stream is polled so often that some polls are slow on a busy machine.
-        let has_items = self.control.has_items();
+        let has_streams = self.control.has_streams();
         let mut blocks = |method: &Method| {
-            !has_items && (std::mem::take(&mut self.first_poll_blocks) || method.polls.may_block())
+            !has_streams && (std::mem::take(&mut self.first_poll_blocks) || method.polls.may_block())
         };
         let may_block = method.is_some_and(|method| method.spawn || blocks(method));
         let should_offload = may_block && is_multi_threaded();
@@ -139,22 +139,22 @@ impl TimedCall {
             self.thread.stop_waiting();
             Pin::new(&mut timed).poll(cx)
         };
-        if !has_items || took >= LOG_THRESHOLD {
-            note(&self.service, method, took, should_offload);
+        if !has_streams || took >= LOG_THRESHOLD {
+            record_poll(&self.service, method, took, should_offload);
         }
         (polled, took)
     }
 }
 
 /// Records a poll's duration. `was_offloaded` is whether other tasks kept running during the poll.
-pub(super) fn note(
+pub(super) fn record_poll(
     service: &Service,
     method: Option<&Method>,
     took: Duration,
     was_offloaded: bool,
 ) {
     let Some(method) = method else { return };
-    let should_log = method.polls.note(took);
+    let should_log = method.polls.record(took);
     if took < LOG_THRESHOLD {
         return;
     }
@@ -210,13 +210,13 @@ mod tests {
     fn poll_history_treats_more_calls_as_blocking_after_a_longer_poll() {
         let polls = BlockingHistory::default();
         let treated = |took| {
-            assert!(!polls.note(took), "too short to be logged");
+            assert!(!polls.record(took), "too short to be logged");
             (0..1000).take_while(|_| polls.may_block() && polls.count_call()).count()
         };
         assert_eq!(treated(BLOCKING_THRESHOLD), 0);
         assert_eq!(treated(3 * BLOCKING_THRESHOLD), 24);
         assert_eq!(treated(100 * BLOCKING_THRESHOLD), 256);
-        assert!(!polls.note(100 * BLOCKING_THRESHOLD));
+        assert!(!polls.record(100 * BLOCKING_THRESHOLD));
         assert_eq!(treated(3 * BLOCKING_THRESHOLD), 256, "a short poll does not lower the count");
     }
 
@@ -224,9 +224,9 @@ mod tests {
     fn poll_history_logs_a_poll_that_took_twice_as_long_as_the_last_logged_one() {
         let polls = BlockingHistory::default();
         let long = [199, 200, 300, 399, 400, 700, 5000, 5000].map(Duration::from_millis);
-        let logged = long.map(|took| polls.note(took));
+        let logged = long.map(|took| polls.record(took));
         assert_eq!(logged, [false, true, false, false, true, false, true, false]);
-        assert!(polls.note(Duration::MAX));
+        assert!(polls.record(Duration::MAX));
     }
 
     struct Idle {
@@ -265,7 +265,7 @@ mod tests {
             let writer = log.clone();
             let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
             tracing::subscriber::with_default(subscriber, || {
-                note(&service, service.methods.first(), Duration::from_secs(1), false);
+                record_poll(&service, service.methods.first(), Duration::from_secs(1), false);
             });
             assert_eq!(log.0.lock().unwrap().is_empty(), is_internal);
         }

@@ -40,12 +40,12 @@ fn status() -> impl Strategy<Value = ReplyStatus> {
 fn message() -> impl Strategy<Value = Message> {
     prop_oneof![
         (any::<(u64, u64, [u8; 8], u32)>(), micros(), micros(), headers(), body()).prop_map(
-            |((id, method, key, extensions), remaining, room, headers, body)| Message::Request {
+            |((id, method, key, extensions), remaining, extension_budget, headers, body)| Message::Request {
                 id,
                 method,
                 key,
                 remaining,
-                room,
+                extension_budget,
                 extensions,
                 headers,
                 body
@@ -141,6 +141,6 @@ fn empty_headers_take_no_bytes_and_invalid_headers_are_rejected() {
     refused(&endless, WireError::Truncated);
     refused(&[15, 5, 2, 0, 0, 5, 1, 1, 0, b'K', b'v', b'i', b't'], WireError::BadField);
     refused(&[15, 5, 2, 0, 0, 4, 1, 1, 0, b'k', b'v', b'i', b't'], WireError::BadField);
-    assert_eq!(Message::peek_call(&whole), Some(Err(5)));
-    assert_eq!(Message::peek_call(&[14, 6]), Some(Ok(6)));
+    assert_eq!(Message::peek_call_id(&whole), Some(Err(5)));
+    assert_eq!(Message::peek_call_id(&[14, 6]), Some(Ok(6)));
 }

@@ -37,14 +37,14 @@ pub(crate) struct ExpiringLruCache {
 #[derive(Debug)]
 struct LruEntry {
     value: Bytes,
-    inserted: u64,
+    inserted_at: u64,
     bytes: usize,
 }
 
 impl ExpiringLruCache {
     /// The value of a key, if it was inserted less than `ttl` ago. Marks it as used.
     pub(crate) fn get(&mut self, key: &[u8], now: u64, ttl: u64) -> Option<&Bytes> {
-        if now.saturating_sub(self.entries.get(key)?.inserted) >= ttl {
+        if now.saturating_sub(self.entries.get(key)?.inserted_at) >= ttl {
             self.remove(key);
             return None;
         }
@@ -52,20 +52,20 @@ impl ExpiringLruCache {
     }
 
     /// Inserts a value, and replaces the previous one of its key.
-    pub(crate) fn insert(&mut self, key: Bytes, value: Bytes, now: u64, bounds: LruSizeLimits) {
+    pub(crate) fn insert(&mut self, key: Bytes, value: Bytes, now: u64, limits: LruSizeLimits) {
         self.remove(&key);
         let bytes = key.len() + value.len() + ENTRY_OVERHEAD;
-        if bytes > bounds.bytes / MAX_ENTRY_DIVISOR {
+        if bytes > limits.bytes / MAX_ENTRY_DIVISOR {
             return;
         }
         self.bytes += bytes;
-        self.entries.insert(key, LruEntry { value, inserted: now, bytes });
-        self.shrink(bounds);
+        self.entries.insert(key, LruEntry { value, inserted_at: now, bytes });
+        self.shrink(limits);
     }
 
     /// Evicts the least recently used entries until the cache is within the bounds.
-    pub(crate) fn shrink(&mut self, bounds: LruSizeLimits) {
-        while self.entries.len() > bounds.entries || self.bytes > bounds.bytes {
+    pub(crate) fn shrink(&mut self, limits: LruSizeLimits) {
+        while self.entries.len() > limits.entries || self.bytes > limits.bytes {
             let Some((_, entry)) = self.entries.pop_front() else { return };
             self.bytes -= entry.bytes;
         }
@@ -124,8 +124,8 @@ mod tests {
         model.iter().map(|(_, value, _)| 1 + value.len() + ENTRY_OVERHEAD).sum()
     }
 
-    fn shrink(model: &mut Model, bounds: LruSizeLimits) {
-        while model.len() > bounds.entries || size(model) > bounds.bytes {
+    fn shrink(model: &mut Model, limits: LruSizeLimits) {
+        while model.len() > limits.entries || size(model) > limits.bytes {
             model.remove(0);
         }
     }
@@ -139,7 +139,7 @@ mod tests {
             entries in 1..8_usize,
             bytes in 1500..4000_usize,
         ) {
-            let mut bounds = LruSizeLimits { entries, bytes };
+            let mut limits = LruSizeLimits { entries, bytes };
             let (mut lru, mut model) = (ExpiringLruCache::default(), Model::new());
             let (mut now, mut ttl) = (0, 20);
             for (n, op) in ops.into_iter().enumerate() {
@@ -151,23 +151,23 @@ mod tests {
                         model.clear();
                     }
                     Op::Shrink(entries) => {
-                        bounds.entries = entries;
-                        lru.shrink(bounds);
-                        shrink(&mut model, bounds);
+                        limits.entries = entries;
+                        lru.shrink(limits);
+                        shrink(&mut model, limits);
                     }
                     Op::Insert(key, length) => {
                         let value = vec![n as u8; length];
-                        lru.insert(vec![key].into(), value.clone().into(), now, bounds);
+                        lru.insert(vec![key].into(), value.clone().into(), now, limits);
                         model.retain(|(known, _, _)| *known != key);
-                        if 1 + length + ENTRY_OVERHEAD <= bounds.bytes / MAX_ENTRY_DIVISOR {
+                        if 1 + length + ENTRY_OVERHEAD <= limits.bytes / MAX_ENTRY_DIVISOR {
                             model.push((key, value, now));
                         }
-                        shrink(&mut model, bounds);
+                        shrink(&mut model, limits);
                     }
                     Op::Get(key) => {
                         let at = model.iter().position(|(known, _, _)| *known == key);
                         let found = at.map(|at| model.remove(at));
-                        let found = found.filter(|(_, _, inserted)| now - inserted < ttl);
+                        let found = found.filter(|(_, _, inserted_at)| now - inserted_at < ttl);
                         let given = lru.get(&[key], now, ttl).map(|value| value.to_vec());
                         prop_assert_eq!(given, found.as_ref().map(|(_, value, _)| value.clone()));
                         model.extend(found);
@@ -175,7 +175,7 @@ mod tests {
                 }
                 prop_assert_eq!(lru.len(), model.len());
                 prop_assert_eq!(lru.bytes, size(&model));
-                prop_assert!(lru.len() <= bounds.entries && lru.bytes <= bounds.bytes);
+                prop_assert!(lru.len() <= limits.entries && lru.bytes <= limits.bytes);
             }
         }
     }

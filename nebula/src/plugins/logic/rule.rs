@@ -114,7 +114,7 @@ impl Who {
         Self::Tag(tag.into())
     }
 
-    fn read(text: &str) -> Result<Self, MalformedRuleReason> {
+    fn parse(text: &str) -> Result<Self, MalformedRuleReason> {
         match text.split_at_checked(1) {
             Some(("*", "")) => Ok(Self::Anyone),
             Some(("#", id)) => id.parse().map(Self::Node).map_err(|_| MalformedRuleReason::Id),
@@ -164,7 +164,7 @@ impl FromStr for Rule {
             Some((who, methods)) => (who, methods.split(',').map(str::trim).collect()),
             None => (rest, Vec::new()),
         };
-        let who = Who::read(who.trim()).map_err(malformed)?;
+        let who = Who::parse(who.trim()).map_err(malformed)?;
         if methods.iter().any(|method| !is_pattern(method)) {
             return Err(malformed(MalformedRuleReason::Method));
         }

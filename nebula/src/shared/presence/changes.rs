@@ -26,7 +26,7 @@ const MAX_BATCH_BYTES: usize = if cfg!(test) { 256 } else { 256 << 10 };
 #[derive(Debug, Default)]
 pub(super) struct LocalEntries {
     /// The sequence number of the last change.
-    last: u64,
+    last_seq: u64,
     changes: BTreeMap<u64, LocalChange>,
     /// The sequence number of each updated entry's newest change, by id. For an entry that was
     /// never updated, the sequence number equals its id.
@@ -65,42 +65,42 @@ pub(super) struct EntryChange {
 
 impl LocalEntries {
     /// The sequence number of the last change.
-    pub(super) fn last(&self) -> u64 {
-        self.last
+    pub(super) fn last_seq(&self) -> u64 {
+        self.last_seq
     }
 
     /// Adds an entry. Returns its location, with a new id.
     pub(super) fn add(&mut self, name: &Arc<str>, key: Encoded) -> EntryLocation {
-        self.last += 1;
-        let location = EntryLocation { id: self.last, name: Arc::clone(name), key };
+        self.last_seq += 1;
+        let location = EntryLocation { id: self.last_seq, name: Arc::clone(name), key };
         self.changes
-            .insert(self.last, LocalChange { location: location.clone(), is_removal: false });
+            .insert(self.last_seq, LocalChange { location: location.clone(), is_removal: false });
         location
     }
 
     /// The location of an entry.
     pub(super) fn location(&self, id: u64) -> Option<&EntryLocation> {
-        let number = self.updated.get(&id).unwrap_or(&id);
-        self.changes.get(number).map(|change| &change.location)
+        let seq = self.updated.get(&id).unwrap_or(&id);
+        self.changes.get(seq).map(|change| &change.location)
     }
 
     /// Records that the value of an entry has changed.
     pub(super) fn update(&mut self, id: u64) {
-        let number = self.updated.remove(&id).unwrap_or(id);
-        let Some(change) = self.changes.remove(&number) else { return };
-        self.last += 1;
-        self.updated.insert(id, self.last);
-        self.changes.insert(self.last, change);
+        let seq = self.updated.remove(&id).unwrap_or(id);
+        let Some(change) = self.changes.remove(&seq) else { return };
+        self.last_seq += 1;
+        self.updated.insert(id, self.last_seq);
+        self.changes.insert(self.last_seq, change);
     }
 
     /// Removes an entry.
     pub(super) fn remove(&mut self, id: u64) -> Option<EntryLocation> {
-        let number = self.updated.remove(&id).unwrap_or(id);
-        let LocalChange { location, .. } = self.changes.remove(&number)?;
-        self.last += 1;
+        let seq = self.updated.remove(&id).unwrap_or(id);
+        let LocalChange { location, .. } = self.changes.remove(&seq)?;
+        self.last_seq += 1;
         self.changes
-            .insert(self.last, LocalChange { location: location.clone(), is_removal: true });
-        self.tombstones.push_back(self.last);
+            .insert(self.last_seq, LocalChange { location: location.clone(), is_removal: true });
+        self.tombstones.push_back(self.last_seq);
         let entries = self.changes.len() - self.tombstones.len();
         if self.tombstones.len() > entries.max(MIN_TOMBSTONES)
             && let Some(oldest) = self.tombstones.pop_front()
@@ -118,17 +118,17 @@ impl LocalEntries {
         after: u64,
         value: impl Fn(&EntryLocation) -> Option<Encoded>,
     ) -> Batch {
-        let after = if after < self.last_discarded || after > self.last { 0 } else { after };
+        let after = if after < self.last_discarded || after > self.last_seq { 0 } else { after };
         let mut changes = Vec::new();
         let mut bytes = 0;
-        let mut until = self.last;
-        for (&number, LocalChange { location, is_removal }) in self.changes.range(after + 1..) {
+        let mut until = self.last_seq;
+        for (&seq, LocalChange { location, is_removal }) in self.changes.range(after + 1..) {
             // A peer that starts from scratch needs no tombstones.
             if after == 0 && *is_removal {
                 continue;
             }
             if bytes > MAX_BATCH_BYTES {
-                until = number - 1;
+                until = seq - 1;
                 break;
             }
             let value = if *is_removal { None } else { value(location) };
@@ -148,9 +148,9 @@ impl LocalEntries {
 #[derive(Debug, Default)]
 pub(super) struct ReceivedEntries {
     /// The last change that is applied to the table.
-    applied: u64,
+    applied_seq: u64,
     /// The highest change number that the peer has reported.
-    newest: u64,
+    highest_seen_seq: u64,
     /// Whether the table has caught up with the peer at least once.
     pub(super) is_synced: bool,
     /// Entries staged during a full resync. The table keeps the old entries until the resync
@@ -160,42 +160,42 @@ pub(super) struct ReceivedEntries {
 
 #[derive(Debug, Default)]
 struct ResyncEntries {
-    number: u64,
+    seq: u64,
     bytes: usize,
     entries: BTreeMap<EntryLocation, Encoded>,
 }
 
 impl ReceivedEntries {
     /// The sequence number of the last change received.
-    pub(super) fn number(&self) -> u64 {
-        self.resync.as_ref().map_or(self.applied, |resync| resync.number)
+    pub(super) fn seq(&self) -> u64 {
+        self.resync.as_ref().map_or(self.applied_seq, |resync| resync.seq)
     }
 
-    /// Applies a batch from `node`. A batch that is out of sequence is ignored. `last` is the
+    /// Applies a batch from `node`. A batch that is out of sequence is ignored. `last_seq` is the
     /// sender's last change number at send time, and `capacity` the remaining capacity in bytes.
     /// Returns `false` if the batch does not fit.
     pub(super) fn apply_batch(
         &mut self,
         node: &Arc<NodeRef>,
         batch: Option<Batch>,
-        last: u64,
+        last_seq: u64,
         table: &mut PresenceTable,
         capacity: usize,
     ) -> bool {
         // Ignore a delayed message, whose entries are stale.
-        if last < self.newest {
+        if last_seq < self.highest_seen_seq {
             return true;
         }
-        self.newest = last;
+        self.highest_seen_seq = last_seq;
         if let Some(batch) = batch {
-            if batch.after == 0 && self.number() > 0 {
+            if batch.after == 0 && self.seq() > 0 {
                 self.resync = Some(ResyncEntries::default());
             }
-            if batch.after == self.number() && !self.append(node, batch, table, capacity) {
+            if batch.after == self.seq() && !self.append(node, batch, table, capacity) {
                 return false;
             }
         }
-        if self.number() == last {
+        if self.seq() == last_seq {
             self.is_synced = true;
             self.apply_resync(node, table);
         }
@@ -221,10 +221,10 @@ impl ReceivedEntries {
         }
         match &mut self.resync {
             Some(resync) => {
-                resync.number = batch.until;
+                resync.seq = batch.until;
                 resync.bytes += bytes;
             }
-            None => self.applied = batch.until,
+            None => self.applied_seq = batch.until,
         }
         for EntryChange { id, name, key, value } in batch.changes {
             let location = EntryLocation { id, name: name.into(), key };
@@ -240,8 +240,8 @@ impl ReceivedEntries {
 
     /// Replaces the peer's entries in the table with those of the completed resync.
     fn apply_resync(&mut self, node: &Arc<NodeRef>, table: &mut PresenceTable) {
-        let Some(ResyncEntries { number, entries, .. }) = self.resync.take() else { return };
-        self.applied = number;
+        let Some(ResyncEntries { seq, entries, .. }) = self.resync.take() else { return };
+        self.applied_seq = seq;
         table.retain(node, |location| entries.contains_key(location));
         for (location, value) in entries {
             table.put(&location, node, value);

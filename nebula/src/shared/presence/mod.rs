@@ -28,7 +28,7 @@ use super::encoded::Encoded;
 use super::handle::private::OpenObject;
 use super::handle::{KeyChange, ObjectHandle, WatchedObject as _, impl_shared_object};
 use super::hub::ObjectHub;
-use super::key_forms::{KeyForms, KeyReader};
+use super::key_forms::{KeyEncodings, EntryDecoder};
 use super::protocol::ExchangeProtocol as _;
 use super::{Change, Key, SharedError, Watch};
 use crate::builtin::key::IntoKey;
@@ -97,11 +97,11 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         let Ok(key) = key.with_key(Encoded::key) else { return false };
         let name = &self.object.id;
         let is_decodable = |value: &Encoded| value.decode::<V>(name).is_some();
-        let first = self.object.with_equal_keys(|state, keys| {
-            keys.equal(&key).find_map(|key| state.first_value(name, key))
+        let first = self.object.with_key_lookup(|state, keys| {
+            keys.equivalents(&key).find_map(|key| state.first_value(name, key))
         });
         // The other values are decoded only if the first has a different type.
-        let all = || self.object.with_equal_keys(|state, keys| state.values(name, keys, &key));
+        let all = || self.object.with_key_lookup(|state, keys| state.values(name, keys, &key));
         first.is_some_and(|first| is_decodable(&first) || all().iter().any(is_decodable))
     }
 
@@ -110,7 +110,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     pub fn nodes(&self, key: impl IntoKey<K>) -> Vec<NodeRef> {
         let mut nodes = self.read(key, |state, keys, key| {
             let objects = &state.table.objects;
-            let stored = keys.equal(key).filter_map(|key| objects.find(&*self.object.id, key));
+            let stored = keys.equivalents(key).filter_map(|key| objects.find(&*self.object.id, key));
             stored.flat_map(PresenceEntries::nodes).map(|node| NodeRef::clone(node)).collect()
         });
         nodes.sort_by_key(|node| node.id);
@@ -121,11 +121,11 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     fn read<R>(
         &self,
         key: impl IntoKey<K>,
-        read: impl Fn(&PresenceState, &KeyForms, &Encoded) -> Vec<R>,
+        read: impl Fn(&PresenceState, &KeyEncodings, &Encoded) -> Vec<R>,
     ) -> Vec<R> {
         // A key that cannot be encoded was never added.
         let Ok(key) = key.with_key(Encoded::key) else { return Vec::new() };
-        self.object.with_equal_keys(|state, keys| read(state, keys, &key))
+        self.object.with_key_lookup(|state, keys| read(state, keys, &key))
     }
 
     /// The number of keys with at least one entry.
@@ -146,7 +146,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     /// All keys, each with the values of its entries, in no particular order.
     pub fn entries(&self) -> Vec<(K, Vec<V>)> {
         let name = &self.object.id;
-        let entries: Vec<_> = self.object.with_equal_keys(|state, keys| {
+        let entries: Vec<_> = self.object.with_key_lookup(|state, keys| {
             let objects = &state.table.objects;
             let is_stored = |key: &Encoded| objects.find(&**name, key).is_some();
             let all = objects.keys(&**name).filter(|(key, _)| keys.is_first(key, is_stored));
@@ -218,8 +218,8 @@ fn decode<K: Wire, V: Wire>(name: &str, key: &Encoded, values: &[Encoded]) -> Op
 impl<K: Wire, V: Wire> OpenObject for Presence<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let hub = presence_hub(node);
-        let reader = KeyReader::for_entries::<K, V>();
-        let object = ObjectHandle { hub, id: key.name().into(), reader };
+        let decoder = EntryDecoder::for_entries::<K, V>();
+        let object = ObjectHandle { hub, id: key.name().into(), decoder };
         Self { node: node.clone(), object: Arc::new(object), types: PhantomData }
     }
 }
@@ -257,7 +257,7 @@ impl<V: Wire> Tracked<V> {
     ///
     /// Dropping the future only stops the wait. The change is still replicated.
     pub async fn on(&self, nodes: usize) -> Result<(), SharedError> {
-        Arc::clone(&self.object.hub).confirmed(&self.node, nodes).await
+        Arc::clone(&self.object.hub).wait_for_acks(&self.node, nodes).await
     }
 }
 

@@ -2,7 +2,7 @@
 //! service.
 
 use std::sync::Arc;
-use std::task::{Context as Task, Poll};
+use std::task::{Context as TaskContext, Poll};
 
 use macula::identity::NodeId;
 use macula_macros::{api, service};
@@ -61,7 +61,7 @@ struct PresenceService(Arc<ObjectHub<PresenceState>>);
 impl PresenceExchange for PresenceService {
     async fn exchange(&self, cx: &Context, message: Message) -> Answer {
         let Some(caller) = cx.caller() else { return Answer::Unknown };
-        let (answer, has_lost) = self.0.with(|state| state.receive(caller.id, message));
+        let (answer, needs_resend) = self.0.with(|state| state.receive(caller.id, message));
         if answer == Answer::Full {
             tracing::error!(
                 target: "nebula::shared::presence::service",
@@ -69,7 +69,7 @@ impl PresenceExchange for PresenceService {
                 "rejecting presence entries from peer: limit of {MAX_RECEIVED_BYTES} bytes reached"
             );
         }
-        if has_lost {
+        if needs_resend {
             self.0.notify_changed();
         }
         self.0.notify_progress();
@@ -86,8 +86,8 @@ impl WatchedObject for ObjectHandle<PresenceState> {
         self.hub.with(|state| state.table.objects.watch(&self.id, None))
     }
 
-    fn poll_next(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
-        self.poll_change(id, task)
+    fn poll_next(&self, id: u64, cx: &mut TaskContext<'_>) -> Poll<Option<KeyChange>> {
+        self.poll_change(id, cx)
     }
 
     fn unwatch(&self, id: u64) {

@@ -16,7 +16,7 @@ use super::changes::{Batch, LocalEntries, ReceivedEntries};
 use super::entries::{PresenceEntries, PresenceEntry};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
-use crate::shared::key_forms::KeyForms;
+use crate::shared::key_forms::KeyEncodings;
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;
 use crate::shared::protocol::{
@@ -119,16 +119,16 @@ impl PresenceState {
         let Some(peer) = self.peers.get_mut(from).filter(|peer| peer.run == run) else {
             return (Answer::Unknown, false);
         };
-        let ExchangePeer { node, confirmed, state, .. } = peer;
-        let has_lost = local_run == self.run && *confirmed > Some(received);
-        if has_lost {
-            *confirmed = Some(received);
+        let ExchangePeer { node, acked, state, .. } = peer;
+        let needs_resend = local_run == self.run && *acked > Some(received);
+        if needs_resend {
+            *acked = Some(received);
         }
         self.received += batch.as_ref().map_or(0, |batch| batch.changes.len() as u64);
         if state.apply_batch(node, batch, last, &mut self.table, capacity) {
-            (Answer::Received(state.number()), has_lost)
+            (Answer::Received(state.seq()), needs_resend)
         } else {
-            (Answer::Full, has_lost)
+            (Answer::Full, needs_resend)
         }
     }
 }
@@ -148,8 +148,8 @@ impl ExchangeProtocol for PresenceState {
         id
     }
 
-    fn values(&self, id: &Arc<str>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
-        self.table.equal(id, keys.equal(key)).into_iter().map(|entry| entry.value.clone()).collect()
+    fn values(&self, id: &Arc<str>, keys: &KeyEncodings, key: &Encoded) -> Vec<Encoded> {
+        self.table.entries_for_keys(id, keys.equivalents(key)).into_iter().map(|entry| entry.value.clone()).collect()
     }
 
     fn first_value(&self, id: &Arc<str>, key: &Encoded) -> Option<Encoded> {
@@ -166,30 +166,30 @@ impl ExchangeProtocol for PresenceState {
     }
 
     fn last_change(&self) -> u64 {
-        self.local.last()
+        self.local.last_seq()
     }
 
     fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
         let Some(peer) = self.peers.get(peer) else { return SendDecision::Left };
         let value = |location: &EntryLocation| self.table.value(location, &self.this_node).cloned();
-        let batch = match peer.confirmed {
+        let batch = match peer.acked {
             // The first message only queries the peer's replication position.
             None => None,
-            Some(confirmed) if confirmed == self.local.last() => return SendDecision::Idle,
-            Some(confirmed) => Some(self.local.batch(confirmed, value)),
+            Some(acked) if acked == self.local.last_seq() => return SendDecision::Idle,
+            Some(acked) => Some(self.local.batch(acked, value)),
         };
         self.sent += batch.as_ref().map_or(0, |batch| batch.changes.len() as u64);
-        let received = (peer.run, peer.state.number());
-        SendDecision::Send(Message { run: self.run, last: self.local.last(), received, batch })
+        let received = (peer.run, peer.state.seq());
+        SendDecision::Send(Message { run: self.run, last: self.local.last_seq(), received, batch })
     }
 
     fn on_reply(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
         let Some(peer) = self.peers.get_mut(peer) else { return true };
         match answer {
-            Some(Answer::Received(number)) => peer.confirmed.replace(number) != Some(number),
+            Some(Answer::Received(seq)) => peer.acked.replace(seq) != Some(seq),
             Some(Answer::Full) => false,
             Some(Answer::Unknown) | None => {
-                peer.confirmed = None;
+                peer.acked = None;
                 false
             }
         }
@@ -209,7 +209,7 @@ impl ExchangeProtocol for PresenceState {
 }
 
 /// The accounted overhead of an entry, besides its name, key and value.
-const ENTRY_BYTES: usize = 32;
+const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// The entries of all nodes.
 #[derive(Debug, Default)]
@@ -230,7 +230,7 @@ pub(super) struct EntryLocation {
 
 /// The size of an entry, as counted against the total limit.
 pub(super) fn accounted_bytes(name: &str, key: &[u8], value: &[u8]) -> usize {
-    ENTRY_BYTES + name.len() + key.len() + value.len()
+    ENTRY_OVERHEAD_BYTES + name.len() + key.len() + value.len()
 }
 
 impl PresenceTable {
@@ -245,7 +245,7 @@ impl PresenceTable {
     }
 
     /// The entries of all stored forms of a key, which this program treats as equal.
-    pub(super) fn equal<'k>(
+    pub(super) fn entries_for_keys<'k>(
         &self,
         name: &str,
         keys: impl Iterator<Item = &'k Encoded>,

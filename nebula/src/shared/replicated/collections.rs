@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::shared::encoded::Encoded;
 use crate::shared::handle::private::OpenObject;
 use crate::shared::handle::{WatchedObject as _, impl_shared_object};
-use crate::shared::key_forms::KeyReader;
+use crate::shared::key_forms::EntryDecoder;
 use crate::shared::{Change, Key, SharedError, Watch};
 
 /// A replicated map (a CRDT) that all nodes can modify.
@@ -124,7 +124,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
 impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
-            ReplicatedObject::open(node, Kind::MAP, key.name(), KeyReader::for_entries::<K, V>());
+            ReplicatedObject::open(node, Kind::MAP, key.name(), EntryDecoder::for_entries::<K, V>());
         Self { object, types: PhantomData }
     }
 }
@@ -234,7 +234,7 @@ impl<T: Wire> Set<T> {
 impl<T: Wire> OpenObject for Set<T> {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
-            ReplicatedObject::open(node, Kind::SET, key.name(), KeyReader::for_keys::<T>());
+            ReplicatedObject::open(node, Kind::SET, key.name(), EntryDecoder::for_keys::<T>());
         Self { object, value: PhantomData }
     }
 }
@@ -312,7 +312,7 @@ impl<T: Wire> Register<T> {
 impl<T: Wire> OpenObject for Register<T> {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
-            ReplicatedObject::open(node, Kind::REGISTER, key.name(), KeyReader::for_keys::<u64>());
+            ReplicatedObject::open(node, Kind::REGISTER, key.name(), EntryDecoder::for_keys::<u64>());
         Self { object, value: PhantomData }
     }
 }

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::logic::store::read_number;
+use super::logic::store::decode_i64;
 use super::logic::versions::Kind;
 use super::object::{ReplicatedObject, ReplicatedWrite};
 use super::open_counters::AtomicCounter;
 use crate::node::Node;
 use crate::shared::handle::KeyChange;
 use crate::shared::handle::private::OpenObject;
-use crate::shared::key_forms::KeyReader;
+use crate::shared::key_forms::EntryDecoder;
 use crate::shared::{Key, SharedError, SharedObject, Watch};
 
 /// A replicated counter (a CRDT) that all nodes can add to concurrently. Concurrent additions never
@@ -51,7 +51,7 @@ impl Counter {
     pub fn add(&self, number: i64) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.object.hub.check_open()?;
         if self.cell.add(number) {
-            self.object.hub.added.notify_one();
+            self.object.hub.counter_changed.notify_one();
         }
         Ok(ReplicatedWrite(&self.object))
     }
@@ -64,7 +64,7 @@ impl Counter {
     /// Watches the counter: first the current value, then each change. Unread changes are
     /// coalesced.
     pub fn watch(&self) -> Watch<i64> {
-        let sum = |_: &str, change: &KeyChange| change.values.first().map(|sum| read_number(sum));
+        let sum = |_: &str, change: &KeyChange| change.values.first().map(|sum| decode_i64(sum));
         Watch::new(Arc::clone(&self.object) as _, sum)
     }
 
@@ -85,7 +85,7 @@ impl Counter {
 impl OpenObject for Counter {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
-            ReplicatedObject::open(node, Kind::COUNTER, key.name(), KeyReader::for_keys::<u64>());
+            ReplicatedObject::open(node, Kind::COUNTER, key.name(), EntryDecoder::for_keys::<u64>());
         let cell = object.hub.with(|state| state.open_counter(&object.handle.id));
         Self { object, cell }
     }

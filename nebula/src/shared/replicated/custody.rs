@@ -19,9 +19,9 @@ use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
 use crate::shared::protocol::ExchangeProtocol as _;
 
-/// How long a starting node holds its changes while it tries to inherit an id.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a starting node buffers its changes while it tries to inherit an id.
+const BUFFERING_TIMEOUT: Duration = Duration::from_secs(2);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of nodes to which a stopping node offers its ids in turn.
 const MAX_SUCCESSORS: usize = 3;
 /// From this number of abandoned ids on, `nebula doctor` suggests to reclaim them.
@@ -29,20 +29,20 @@ const ABANDONED_IDS_THRESHOLD: usize = 256;
 
 impl ReplicatedHub {
     /// Waits until local changes may leave this node, or the node has stopped.
-    pub(super) async fn hold_ended(&self) {
-        let _ = self.wait_until(|| !self.with(|state| state.is_held())).await;
+    pub(super) async fn buffering_stopped(&self) {
+        let _ = self.wait_until(|| !self.with(|state| state.is_buffering())).await;
     }
 
     /// Continues a spare id if possible, and lets local changes leave this node.
-    pub(super) async fn settle_writer_id(&self) {
-        let merging = self.merging.lock().await;
+    pub(super) async fn finalize_writer_id(&self) {
+        let merge_lock = self.merge_lock.lock().await;
         self.with(ReplicatedState::inherit_writer_id);
-        drop(merging);
-        self.end_hold();
+        drop(merge_lock);
+        self.stop_buffering();
     }
 
-    fn end_hold(&self) {
-        self.with(ReplicatedState::end_hold);
+    fn stop_buffering(&self) {
+        self.with(ReplicatedState::stop_buffering);
         self.notify_changed();
         self.notify_progress();
     }
@@ -68,7 +68,7 @@ fn peers_by_age(node: &Node, unresponsive: &[NodeRef]) -> Vec<NodeId> {
 }
 
 /// Gets a spare id for a starting node. Returns the lender, from which the node must fetch the
-/// changes of that id. Ends the hold if there is no spare id.
+/// changes of that id. Ends buffering if there is no spare id.
 pub(super) async fn borrow_id(
     hub: &ReplicatedHub,
     node: &Node,
@@ -78,14 +78,14 @@ pub(super) async fn borrow_id(
         let lender = *peers_by_age(node, unresponsive).first()?;
         // A node that owns an id must be in the directory, or the id could be reclaimed.
         hub.wait_until(|| node.service(SERVICE).is_some()).await.ok()?;
-        let lent = ReplicaContractClient::new(node).borrow_id().to(lender).no_wait().await;
-        let last = lent.inspect_err(log_failure).ok()??;
+        let reply = ReplicaContractClient::new(node).borrow_id().to(lender).no_wait().await;
+        let last = reply.inspect_err(log_failure).ok()??;
         hub.with(|state| state.add_borrowed_id(last));
         Some(lender)
     };
     let lender = borrow.await;
     if lender.is_none() {
-        hub.end_hold();
+        hub.stop_buffering();
     }
     lender
 }
@@ -114,11 +114,11 @@ fn log_failure(error: &impl std::fmt::Display) {
     tracing::debug!(target: "nebula::shared::replicated::service", %error, "cannot transfer writer ids");
 }
 
-/// Limits the hold, and then keeps the metadata of the replica small until the node stops.
-pub(super) async fn run_upkeep(hub: Arc<ReplicatedHub>, node: Node) {
-    let _ = timeout(HOLD_TIMEOUT, hub.hold_ended()).await;
-    hub.end_hold();
-    while timeout(UPKEEP_INTERVAL, hub.closed()).await.is_err() {
+/// Limits the buffering time, and then keeps the metadata of the replica small until the node stops.
+pub(super) async fn run_maintenance(hub: Arc<ReplicatedHub>, node: Node) {
+    let _ = timeout(BUFFERING_TIMEOUT, hub.buffering_stopped()).await;
+    hub.stop_buffering();
+    while timeout(MAINTENANCE_INTERVAL, hub.closed()).await.is_err() {
         hub.with(|state| state.replica.trim_removals());
         let Some(&custodian) = nodes_by_age(&node).first() else { continue };
         if custodian == node.id() {

@@ -22,15 +22,15 @@ use crate::codec;
 use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;
 
-const NAME: &str = "shared.redb";
-const VERSION: u64 = 1;
+const FILE_NAME: &str = "shared.redb";
+const FORMAT_VERSION: u64 = 1;
 
 const FORMAT: TableDefinition<'_, (), u64> = TableDefinition::new("format");
-const SEEN: TableDefinition<'_, u64, u64> = TableDefinition::new("seen");
+const VERSION_VECTOR: TableDefinition<'_, u64, u64> = TableDefinition::new("seen");
 const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
 
 /// A node's database file.
-pub(super) struct StoredFile {
+pub(super) struct DatabaseFile {
     path: PathBuf,
     database: Database,
     /// Whether the file holds the state that the node has loaded and merged since its last start.
@@ -67,10 +67,10 @@ pub(super) fn storage_error(path: &Path, reason: impl Display) -> SharedError {
     SharedError::Storage { path: path.into(), reason: reason.to_string().into() }
 }
 
-impl StoredFile {
+impl DatabaseFile {
     /// Opens the database file in `dir`, creating the directory and the file if necessary.
     pub(super) fn open(dir: &Path) -> Result<Self, SharedError> {
-        let path = dir.join(NAME);
+        let path = dir.join(FILE_NAME);
         let database = open_database(dir, &path).map_err(|reason| storage_error(&path, reason))?;
         Ok(Self { path, database, is_current: AtomicBool::new(false) })
     }
@@ -82,7 +82,7 @@ impl StoredFile {
 
     /// The error for a corrupt file.
     pub(super) fn corruption_error(dir: &Path) -> SharedError {
-        storage_error(&dir.join(NAME), corruption_error("invalid file content"))
+        storage_error(&dir.join(FILE_NAME), corruption_error("invalid file content"))
     }
 
     pub(super) fn error(&self, reason: impl Display) -> SharedError {
@@ -99,10 +99,10 @@ impl StoredFile {
         let transaction = self.database.begin_write()?;
         if !self.is_current.load(Ordering::Relaxed) {
             transaction.delete_table(VALUES)?;
-            transaction.delete_table(SEEN)?;
+            transaction.delete_table(VERSION_VECTOR)?;
         }
-        transaction.open_table(FORMAT)?.insert((), VERSION)?;
-        let mut seen = transaction.open_table(SEEN)?;
+        transaction.open_table(FORMAT)?.insert((), FORMAT_VERSION)?;
+        let mut seen = transaction.open_table(VERSION_VECTOR)?;
         for (writer, last) in &changes.seen {
             seen.insert(writer, last)?;
         }
@@ -157,11 +157,11 @@ fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
         return Ok(values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new())));
     }
     let format = transaction.open_table(FORMAT)?.get(())?.map(|format| format.value());
-    if format != Some(VERSION) {
+    if format != Some(FORMAT_VERSION) {
         let format = format.unwrap_or_default();
-        return Err(format!("unsupported format {format}: this program supports {VERSION}").into());
+        return Err(format!("unsupported format {format}: this program supports {FORMAT_VERSION}").into());
     }
-    for entry in transaction.open_table(SEEN)?.iter()? {
+    for entry in transaction.open_table(VERSION_VECTOR)?.iter()? {
         let (writer, last) = entry?;
         seen.add(writer.value(), last.value());
     }
@@ -201,13 +201,13 @@ mod tests {
     #[test]
     fn corrupt_file_is_rejected_or_loads_completely() {
         let dir = std::env::temp_dir().join(format!("nebula-damaged-{}", std::process::id()));
-        let file = StoredFile::open(&dir).unwrap();
+        let file = DatabaseFile::open(&dir).unwrap();
         file.write(&changes(1)).unwrap();
         file.write(&changes(101)).unwrap();
         let whole = file.read().unwrap();
         assert_eq!(whole.values.len(), 200);
         drop(file);
-        let path = dir.join(NAME);
+        let path = dir.join(FILE_NAME);
         let bytes = std::fs::read(&path).unwrap();
         let used: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
         let mut refused = 0;
@@ -215,7 +215,7 @@ mod tests {
             let mut damaged = bytes.clone();
             damaged[*at] ^= 1 << (bit % 8);
             std::fs::write(&path, damaged).unwrap();
-            let open = || StoredFile::open(&dir).and_then(|file| file.read());
+            let open = || DatabaseFile::open(&dir).and_then(|file| file.read());
             // The database may panic, which the caller handles.
             match catch_unwind(AssertUnwindSafe(open)) {
                 Ok(Ok(content)) => assert_eq!(content, whole, "bit {} of byte {at}", bit % 8),
@@ -228,7 +228,7 @@ mod tests {
         }
         assert!(refused > 50, "{refused}");
         std::fs::write(&path, bytes).unwrap();
-        assert_eq!(StoredFile::open(&dir).unwrap().read().unwrap(), whole);
+        assert_eq!(DatabaseFile::open(&dir).unwrap().read().unwrap(), whole);
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

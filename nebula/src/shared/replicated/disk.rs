@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::database::{KeyVersions, StoredFile, UnsavedChanges, storage_error};
+use super::database::{KeyVersions, DatabaseFile, UnsavedChanges, storage_error};
 use super::handover::finish;
 use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;
@@ -27,7 +27,7 @@ use crate::shared::protocol::ExchangeProtocol as _;
 /// slow disk.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the first changes may stay unsaved while the node inherits a writer id.
-const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
+const BUFFERING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum backoff after a failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
@@ -45,12 +45,12 @@ async fn start_persistence(node: Node, dir: PathBuf) -> Result<(), SharedError> 
     }
     let path = dir.clone();
     let opened = spawn_blocking(move || {
-        let file = StoredFile::open(&path)?;
+        let file = DatabaseFile::open(&path)?;
         let stored = file.read()?;
         Ok::<_, SharedError>((file, stored))
     });
     // The database may panic when it reads a damaged file.
-    let (file, stored) = opened.await.map_err(|_| StoredFile::corruption_error(&dir))??;
+    let (file, stored) = opened.await.map_err(|_| DatabaseFile::corruption_error(&dir))??;
     hub.merge(stored, true).await.map_err(|error: MergeError| {
         file.error(format_args!("cannot load the file's content: {error:?}"))
     })?;
@@ -82,7 +82,7 @@ struct DiskCopy {
 struct SavedFile {
     /// `None` after a failed write, because the database then rejects all operations until it is
     /// reopened.
-    file: Option<StoredFile>,
+    file: Option<DatabaseFile>,
     /// The file's version vector; `None` if unknown.
     seen: Option<Seen>,
 }
@@ -120,7 +120,7 @@ impl DiskCopy {
         let file = saved.file.take();
         let dir = self.dir.clone();
         let written = spawn_blocking(move || {
-            let file = file.map_or_else(|| StoredFile::open(&dir), Ok)?;
+            let file = file.map_or_else(|| DatabaseFile::open(&dir), Ok)?;
             file.write(&changes)?;
             Ok(file)
         });
@@ -130,7 +130,7 @@ impl DiskCopy {
         self.hub.with(|state| {
             // The next save writes everything, so changes until then need not be tracked.
             if error.is_some() {
-                state.replica.store.end_saving();
+                state.replica.store.stop_dirty_tracking();
             }
             state.storage_error = error;
         });
@@ -140,12 +140,12 @@ impl DiskCopy {
 
     /// The changed keys, or `all` keys, with their versions and the matching version vector.
     async fn take_unsaved(&self, all: bool) -> Result<(KeyVersions, Seen), SharedError> {
-        let merging = Arc::clone(&self.hub.merging).lock_owned().await;
+        let merge_lock = Arc::clone(&self.hub.merge_lock).lock_owned().await;
         let mut remaining = self.hub.with(|state| {
-            state.end_hold_if_written();
+            state.stop_buffering_if_written();
             state.flush_buffered();
             if all {
-                state.replica.store.begin_saving();
+                state.replica.store.start_dirty_tracking();
             }
             state.replica.store.count_unsaved()
         });
@@ -156,7 +156,7 @@ impl DiskCopy {
             let mut seen = Seen::default();
             // A key that changes again is reread, so the last step yields a point-in-time snapshot.
             let mut step = |state: &mut ReplicatedState| {
-                state.end_hold_if_written();
+                state.stop_buffering_if_written();
                 remaining = remaining.saturating_sub(VALUES_PER_STEP);
                 values.extend(state.replica.store.take_unsaved(remaining));
                 if remaining == 0 {
@@ -167,7 +167,7 @@ impl DiskCopy {
             if !hub.with(&mut step) {
                 run_steps(&hub, step);
             }
-            drop(merging);
+            drop(merge_lock);
             let mut latest = KeyVersions::new();
             latest.extend(values);
             (latest, seen)
@@ -180,7 +180,7 @@ impl DiskCopy {
     }
 
     async fn save_periodically(self: Arc<Self>) {
-        let _ = timeout(HOLD_TIMEOUT, self.hub.hold_ended()).await;
+        let _ = timeout(BUFFERING_TIMEOUT, self.hub.buffering_stopped()).await;
         let mut backoff = Backoff::new(2 * SAVE_INTERVAL, MAX_BACKOFF);
         // Set while saves fail.
         let mut failure_log: Option<LogThrottle> = None;

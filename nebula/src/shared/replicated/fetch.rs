@@ -70,23 +70,23 @@ pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
         );
     }
     // A merge keeps running after the timeout.
-    let merging = hub.merging.lock().await;
+    let merge_lock = hub.merge_lock.lock().await;
     hub.with(|state| {
         state.is_synced = true;
         state.replica.remove_overwritten();
     });
-    drop(merging);
+    drop(merge_lock);
     hub.notify_changed();
     hub.notify_progress();
     loop {
         let interval = ANTI_ENTROPY_INTERVAL.mul_f64(rand::random_range(0.75..1.25));
-        let peer_is_ahead = hub.wait_until(|| hub.with(|state| state.ahead.is_some()));
+        let peer_is_ahead = hub.wait_until(|| hub.with(|state| state.peer_ahead.is_some()));
         if let Ok(Err(_)) = timeout(interval, peer_is_ahead).await {
             return;
         }
         hub.transfers.expire_idle();
-        let result = match hub.with(|state| state.ahead.take()) {
-            Some(ahead) => fetch(&hub, &client, ahead).await.map(drop),
+        let result = match hub.with(|state| state.peer_ahead.take()) {
+            Some(peer_ahead) => fetch(&hub, &client, peer_ahead).await.map(drop),
             None => compare(&hub, &node, &client).await,
         };
         if let Err(error) = result {
@@ -129,7 +129,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
         let mut has_failed = false;
         for other in others {
             let fetched = fetch(hub, client, other.id).await;
-            hub.settle_writer_id().await;
+            hub.finalize_writer_id().await;
             match fetched {
                 Ok(true) => return,
                 Ok(false) => {}
@@ -200,7 +200,7 @@ pub(super) async fn fetch(
         return Err(FetchError::TooLong(length));
     }
     if length == 0 {
-        hub.with(|state| state.sources.fetched_all(from, is_synced));
+        hub.with(|state| state.sources.mark_fetched(from, is_synced));
         hub.notify_progress();
         return Ok(is_synced);
     }
@@ -217,7 +217,7 @@ pub(super) async fn fetch(
     // Until its initial sync is done, a node makes no guarantee about what reads return.
     let is_starting = hub.with(|state| !state.is_synced);
     hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
-    hub.with(|state| state.sources.fetched_all(from, is_synced));
+    hub.with(|state| state.sources.mark_fetched(from, is_synced));
     hub.notify_progress();
     Ok(is_synced)
 }

@@ -29,14 +29,14 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Hands over the state that peers lack, before the stopping node starts to reject calls.
 pub(crate) async fn hand_over(node: &Node) {
-    if let Some(hand_over) = node.extensions().get::<HandOver>() {
+    if let Some(hand_over) = node.extensions().get::<HandOverHook>() {
         hand_over.0(node).await;
     }
 }
 
 /// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the
 /// replication code into every program.
-pub(super) struct HandOver(pub(super) fn(&Node) -> BoxFuture<'_, ()>);
+pub(super) struct HandOverHook(pub(super) fn(&Node) -> BoxFuture<'_, ()>);
 
 pub(super) async fn hand_over_replica(node: &Node) {
     if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
@@ -64,7 +64,7 @@ pub(super) async fn finish(
 /// Waits until all peers have the state that must outlive this node, as long as there is progress.
 /// Returns the peers that were unresponsive.
 async fn wait_for_peers(hub: &ReplicatedHub, node: &Node, is_push_only: bool) -> Vec<NodeRef> {
-    hub.hold_ended().await;
+    hub.buffering_stopped().await;
     if hub.check_open().is_err() {
         return Vec::new();
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as TaskContext, Poll, ready};
 use std::time::SystemTime;
 
 use super::logic::exchange::ReplicatedState;
@@ -14,7 +14,7 @@ use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;
 use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::ObjectHub;
-use crate::shared::key_forms::{KeyForms, KeyReader};
+use crate::shared::key_forms::{KeyEncodings, EntryDecoder};
 
 /// An untyped handle to a replicated object.
 pub(super) struct ReplicatedObject {
@@ -24,10 +24,10 @@ pub(super) struct ReplicatedObject {
 }
 
 impl ReplicatedObject {
-    pub(super) fn open(node: &Node, kind: Kind, name: &str, reader: KeyReader) -> Arc<Self> {
+    pub(super) fn open(node: &Node, kind: Kind, name: &str, decoder: EntryDecoder) -> Arc<Self> {
         let id = Arc::new(ObjectId { kind, name: name.to_owned() });
         let hub = ReplicatedHub::for_node(node);
-        let handle = ObjectHandle { hub: Arc::clone(&hub.hub), id, reader };
+        let handle = ObjectHandle { hub: Arc::clone(&hub.hub), id, decoder };
         Arc::new(Self { node: node.clone(), hub, handle })
     }
 
@@ -43,11 +43,11 @@ impl ReplicatedObject {
     ) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.handle.check_key(&key)?;
         let now = since_epoch(SystemTime::now()).as_millis() as u64;
-        self.handle.with_equal_keys(|state, keys| {
+        self.handle.with_key_lookup(|state, keys| {
             self.hub.check_open()?;
             // An existing key keeps its stored encoding, so that the program that wrote it still
             // finds it.
-            let stored = self.stored(state, keys, &key);
+            let stored = self.stored_locations(state, keys, &key);
             if stored.is_empty() {
                 return state.replica.put(self.location(&key), now, value.clone());
             }
@@ -61,9 +61,9 @@ impl ReplicatedObject {
 
     /// Removes a key.
     pub(super) fn remove(&self, key: Encoded) -> Result<ReplicatedWrite<'_>, SharedError> {
-        self.handle.with_equal_keys(|state, keys| {
+        self.handle.with_key_lookup(|state, keys| {
             self.hub.check_open()?;
-            for location in self.stored(state, keys, &key) {
+            for location in self.stored_locations(state, keys, &key) {
                 state.replica.remove(&location);
             }
             Ok::<_, SharedError>(())
@@ -73,21 +73,21 @@ impl ReplicatedObject {
     }
 
     /// The locations of the stored keys that are equal to `key`.
-    fn stored(
+    fn stored_locations(
         &self,
         state: &ReplicatedState,
-        keys: &KeyForms,
+        keys: &KeyEncodings,
         key: &Encoded,
     ) -> Vec<ValueLocation> {
         let objects = &state.replica.store.objects;
-        let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
+        let stored = keys.equivalents(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
         stored.map(|key| self.location(key)).collect()
     }
 
     /// The value of a key.
     pub(super) fn get(&self, key: &Encoded) -> Option<Encoded> {
-        self.handle.with_equal_keys(|state, keys| {
-            state.replica.store.get_any(&self.handle.id, keys.readable(key)).cloned()
+        self.handle.with_key_lookup(|state, keys| {
+            state.replica.store.get_winner(&self.handle.id, keys.decodable(key)).cloned()
         })
     }
 
@@ -102,7 +102,7 @@ impl ReplicatedObject {
 
     /// All keys with their values.
     pub(super) fn entries(&self) -> Vec<(Encoded, Encoded)> {
-        self.handle.with_equal_keys(|state, keys| {
+        self.handle.with_key_lookup(|state, keys| {
             let store = &state.replica.store;
             let is_stored = |key: &Encoded| !store.objects.get(&*self.handle.id, key).is_empty();
             let entries = store.entries(&self.handle.id);
@@ -111,7 +111,7 @@ impl ReplicatedObject {
                 if keys.are_unique() {
                     value
                 } else {
-                    store.get_any(&self.handle.id, keys.readable(key)).unwrap_or(value)
+                    store.get_winner(&self.handle.id, keys.decodable(key)).unwrap_or(value)
                 }
             };
             entries.map(|(key, known)| (key.clone(), value(key, known).clone())).collect()
@@ -125,7 +125,7 @@ impl ReplicatedObject {
             let others = others_serving(node, SERVICE);
             hub.with(|state| {
                 if state.is_synced {
-                    let mut missing = state.sources.expected(is_present);
+                    let mut missing = state.sources.live(is_present);
                     // Another node may have a copy of the lost state.
                     let lost = state.sources.lost(is_present).filter(|_| !others.is_empty());
                     missing.extend(lost);
@@ -156,11 +156,11 @@ impl WatchedObject for ReplicatedObject {
         self.hub.with(|state| state.replica.store.objects.watch(&self.handle.id, first))
     }
 
-    fn poll_next(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
-        let mut change = ready!(self.handle.poll_change(id, task));
+    fn poll_next(&self, id: u64, cx: &mut TaskContext<'_>) -> Poll<Option<KeyChange>> {
+        let mut change = ready!(self.handle.poll_change(id, cx));
         if let Some(change) = change.as_mut().filter(|_| self.handle.id.kind == Kind::COUNTER) {
             // A counter's keys are the nodes that have added to it, and its value is their sum.
-            while let Poll::Ready(Some(_)) = self.handle.poll_change(id, task) {}
+            while let Poll::Ready(Some(_)) = self.handle.poll_change(id, cx) {}
             let sum = self.hub.with(|state| state.replica.store.sum(&self.handle.id));
             change.values = vec![sum.to_le_bytes()[..].into()];
         }
@@ -188,7 +188,7 @@ impl ReplicatedWrite<'_> {
     ///
     /// Dropping the future only stops the wait. The change is still replicated.
     pub async fn on(self, nodes: usize) -> Result<(), SharedError> {
-        Arc::clone(&self.0.hub.hub).confirmed(&self.0.node, nodes).await
+        Arc::clone(&self.0.hub.hub).wait_for_acks(&self.0.node, nodes).await
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use super::logic::replica::Replica;
-use super::logic::store::read_number;
+use super::logic::store::decode_i64;
 use super::logic::versions::{ObjectId, ValueLocation};
 use crate::shared::encoded::Encoded;
 
@@ -16,7 +16,7 @@ pub(super) struct AtomicCounter {
     /// The sum across all nodes, including all local additions.
     sum: AtomicI64,
     /// Local additions that are not yet flushed to the replica.
-    unwritten: AtomicI64,
+    unflushed: AtomicI64,
 }
 
 impl AtomicCounter {
@@ -27,7 +27,7 @@ impl AtomicCounter {
     /// Adds `number`. Returns `true` if there was no unflushed delta before.
     pub(super) fn add(&self, number: i64) -> bool {
         self.sum.fetch_add(number, Ordering::Relaxed);
-        self.unwritten.fetch_add(number, Ordering::AcqRel) == 0
+        self.unflushed.fetch_add(number, Ordering::AcqRel) == 0
     }
 }
 
@@ -52,7 +52,7 @@ fn local_key(replica: &Replica) -> Encoded {
 }
 
 fn local_total(id: &ObjectId, replica: &Replica) -> i64 {
-    replica.store.get(id, &local_key(replica)).map_or(0, |value| read_number(value))
+    replica.store.get(id, &local_key(replica)).map_or(0, |value| decode_i64(value))
 }
 
 impl OpenCounters {
@@ -78,17 +78,17 @@ impl OpenCounters {
 
     /// Whether any addition is not yet flushed.
     #[cfg(feature = "persist")]
-    pub(super) fn has_unwritten(&self) -> bool {
-        self.all.values().any(|counter| counter.cell.unwritten.load(Ordering::Acquire) != 0)
+    pub(super) fn has_unflushed(&self) -> bool {
+        self.all.values().any(|counter| counter.cell.unflushed.load(Ordering::Acquire) != 0)
     }
 
     /// Flushes additions to the replica, and drops counters without handles.
-    pub(super) fn write(&mut self, replica: &mut Replica) {
+    pub(super) fn flush(&mut self, replica: &mut Replica) {
         self.all.retain(|id, counter| {
             // Check before flushing: once no other handle exists, no addition can race with the
             // flush.
             let has_handles = Arc::strong_count(&counter.cell) > 1;
-            let added = counter.cell.unwritten.swap(0, Ordering::AcqRel);
+            let added = counter.cell.unflushed.swap(0, Ordering::AcqRel);
             if added != 0 {
                 counter.local = counter.local.wrapping_add(added);
                 let location = ValueLocation { object: Arc::clone(id), key: local_key(replica) };
@@ -99,7 +99,7 @@ impl OpenCounters {
     }
 
     /// Applies the other writers' deltas since the last call to each open counter.
-    pub(super) fn read(&mut self, replica: &Replica) {
+    pub(super) fn apply_remote(&mut self, replica: &Replica) {
         for (id, counter) in &mut self.all {
             let remote = replica.store.sum(id).wrapping_sub(counter.local);
             let added = remote.wrapping_sub(counter.remote);

@@ -21,7 +21,7 @@ use crate::shared::hub::run_id;
 
 /// The time between two surveys. It exceeds the timeout of the calls that transfer ids, so that an
 /// id which was in flight during the first survey has arrived in the second.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of lost nodes that an error names.
 const MAX_NAMES: usize = 20;
 
@@ -40,11 +40,11 @@ pub(in super::super) async fn request_reclaim(node: &Node) -> Result<usize, Shar
 
 /// Runs on the custodian. Returns the number of reclaimed ids, or why nothing was changed.
 pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, String> {
-    let _guard = hub.reclaiming.try_lock().map_err(|_| "another reclaim is in progress")?;
-    let owners = survey(hub, node).await?;
+    let _guard = hub.reclaim_lock.try_lock().map_err(|_| "another reclaim is in progress")?;
+    let owners = collect_owned_ids(hub, node).await?;
     let earlier = hub.with(|state| state.replica.seen().clone());
-    sleep(SURVEY_INTERVAL).await;
-    if survey(hub, node).await? != owners || nodes_by_age(node).first() != Some(&node.id()) {
+    sleep(COLLECTION_INTERVAL).await;
+    if collect_owned_ids(hub, node).await? != owners || nodes_by_age(node).first() != Some(&node.id()) {
         return Err("a node has started or stopped meanwhile; try again".into());
     }
     let owned: BTreeSet<_> = owners.into_values().flatten().collect();
@@ -52,7 +52,7 @@ pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, Str
 }
 
 /// Returns the ids that each node owns, and fetches the changes that each node has seen.
-async fn survey(hub: &ReplicatedHub, node: &Node) -> Result<BTreeMap<NodeId, Vec<u64>>, String> {
+async fn collect_owned_ids(hub: &ReplicatedHub, node: &Node) -> Result<BTreeMap<NodeId, Vec<u64>>, String> {
     check_members(node).await?;
     let client = ReplicaContractClient::new(node);
     let mut owners = BTreeMap::new();

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
 
-use super::custody::run_upkeep;
+use super::custody::run_maintenance;
 use super::fetch::{OutgoingTransfers, first_chunk, run_anti_entropy};
-use super::handover::{HandOver, finish, hand_over_replica};
+use super::handover::{HandOverHook, finish, hand_over_replica};
 use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
 use super::logic::versions::{ChangeId, Seen};
@@ -34,14 +34,14 @@ const COUNTER_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct ReplicatedHub {
     pub(super) hub: Arc<ObjectHub<ReplicatedState>>,
     /// Notified when something was added to a counter.
-    pub(super) added: Notify,
+    pub(super) counter_changed: Notify,
     pub(super) transfers: OutgoingTransfers,
     /// Held while state is copied for transfer to another node.
-    pub(super) copying: Arc<Mutex<()>>,
+    pub(super) copy_lock: Arc<Mutex<()>>,
     /// Locked during a merge, and by tasks that must not see a partial merge.
-    pub(super) merging: Arc<Mutex<()>>,
+    pub(super) merge_lock: Arc<Mutex<()>>,
     /// Locked while writer ids are reclaimed.
-    pub(super) reclaiming: Mutex<()>,
+    pub(super) reclaim_lock: Mutex<()>,
     /// Whether persistence is enabled. Locked while it starts.
     #[cfg(feature = "persist")]
     pub(super) is_persisted: Mutex<bool>,
@@ -50,19 +50,19 @@ pub(super) struct ReplicatedHub {
 impl ReplicatedHub {
     /// The hub of a node. The first call starts replication.
     pub(super) fn for_node(node: &Node) -> Arc<Self> {
-        node.extensions().get_or_insert_with(|| HandOver(|node| hand_over_replica(node).boxed()));
+        node.extensions().get_or_insert_with(|| HandOverHook(|node| hand_over_replica(node).boxed()));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
             let mut state = ReplicatedState::new(Replica::new(rand::random()));
-            state.begin_hold();
+            state.start_buffering();
             Self {
                 hub: Arc::new(ObjectHub::new(state, node, "replicated")),
-                added: Notify::new(),
+                counter_changed: Notify::new(),
                 transfers: OutgoingTransfers::default(),
-                copying: Arc::default(),
-                merging: Arc::default(),
-                reclaiming: Mutex::default(),
+                copy_lock: Arc::default(),
+                merge_lock: Arc::default(),
+                reclaim_lock: Mutex::default(),
                 #[cfg(feature = "persist")]
                 is_persisted: Mutex::default(),
             }
@@ -74,16 +74,16 @@ impl ReplicatedHub {
             let run = hub.with(|state| state.replica.writer());
             spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, run, client));
             spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
-            spawn(node, run_upkeep(Arc::clone(&hub), node.clone()));
-            spawn(node, Arc::clone(&hub).write_counters());
+            spawn(node, run_maintenance(Arc::clone(&hub), node.clone()));
+            spawn(node, Arc::clone(&hub).flush_counters());
         }
         hub
     }
 
-    async fn write_counters(self: Arc<Self>) {
+    async fn flush_counters(self: Arc<Self>) {
         loop {
             tokio::select! {
-                () = self.added.notified() => {}
+                () = self.counter_changed.notified() => {}
                 () = self.closed() => return,
             }
             self.with(ReplicatedState::flush_buffered);
@@ -114,23 +114,23 @@ struct ReplicaService(Arc<ReplicatedHub>, Box<dyn Fn() -> Option<Node> + Send + 
 impl ReplicaContract for ReplicaService {
     async fn exchange(&self, cx: &Context, message: Message) -> Answer {
         let Some(caller) = cx.caller() else { return Answer::Behind };
-        let merging = self.0.merging.lock().await;
+        let merge_lock = self.0.merge_lock.lock().await;
         let answer = self.0.with(|state| state.receive(caller.id, message));
-        drop(merging);
+        drop(merge_lock);
         self.0.notify_progress();
         answer
     }
 
     async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece {
         let Some(caller) = cx.caller() else { return FirstPiece::default() };
-        self.0.with(|state| state.fetched(caller.id, Some(&since)));
-        self.0.hold_ended().await;
+        self.0.with(|state| state.record_fetch(caller.id, Some(&since)));
+        self.0.buffering_stopped().await;
         first_chunk(&self.0, caller.id, &since).await
     }
 
     async fn fetch_more(&self, cx: &Context, transfer: u64, position: u64) -> Option<Bytes> {
         let caller = cx.caller()?.id;
-        self.0.with(|state| state.fetched(caller, None));
+        self.0.with(|state| state.record_fetch(caller, None));
         self.0.transfers.next(caller, transfer, position)
     }
 
@@ -140,7 +140,7 @@ impl ReplicaContract for ReplicaService {
 
     async fn accept_ids(&self, ids: Vec<ChangeId>) -> bool {
         // The caller's last changes may be waiting for this lock.
-        let _merging = self.0.merging.lock().await;
+        let _merging = self.0.merge_lock.lock().await;
         self.0.with(|state| state.accept_ids(&ids))
     }
 

@@ -38,16 +38,16 @@ impl ReplicatedHub {
     /// Returns whether this node is fully synced, and the delta after `since`. `None` if the
     /// runtime is shutting down.
     pub(super) async fn copy(&self, since: &Seen) -> Option<(bool, Option<Delta>)> {
-        let copying = Arc::clone(&self.copying).lock_owned().await;
-        let merging = self.merging.lock().await;
+        let copy_lock = Arc::clone(&self.copy_lock).lock_owned().await;
+        let merge_lock = self.merge_lock.lock().await;
         let (is_fully_synced, copy) =
             self.with(|state| (state.is_fully_synced(), state.replica.begin_copy(since)));
-        drop(merging);
+        drop(merge_lock);
         let Some(mut copy) = copy else { return Some((is_fully_synced, None)) };
         if !self.with(|state| state.replica.copy_more(&mut copy, VALUES_PER_STEP)) {
             let hub = Arc::clone(&self.hub);
             let rest = spawn_blocking(move || {
-                let _copying = copying;
+                let _copying = copy_lock;
                 run_steps(&hub, |state| state.replica.copy_more(&mut copy, VALUES_PER_STEP));
                 copy
             });
@@ -59,14 +59,14 @@ impl ReplicatedHub {
     /// Merges a delta. With `is_incremental`, the application may see a partial merge, in which a
     /// later change can appear before an earlier one.
     pub(super) async fn merge(&self, delta: Delta, is_incremental: bool) -> Result<(), MergeError> {
-        let merging = Arc::clone(&self.merging).lock_owned().await;
+        let merge_lock = Arc::clone(&self.merge_lock).lock_owned().await;
         if delta.len() <= VALUES_PER_STEP {
             return self.with(|state| state.merge(delta));
         }
         let hub = Arc::clone(&self.hub);
         let count = if is_incremental { VALUES_PER_STEP } else { usize::MAX };
         let merged = spawn_blocking(move || {
-            let _merging = merging;
+            let _merging = merge_lock;
             let seen = hub.with(|state| state.replica.seen().clone());
             let mut merge = Merge::new(delta, &seen)?;
             hub.with(|state| state.begin_merge(&merge))?;

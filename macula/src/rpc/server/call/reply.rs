@@ -31,7 +31,7 @@ impl IncomingCall {
                 (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
             }
             // The caller has already seen the end of the stream.
-            Ok(_) if self.control.replies_with_items() => {
+            Ok(_) if self.control.has_streaming_reply() => {
                 self.finish_without_reply();
                 return ReplyStatus::Done;
             }
@@ -58,7 +58,7 @@ impl IncomingCall {
                 if status == ReplyStatus::OutcomeUnknown && !link.supports_unknown_outcome() {
                     return self.finish_unknown_for_old_release();
                 }
-                self.channel.server.rejections.note(status);
+                self.channel.server.rejections.record(status);
                 let mut answer = Answer::from(body);
                 if let (ReplyStatus::Draining, Some(reason)) = (status, headers.get(REASON_HEADER))
                 {
@@ -87,8 +87,8 @@ impl IncomingCall {
     }
 
     /// Rejects the call before its handler runs.
-    pub(in crate::rpc::server) fn refuse(self, status: ReplyStatus, method: Option<&Method>) {
-        self.channel.server.note_refused(status, method);
+    pub(in crate::rpc::server) fn reject(self, status: ReplyStatus, method: Option<&Method>) {
+        self.channel.server.record_rejection(status, method);
         self.reply(status, Answer::default());
     }
 
@@ -101,15 +101,15 @@ impl IncomingCall {
     fn reply_vectored(mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
         let length = answer.body.len() + total_len(&tail);
         if self.channel.link.reserve_lane(length) {
-            return self.answer(status, answer, tail);
+            return self.reply_on_lane(status, answer, tail);
         }
-        self.answered = true;
+        self.has_replied = true;
         // From here on, a cancellation stops the reply.
         self.registered = true;
         self.channel.running.keep(self.id, self.control.clone());
-        self.unsent = length;
-        let unsent = self.channel.running.add_unsent(self.unsent);
-        if unsent > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
+        self.unsent_bytes = length;
+        let unsent_bytes = self.channel.running.add_unsent(self.unsent_bytes);
+        if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
             return self.channel.close_unread();
         }
         let message = answer.reply(self.id, self.load_without_self(), status);
@@ -162,12 +162,12 @@ impl IncomingCall {
 
     /// Finishes without a reply, because the caller has stopped waiting.
     pub(super) fn finish_without_reply(mut self) {
-        self.answered = true;
+        self.has_replied = true;
     }
 
     #[inline]
-    pub(super) fn answer(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
-        self.answered = true;
+    pub(super) fn reply_on_lane(&mut self, status: ReplyStatus, answer: Answer, tail: Vec<Bytes>) {
+        self.has_replied = true;
         let message = answer.reply(self.id, self.load_without_self(), status);
         // If the link has closed, the caller sees the disconnect instead.
         let _ = self.channel.link.lane.push_vectored(&message, tail);

@@ -16,8 +16,8 @@ use tokio::task::block_in_place;
 
 use crate::sync::Mutex;
 
-static SHARED: Semaphore = Semaphore::const_new(256);
-static RESERVE: Semaphore = Semaphore::const_new(128);
+static SHARED_PERMITS: Semaphore = Semaphore::const_new(256);
+static RESERVED_PERMITS: Semaphore = Semaphore::const_new(128);
 const RESERVE_PER_METHOD: usize = 4;
 
 /// A permit for a thread and, if that is from the reserve, one of the method's share.
@@ -58,7 +58,7 @@ pub async fn run_blocking_method<T>(method: u64, work: impl Future<Output = T>) 
 /// One task's access to the threads.
 #[derive(Default)]
 pub(super) struct BlockingThread {
-    waiting: Option<BoxFuture<'static, Result<Permits, AcquireError>>>,
+    pending_acquire: Option<BoxFuture<'static, Result<Permits, AcquireError>>>,
 }
 
 impl BlockingThread {
@@ -71,11 +71,11 @@ impl BlockingThread {
         cx: &mut Context<'_>,
     ) -> Poll<T> {
         // The semaphores are never closed.
-        let _permits = match SHARED.try_acquire() {
+        let _permits = match SHARED_PERMITS.try_acquire() {
             Ok(permit) => Ok((permit, None)),
             Err(_) => {
-                let waiting = self.waiting.get_or_insert_with(|| Box::pin(acquire(method)));
-                ready!(waiting.as_mut().poll(cx))
+                let pending_acquire = self.pending_acquire.get_or_insert_with(|| Box::pin(acquire(method)));
+                ready!(pending_acquire.as_mut().poll(cx))
             }
         };
         self.stop_waiting();
@@ -87,18 +87,18 @@ impl BlockingThread {
 
     /// Leaves the queue, which would otherwise assign a permit that is never used.
     pub(super) fn stop_waiting(&mut self) {
-        self.waiting = None;
+        self.pending_acquire = None;
     }
 }
 
 async fn acquire(method: u64) -> Result<Permits, AcquireError> {
     let reserved = async {
         let share = reserve_share(method).acquire_owned().await?;
-        Ok((RESERVE.acquire().await?, Some(share)))
+        Ok((RESERVED_PERMITS.acquire().await?, Some(share)))
     };
     tokio::select! {
         biased;
-        permit = SHARED.acquire() => Ok((permit?, None)),
+        permit = SHARED_PERMITS.acquire() => Ok((permit?, None)),
         permits = reserved => permits,
     }
 }

@@ -16,9 +16,9 @@ pub(crate) struct DeltaCopy {
     since: Seen,
     until: Seen,
     /// A cursor (change number) for each writer whose removals are not fully copied.
-    next_removals: BTreeMap<u64, u64>,
+    removal_cursors: BTreeMap<u64, u64>,
     /// A cursor for each writer whose values are not fully copied.
-    next_values: BTreeMap<u64, u64>,
+    value_cursors: BTreeMap<u64, u64>,
     values: DeltaBuilder,
     removed: Removed,
 }
@@ -48,18 +48,18 @@ impl Replica {
     pub(crate) fn copy_more(&mut self, copy: &mut DeltaCopy, count: usize) -> bool {
         copy.copy_removals(self, count);
         // Which values are needed depends on whether all removals are known.
-        if !copy.next_removals.is_empty() {
+        if !copy.removal_cursors.is_empty() {
             return false;
         }
         for (location, version) in self.store.removed.take().into_iter().flatten() {
             let ChangeId { writer, number } = version.change;
-            let is_ahead = copy.next_values.get(&writer).is_some_and(|after| number > *after);
+            let is_ahead = copy.value_cursors.get(&writer).is_some_and(|after| number > *after);
             if is_ahead && copy.until.contains(version.change) {
                 copy.add(&location, &version);
             }
         }
         copy.copy_values(self, count);
-        let is_complete = copy.next_values.is_empty();
+        let is_complete = copy.value_cursors.is_empty();
         self.store.removed = (!is_complete).then(Vec::new);
         is_complete
     }
@@ -72,8 +72,8 @@ impl DeltaCopy {
         (!next.is_empty()).then(|| Self {
             since: since.clone(),
             until: seen.clone(),
-            next_removals: next.clone(),
-            next_values: next,
+            removal_cursors: next.clone(),
+            value_cursors: next,
             values: DeltaBuilder::default(),
             removed: Removed::These(Vec::new()),
         })
@@ -86,15 +86,15 @@ impl DeltaCopy {
     fn copy_removals(&mut self, replica: &Replica, mut count: usize) {
         while count > 0
             && let Removed::These(copied) = &mut self.removed
-            && let Some((writer, after)) = self.next_removals.pop_first()
+            && let Some((writer, after)) = self.removal_cursors.pop_first()
         {
             let last = self.until.last(writer);
             let end = replica.removals.chunk_end(writer, after, last, count);
             let Some(removals) = replica.removals.for_writer(writer, after, end) else {
                 // Some removals were discarded, so list all live values instead.
                 self.removed = Removed::AllBut(Vec::new());
-                self.next_removals.clear();
-                self.next_values = self.until.iter().map(|(writer, _)| (writer, 0)).collect();
+                self.removal_cursors.clear();
+                self.value_cursors = self.until.iter().map(|(writer, _)| (writer, 0)).collect();
                 return;
             };
             count = count.saturating_sub(removals.len());
@@ -103,19 +103,19 @@ impl DeltaCopy {
             };
             copied.extend(removals.into_iter().filter(is_earlier));
             if end < last {
-                self.next_removals.insert(writer, end);
+                self.removal_cursors.insert(writer, end);
             }
         }
     }
 
     fn copy_values(&mut self, replica: &Replica, mut count: usize) {
-        while let Some((writer, mut after)) = self.next_values.pop_first() {
+        while let Some((writer, mut after)) = self.value_cursors.pop_first() {
             for (location, version) in replica.store.written_after(writer, after) {
                 if !self.until.contains(version.change) {
                     break;
                 }
                 if count == 0 {
-                    self.next_values.insert(writer, after);
+                    self.value_cursors.insert(writer, after);
                     return;
                 }
                 self.add(location, version);

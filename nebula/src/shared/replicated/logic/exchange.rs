@@ -18,7 +18,7 @@ use super::writer_ids::WriterIds;
 use crate::client::reply::NodeRef;
 use crate::shared::MAX_RECEIVED_BYTES;
 use crate::shared::encoded::Encoded;
-use crate::shared::key_forms::KeyForms;
+use crate::shared::key_forms::KeyEncodings;
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;
 use crate::shared::protocol::{
@@ -37,7 +37,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) is_synced: bool,
     pub(crate) sources: SyncSources,
     /// A peer that has changes which this node lacks.
-    pub(crate) ahead: Option<NodeId>,
+    pub(crate) peer_ahead: Option<NodeId>,
     /// Set when this node stops.
     hand_over: Option<HandOverState>,
     /// How many fetches peers have made.
@@ -89,7 +89,7 @@ impl ReplicatedState {
             peers: ExchangePeers::default(),
             is_synced: false,
             sources: SyncSources::default(),
-            ahead: None,
+            peer_ahead: None,
             hand_over: None,
             fetches: 0,
             storage_error: None,
@@ -111,18 +111,18 @@ impl ReplicatedState {
             Content::Changes(delta) => match self.merge(delta) {
                 Ok(()) => Answer::Seen(self.replica.seen().last(run)),
                 Err(MergeError::Behind) => {
-                    self.ahead = Some(from);
+                    self.peer_ahead = Some(from);
                     Answer::Behind
                 }
                 Err(MergeError::Full) => Answer::Behind,
             },
             Content::Compare(fingerprint) if fingerprint == self.replica.seen().fingerprint() => {
-                self.sources.fetched_all(from, false);
+                self.sources.mark_fetched(from, false);
                 Answer::Same
             }
             Content::Compare(_) => {
-                self.sources.note_comparison(from);
-                self.ahead = Some(from);
+                self.sources.record_comparison(from);
+                self.peer_ahead = Some(from);
                 Answer::Different
             }
         }
@@ -138,7 +138,7 @@ impl ReplicatedState {
     }
 
     /// Records that a peer is fetching a delta, or a chunk of one.
-    pub(crate) fn fetched(&mut self, by: NodeId, seen: Option<&Seen>) {
+    pub(crate) fn record_fetch(&mut self, by: NodeId, seen: Option<&Seen>) {
         let peer = self.peers.get_mut(by).filter(|_| self.hand_over.is_some());
         if peer.is_none_or(|peer| peer.state.record_fetch(seen)) {
             self.fetches += 1;
@@ -170,7 +170,7 @@ impl ReplicatedState {
     pub(crate) fn merge_more(&mut self, merge: &mut Merge, count: usize) -> bool {
         let is_complete = self.replica.merge_more(merge, count);
         if is_complete {
-            self.counters.read(&self.replica);
+            self.counters.apply_remote(&self.replica);
         }
         is_complete
     }
@@ -208,7 +208,7 @@ impl ReplicatedState {
         let has_reached = |target: &HandOverState| {
             let peer = self.peers.get(to);
             peer.is_some_and(|peer| {
-                peer.confirmed >= Some(target.last) && peer.state.has_reached(target)
+                peer.acked >= Some(target.last) && peer.state.has_reached(target)
             })
         };
         self.hand_over.as_ref().is_none_or(has_reached)
@@ -230,8 +230,8 @@ impl ExchangeProtocol for ReplicatedState {
         &id.name
     }
 
-    fn values(&self, id: &Arc<ObjectId>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
-        self.replica.store.get_any(id, keys.readable(key)).into_iter().cloned().collect()
+    fn values(&self, id: &Arc<ObjectId>, keys: &KeyEncodings, key: &Encoded) -> Vec<Encoded> {
+        self.replica.store.get_winner(id, keys.decodable(key)).into_iter().cloned().collect()
     }
 
     fn first_value(&self, id: &Arc<ObjectId>, key: &Encoded) -> Option<Encoded> {
@@ -247,19 +247,19 @@ impl ExchangeProtocol for ReplicatedState {
         // After a partition, new peers may hold changes made by departed nodes. Different nodes
         // pick different peers to fetch from.
         let chosen = self.replica.writer() as usize % new.len().max(1);
-        self.ahead = self.ahead.or(new.get(chosen).map(|node| node.id));
+        self.peer_ahead = self.peer_ahead.or(new.get(chosen).map(|node| node.id));
         new
     }
 
     fn flush_buffered(&mut self) {
         // The key of a counter's entry is the writer id, so additions wait until that is final.
-        if !self.is_held() {
-            self.counters.write(&mut self.replica);
+        if !self.is_buffering() {
+            self.counters.flush(&mut self.replica);
         }
     }
 
-    fn is_held(&self) -> bool {
-        self.writer_ids.is_held
+    fn is_buffering(&self) -> bool {
+        self.writer_ids.is_buffering
     }
 
     fn last_change(&self) -> u64 {
@@ -268,25 +268,25 @@ impl ExchangeProtocol for ReplicatedState {
 
     fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
         let Self { replica, hand_over, peers, writer_ids, .. } = self;
-        let Some(ExchangePeer { confirmed, state, .. }) = peers.get_mut(peer) else {
+        let Some(ExchangePeer { acked, state, .. }) = peers.get_mut(peer) else {
             return SendDecision::Left;
         };
-        if writer_ids.is_held {
+        if writer_ids.is_buffering {
             return SendDecision::Idle;
         }
         let last = replica.last();
-        let Some(confirmed) = confirmed.filter(|confirmed| *confirmed <= last) else {
+        let Some(acked) = acked.filter(|acked| *acked <= last) else {
             return SendDecision::Send(self.message(Content::Ask));
         };
-        let local = if confirmed < last { replica.local_changes(confirmed) } else { None };
-        let delta = local.or_else(|| state.last_delta(hand_over.as_ref()?, replica, confirmed));
+        let local = if acked < last { replica.local_changes(acked) } else { None };
+        let delta = local.or_else(|| state.final_delta(hand_over.as_ref()?, replica, acked));
         let Some(delta) = delta else {
-            if confirmed == last
+            if acked == last
                 && hand_over.as_ref().is_none_or(|target| state.has_reached(target))
             {
                 return SendDecision::Idle;
             }
-            state.unconfirmed = hand_over.is_some().then(|| replica.seen().clone());
+            state.unacked = hand_over.is_some().then(|| replica.seen().clone());
             return SendDecision::Send(self.comparison());
         };
         self.sent += delta.values.len() as u64;
@@ -294,16 +294,16 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn on_reply(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
-        let Some(ExchangePeer { confirmed, state, .. }) = self.peers.get_mut(peer) else {
+        let Some(ExchangePeer { acked, state, .. }) = self.peers.get_mut(peer) else {
             return true;
         };
         state.on_reply(answer);
         match answer {
-            Some(Answer::Seen(number)) => confirmed.replace(number) != Some(number),
+            Some(Answer::Seen(number)) => acked.replace(number) != Some(number),
             // The next message asks for the peer's position, since there may be new changes.
-            Some(Answer::Same) => confirmed.take().is_some(),
+            Some(Answer::Same) => acked.take().is_some(),
             Some(Answer::Different) => {
-                *confirmed = None;
+                *acked = None;
                 false
             }
             Some(Answer::Behind) | None => false,

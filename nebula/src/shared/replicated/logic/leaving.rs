@@ -32,7 +32,7 @@ pub(crate) struct HandOverProgress {
     /// The peer's last known version vector.
     pub(crate) seen: Seen,
     /// What the peer will also have seen if it acknowledges the in-flight message.
-    pub(crate) unconfirmed: Option<Seen>,
+    pub(crate) unacked: Option<Seen>,
     /// Whether the peer's version vector differs, in either direction.
     is_different: bool,
     /// Whether the peer has confirmed that the version vectors are equal.
@@ -61,16 +61,16 @@ impl HandOverProgress {
     }
 
     /// The delta that the peer lacks, if it cannot fetch it. The peer has this node's own changes
-    /// up to `confirmed`.
-    pub(crate) fn last_delta(
+    /// up to `acked`.
+    pub(crate) fn final_delta(
         &mut self,
         target: &HandOverState,
         replica: &Replica,
-        confirmed: u64,
+        acked: u64,
     ) -> Option<Delta> {
         if !target.is_push_only
             || !self.is_different
-            || self.has_reached(target) && confirmed == replica.last()
+            || self.has_reached(target) && acked == replica.last()
         {
             return None;
         }
@@ -78,7 +78,7 @@ impl HandOverProgress {
             return None;
         }
         let mut since = self.seen.clone();
-        since.add(replica.writer(), confirmed);
+        since.add(replica.writer(), acked);
         let Some(delta) = replica.delta(&since) else {
             self.has_confirmed = true;
             return None;
@@ -86,16 +86,16 @@ impl HandOverProgress {
         if delta.bytes() > MAX_FINAL_PUSH_BYTES {
             return None;
         }
-        self.unconfirmed = Some(delta.until.clone());
+        self.unacked = Some(delta.until.clone());
         Some(delta)
     }
 
     /// Records the peer's reply to the last message, or the lack of one.
     pub(crate) fn on_reply(&mut self, answer: Option<Answer>) {
-        let unconfirmed = self.unconfirmed.take();
+        let unacked = self.unacked.take();
         match answer {
             Some(Answer::Same | Answer::Seen(_)) => {
-                if let Some(seen) = unconfirmed {
+                if let Some(seen) = unacked {
                     self.seen.add_all(&seen);
                     self.has_confirmed = true;
                 }
@@ -129,7 +129,7 @@ impl SyncSources {
 
     /// Records that this node has everything that `from` has seen. `is_fully_synced` means that
     /// `from` is fully synced, so it also has the state of departed nodes.
-    pub(crate) fn fetched_all(&mut self, from: NodeId, is_fully_synced: bool) {
+    pub(crate) fn mark_fetched(&mut self, from: NodeId, is_fully_synced: bool) {
         if is_fully_synced {
             self.0.clear();
         } else {
@@ -144,14 +144,14 @@ impl SyncSources {
 
     /// Records that a peer is comparing version vectors with this node. A stopping peer keeps
     /// comparing until this node has caught up.
-    pub(crate) fn note_comparison(&mut self, with: NodeId) {
+    pub(crate) fn record_comparison(&mut self, with: NodeId) {
         if let Some(source) = self.0.get_mut(&with) {
             source.has_unfetched = false;
         }
     }
 
     /// The sources that are still live.
-    pub(crate) fn expected(&self, is_present: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
+    pub(crate) fn live(&self, is_present: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
         let expected = self.0.values().filter(|source| is_present(source.node.id));
         expected.map(|source| source.node.clone()).collect()
     }
@@ -175,14 +175,14 @@ mod tests {
     fn node_that_has_left_counts_until_another_one_has_everything() {
         let mut sources = SyncSources::default();
         (1..=3).for_each(|number| sources.add(node(number), true));
-        sources.fetched_all(node(1).id, false);
+        sources.mark_fetched(node(1).id, false);
         let is_present = |id| id == node(2).id;
-        assert_eq!(sources.expected(is_present), [node(2)]);
+        assert_eq!(sources.live(is_present), [node(2)]);
         assert_eq!(sources.lost(is_present), Some(node(3)));
         // This peer may have lost the same state.
-        sources.fetched_all(node(4).id, false);
+        sources.mark_fetched(node(4).id, false);
         assert!(sources.any_unfetched() && sources.lost(is_present).is_some());
-        sources.fetched_all(node(4).id, true);
+        sources.mark_fetched(node(4).id, true);
         assert!(!sources.any_unfetched() && sources.lost(is_present).is_none());
     }
 }

@@ -44,11 +44,11 @@ pub(crate) struct Merge {
 
 #[derive(Debug)]
 enum Removals {
-    These(vec::IntoIter<Removal>),
+    Explicit(vec::IntoIter<Removal>),
     /// Scans the store from `next` on, and removes the values that the delta no longer lists as
     /// live.
     AllBut {
-        existing: BTreeSet<ChangeId>,
+        live: BTreeSet<ChangeId>,
         next: Bound<ChangeId>,
     },
 }
@@ -58,13 +58,13 @@ impl Merge {
     pub(crate) fn new(delta: Delta, seen: &Seen) -> Result<Self, MergeError> {
         let Delta { since, until, objects, values, removed } = delta;
         let is_known = |change| seen.contains(change) || until.contains(change);
-        let has_all_seen = match &removed {
+        let has_dependencies = match &removed {
             Removed::These(all) => {
                 all.iter().all(|removal| is_known(removal.by) && is_known(removal.of))
             }
             Removed::AllBut(_) => true,
         };
-        if !has_all_seen || !seen.contains_all(&since) {
+        if !has_dependencies || !seen.contains_all(&since) {
             return Err(MergeError::Behind);
         }
         let received = values.len();
@@ -76,11 +76,11 @@ impl Merge {
             });
         let mut values: Vec<_> = values.collect();
         let removals = match removed {
-            Removed::These(removals) => Removals::These(removals.into_iter()),
+            Removed::These(removals) => Removals::Explicit(removals.into_iter()),
             Removed::AllBut(others) => {
                 let sent = values.iter().map(|(_, version)| version.change);
-                let existing = others.into_iter().chain(sent).collect();
-                Removals::AllBut { existing, next: Bound::Unbounded }
+                let live = others.into_iter().chain(sent).collect();
+                Removals::AllBut { live, next: Bound::Unbounded }
             }
         };
         values.retain(|(_, version)| !seen.contains(version.change));
@@ -109,7 +109,7 @@ impl Replica {
             return Err(MergeError::Full);
         }
         if matches!(merge.removals, Removals::AllBut { .. }) {
-            self.removals.forget(&merge.until);
+            self.removals.mark_discarded(&merge.until);
         }
         self.is_merging = true;
         Ok(())
@@ -133,17 +133,17 @@ impl Replica {
     /// Returns whether all removals are applied.
     fn remove_more(&mut self, merge: &mut Merge, count: usize) -> bool {
         match &mut merge.removals {
-            Removals::These(removals) => {
+            Removals::Explicit(removals) => {
                 for removal in removals.by_ref().take(count) {
                     self.store.remove(removal.of);
                     self.removals.add(removal, self.store.len());
                 }
                 removals.len() == 0
             }
-            Removals::AllBut { existing, next } => {
+            Removals::AllBut { live, next } => {
                 let stored: Vec<_> = self.store.changes_from(*next).take(count).collect();
                 for &change in &stored {
-                    if merge.until.contains(change) && !existing.contains(&change) {
+                    if merge.until.contains(change) && !live.contains(&change) {
                         self.store.remove(change);
                     }
                     *next = Bound::Excluded(change);

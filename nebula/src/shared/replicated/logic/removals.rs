@@ -95,7 +95,7 @@ impl RemovalLog {
     }
 
     /// Marks the removals of all changes in `seen` as possibly unknown.
-    pub(crate) fn forget(&mut self, seen: &Seen) {
+    pub(crate) fn mark_discarded(&mut self, seen: &Seen) {
         self.discarded.add_all(seen);
     }
 

@@ -12,7 +12,7 @@
 use super::removals::RemovalLog;
 use super::store::{VersionStore, accounted_bytes};
 use super::versions::{
-    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_BYTES, ValueLocation, Version,
+    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_OVERHEAD_BYTES, ValueLocation, Version,
 };
 use crate::shared::encoded::Encoded;
 use crate::shared::{MAX_BYTES, SharedError};
@@ -26,7 +26,7 @@ pub(crate) struct Replica {
     /// The id under which this node writes.
     writer: u64,
     /// The number of the last change that an earlier node made under this id.
-    inherited: u64,
+    last_inherited_seq: u64,
     pub(super) seen: Seen,
     pub(super) removals: RemovalLog,
     /// Whether a [merge](super::merge) is in progress.
@@ -39,7 +39,7 @@ impl Replica {
         let seen = Seen::default();
         let removals = RemovalLog::default();
         let store = VersionStore::default();
-        Self { writer, inherited: 0, seen, removals, is_merging: false, store }
+        Self { writer, last_inherited_seq: 0, seen, removals, is_merging: false, store }
     }
 
     /// The id under which this node writes.
@@ -58,9 +58,9 @@ impl Replica {
 
     /// Takes over the id of the writer whose `last` change this node has seen, and renumbers the
     /// local changes to follow that change. No local change may have left this node.
-    pub(crate) fn continue_after(&mut self, last: ChangeId) {
+    pub(crate) fn adopt_writer_id(&mut self, last: ChangeId) {
         let provisional = std::mem::replace(&mut self.writer, last.writer);
-        self.inherited = last.number;
+        self.last_inherited_seq = last.number;
         let Some(count) = self.seen.remove(provisional) else { return };
         let rename = |change: ChangeId| {
             if change.writer != provisional {
@@ -84,7 +84,7 @@ impl Replica {
     pub(crate) fn retire(&mut self, fresh: u64) -> Option<ChangeId> {
         let last = ChangeId { writer: self.writer, number: self.last() };
         self.writer = fresh;
-        self.inherited = 0;
+        self.last_inherited_seq = 0;
         (last.number > 0).then_some(last)
     }
 
@@ -141,7 +141,7 @@ impl Replica {
     /// A write before the initial sync replaces nothing, so without this, a node that writes a key
     /// at each start would add a version each time.
     pub(crate) fn remove_overwritten(&mut self) {
-        let local = self.store.written_after(self.writer, self.inherited);
+        let local = self.store.written_after(self.writer, self.last_inherited_seq);
         let losers = local.flat_map(|(location, local)| {
             let versions = self.store.objects.get(&*location.object, &location.key).iter();
             versions.filter(move |it| it.change != local.change && local.wins_over(it))
@@ -178,14 +178,14 @@ impl Replica {
         let mut values = DeltaBuilder::default();
         let mut bytes = 0;
         for (location, version) in self.store.written_after(self.writer, after) {
-            bytes += VALUE_BYTES + location.key.len() + version.value.len();
+            bytes += VALUE_OVERHEAD_BYTES + location.key.len() + version.value.len();
             if bytes > MAX_PUSH_BYTES {
                 return None;
             }
             values.add(location, version);
         }
         let removals = self.removals.for_writer(self.writer, after, self.last())?;
-        if bytes + VALUE_BYTES * removals.len() > MAX_PUSH_BYTES {
+        if bytes + VALUE_OVERHEAD_BYTES * removals.len() > MAX_PUSH_BYTES {
             return None;
         }
         let mut since = Seen::default();

@@ -9,7 +9,7 @@ use crate::shared::encoded::Encoded;
 use crate::shared::objects::ObjectTable;
 
 /// The per-value overhead counted against the size limit, in addition to the name, key and value.
-const VALUE_BYTES: usize = 64;
+const VALUE_OVERHEAD_BYTES: usize = 64;
 
 /// The values of all objects.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(crate) struct VersionStore {
 pub(crate) fn accounted_bytes(location: &ValueLocation, value: &[u8]) -> usize {
     match location.object.kind {
         Kind::COUNTER => 0,
-        _ => VALUE_BYTES + location.object.name.len() + location.key.len() + value.len(),
+        _ => VALUE_OVERHEAD_BYTES + location.object.name.len() + location.key.len() + value.len(),
     }
 }
 
@@ -63,7 +63,7 @@ impl VersionStore {
     }
 
     /// The winning value among several stored keys that the application considers equal.
-    pub(crate) fn get_any<'k>(
+    pub(crate) fn get_winner<'k>(
         &self,
         object: &ObjectId,
         keys: impl Iterator<Item = &'k Encoded>,
@@ -141,7 +141,7 @@ impl VersionStore {
             before != after
         });
         if object.kind == Kind::COUNTER {
-            let number = |value: Option<Encoded>| value.map_or(0, |value| read_number(&value));
+            let number = |value: Option<Encoded>| value.map_or(0, |value| decode_i64(&value));
             let sum = self.sums.entry(Arc::clone(object)).or_default();
             *sum = sum.wrapping_sub(number(before)).wrapping_add(number(after));
         }
@@ -153,13 +153,13 @@ impl VersionStore {
     /// Starts tracking changes for [`take_unsaved`](Self::take_unsaved). All keys are initially
     /// marked as changed.
     #[cfg(feature = "persist")]
-    pub(crate) fn begin_saving(&mut self) {
+    pub(crate) fn start_dirty_tracking(&mut self) {
         self.unsaved = Some(self.by_change.values().cloned().collect());
     }
 
     /// Stops tracking changes.
     #[cfg(feature = "persist")]
-    pub(crate) fn end_saving(&mut self) {
+    pub(crate) fn stop_dirty_tracking(&mut self) {
         self.unsaved = None;
     }
 
@@ -183,6 +183,6 @@ impl VersionStore {
 }
 
 /// The value of a counter's entry, which is 8 bytes.
-pub(crate) fn read_number(value: &[u8]) -> i64 {
+pub(crate) fn decode_i64(value: &[u8]) -> i64 {
     value.try_into().map_or(0, i64::from_le_bytes)
 }

@@ -139,7 +139,7 @@ pub(crate) struct Delta {
 }
 
 /// The message overhead of a value or a removal, besides its key and value.
-pub(crate) const VALUE_BYTES: usize = 64;
+pub(crate) const VALUE_OVERHEAD_BYTES: usize = 64;
 
 impl Delta {
     /// The number of its values and removals.
@@ -155,7 +155,7 @@ impl Delta {
     pub(crate) fn bytes(&self) -> usize {
         let values =
             self.values.iter().map(|DeltaValue(_, key, .., value)| key.len() + value.len());
-        values.sum::<usize>() + VALUE_BYTES * self.len()
+        values.sum::<usize>() + VALUE_OVERHEAD_BYTES * self.len()
     }
 }
 

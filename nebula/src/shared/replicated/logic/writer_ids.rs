@@ -19,7 +19,7 @@ use super::versions::{ChangeId, Seen};
 #[derive(Debug, Default)]
 pub(crate) struct WriterIds {
     /// Whether local changes must not be sent or saved yet.
-    pub(super) is_held: bool,
+    pub(super) is_buffering: bool,
     /// Whether the node has stopped, and accepts no more ids.
     is_retired: bool,
     /// The unused ids that this node owns, each with the number of its last change.
@@ -27,34 +27,34 @@ pub(crate) struct WriterIds {
 }
 
 impl ReplicatedState {
-    /// Holds local changes until [`end_hold`](Self::end_hold).
-    pub(crate) fn begin_hold(&mut self) {
-        self.writer_ids.is_held = true;
+    /// Buffers local changes until [`stop_buffering`](Self::stop_buffering).
+    pub(crate) fn start_buffering(&mut self) {
+        self.writer_ids.is_buffering = true;
     }
 
     /// Makes the id of the local changes final, so that they can be sent and saved.
-    pub(crate) fn end_hold(&mut self) {
-        self.writer_ids.is_held = false;
-        self.counters.write(&mut self.replica);
+    pub(crate) fn stop_buffering(&mut self) {
+        self.writer_ids.is_buffering = false;
+        self.counters.flush(&mut self.replica);
     }
 
-    /// Ends the hold if there are local changes.
+    /// Ends buffering if there are local changes.
     #[cfg(feature = "persist")]
-    pub(crate) fn end_hold_if_written(&mut self) {
-        if self.writer_ids.is_held && (self.replica.last() > 0 || self.counters.has_unwritten()) {
-            self.end_hold();
+    pub(crate) fn stop_buffering_if_written(&mut self) {
+        if self.writer_ids.is_buffering && (self.replica.last() > 0 || self.counters.has_unflushed()) {
+            self.stop_buffering();
         }
     }
 
     /// Continues the sequence of a spare id, unless this node's id is final. No merge may be in
     /// progress.
     pub(crate) fn inherit_writer_id(&mut self) {
-        let is_final = !self.writer_ids.is_held && self.replica.last() > 0;
+        let is_final = !self.writer_ids.is_buffering && self.replica.last() > 0;
         if is_final || self.is_stopping() {
             return;
         }
         if let Some(last) = self.take_spare_id() {
-            self.replica.continue_after(last);
+            self.replica.adopt_writer_id(last);
             self.counters.change_writer(&self.replica);
         }
     }
@@ -62,7 +62,7 @@ impl ReplicatedState {
     /// Gives up a spare id whose changes this node has all seen.
     pub(crate) fn take_spare_id(&mut self) -> Option<ChangeId> {
         let seen = self.replica.seen();
-        let mut usable = self.writer_ids.spare.iter().map(token).filter(|it| is_last(seen, *it));
+        let mut usable = self.writer_ids.spare.iter().map(to_change_id).filter(|it| is_last(seen, *it));
         let last = usable.next()?;
         self.writer_ids.spare.remove(&last.writer);
         Some(last)
@@ -88,7 +88,7 @@ impl ReplicatedState {
 
     /// Gives up all spare ids.
     pub(crate) fn take_spare_ids(&mut self) -> Vec<ChangeId> {
-        std::mem::take(&mut self.writer_ids.spare).iter().map(token).collect()
+        std::mem::take(&mut self.writer_ids.spare).iter().map(to_change_id).collect()
     }
 
     /// Gives up all ids, including the one in use. Any later change is made under `fresh`.
@@ -125,7 +125,7 @@ impl ReplicatedState {
     }
 }
 
-fn token((&writer, &number): (&u64, &u64)) -> ChangeId {
+fn to_change_id((&writer, &number): (&u64, &u64)) -> ChangeId {
     ChangeId { writer, number }
 }
 

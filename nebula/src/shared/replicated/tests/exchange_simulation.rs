@@ -118,14 +118,14 @@ impl World {
 
     /// A node fetches from a peer that is ahead, or else from `otherwise`.
     fn fetch(&mut self, at: usize, otherwise: usize) {
-        let ahead = self.nodes[at].ahead.take();
-        let from = self.others(at).find(|&other| Some(node_ref(other).id) == ahead);
+        let peer_ahead = self.nodes[at].peer_ahead.take();
+        let from = self.others(at).find(|&other| Some(node_ref(other).id) == peer_ahead);
         self.fetch_from(at, from.unwrap_or(otherwise));
     }
 
     fn fetch_from(&mut self, at: usize, from: usize) {
         let seen = self.nodes[at].replica.seen().clone();
-        self.nodes[from].fetched(node_ref(at).id, Some(&seen));
+        self.nodes[from].record_fetch(node_ref(at).id, Some(&seen));
         let delta = self.nodes[from].replica.delta(&seen);
         delta.into_iter().for_each(|delta| self.nodes[at].merge(delta).unwrap());
         self.nodes[at].is_synced = true;
@@ -149,10 +149,10 @@ impl World {
                     self.send(from, to, 0.2);
                     continue;
                 }
-                let ahead = self.nodes[from].ahead.take();
-                let ahead = self.others(from).find(|&other| Some(node_ref(other).id) == ahead);
+                let peer_ahead = self.nodes[from].peer_ahead.take();
+                let peer_ahead = self.others(from).find(|&other| Some(node_ref(other).id) == peer_ahead);
                 let starts = !self.nodes[from].is_synced;
-                if let Some(source) = ahead.or(starts.then_some(to))
+                if let Some(source) = peer_ahead.or(starts.then_some(to))
                     && !(is_push_only && source == at)
                 {
                     self.fetch_from(from, source);
@@ -170,10 +170,10 @@ impl World {
                     (node.writer(), node.seen().last(self.nodes[from].replica.writer()))
                 };
                 let peer = self.nodes[from].peers().get(node_ref(to).id);
-                let confirmed = peer.filter(|peer| peer.run == run).and_then(|peer| peer.confirmed);
+                let acked = peer.filter(|peer| peer.run == run).and_then(|peer| peer.acked);
                 assert!(
-                    confirmed.unwrap_or(0) <= seen,
-                    "{from} believes that {to} has {confirmed:?}"
+                    acked.unwrap_or(0) <= seen,
+                    "{from} believes that {to} has {acked:?}"
                 );
             }
         }
@@ -203,7 +203,7 @@ impl World {
                 let other = (at + 1) % nodes;
                 let comparison = self.nodes[at].comparison();
                 let answer = self.nodes[other].receive(node_ref(at).id, comparison);
-                if answer == Answer::Different || self.nodes[at].ahead.is_some() {
+                if answer == Answer::Different || self.nodes[at].peer_ahead.is_some() {
                     self.fetch(at, other);
                 }
             }

@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::shared::encoded::Encoded;
 use crate::shared::replicated::logic::merge::{Merge, MergeError};
 use crate::shared::replicated::logic::replica::Replica;
-use crate::shared::replicated::logic::store::read_number;
+use crate::shared::replicated::logic::store::decode_i64;
 use crate::shared::replicated::logic::versions::{
     ChangeId, Delta, DeltaBuilder, Kind, ObjectId, Removed, Seen, ValueLocation, Version,
 };
@@ -156,7 +156,7 @@ impl World {
             self.nodes[at].1.merge(delta).unwrap();
         }
         let provisional = std::mem::replace(&mut self.nodes[at].0, last.writer);
-        self.nodes[at].1.continue_after(last);
+        self.nodes[at].1.adopt_writer_id(last);
         let rename = |change: ChangeId| match change.writer {
             writer if writer == provisional => {
                 ChangeId { number: last.number + change.number, ..last }
@@ -217,7 +217,7 @@ impl World {
             }
             let counter = object(Kind::COUNTER);
             let counted = node.store.entries(&counter);
-            let sum = counted.fold(0, |sum: i64, (_, value)| sum.wrapping_add(read_number(value)));
+            let sum = counted.fold(0, |sum: i64, (_, value)| sum.wrapping_add(decode_i64(value)));
             assert_eq!(node.store.sum(&counter), sum);
             let bytes = versions(node)
                 .iter()

@@ -37,7 +37,7 @@ fn fetch(node: &mut ReplicatedState, from: &ReplicatedState) {
 /// Starts a node that adds one to the counter and sets a register before it has inherited an id.
 fn start_and_write(writer: u64, custodian: &mut ReplicatedState) -> ReplicatedState {
     let mut node = started(writer);
-    node.begin_hold();
+    node.start_buffering();
     let counter = node.open_counter(&hits());
     add(&mut node, 1);
     let object = Arc::new(ObjectId { kind: Kind::REGISTER, name: "newest".into() });
@@ -46,7 +46,7 @@ fn start_and_write(writer: u64, custodian: &mut ReplicatedState) -> ReplicatedSt
     custodian.take_spare_id().into_iter().for_each(|last| node.add_borrowed_id(last));
     fetch(&mut node, custodian);
     node.inherit_writer_id();
-    node.end_hold();
+    node.stop_buffering();
     node.replica.remove_overwritten();
     assert_eq!(node.replica.store.objects.get(&*location.object, &location.key).len(), 1);
     assert_eq!(counter.sum(), custodian.replica.store.sum(&hits()) + 1);
