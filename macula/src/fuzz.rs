@@ -193,7 +193,7 @@ fn messages() -> Vec<Vec<u8>> {
         method: 7,
         key: *b"a shape!",
         remaining: second,
-        room: second,
+        extension_budget: second,
         extensions: 3,
         headers,
         body: body.clone(),
@@ -276,7 +276,7 @@ fn introductions() -> Vec<Vec<u8>> {
 
 /// Accepts any signature, so that the fuzzer reaches the decoder behind the signature check.
 fn record(bytes: &[u8]) {
-    if let Ok(sealed) = SignedRecord::open(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
+    if let Ok(sealed) = SignedRecord::verify(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
         assert!(sealed.bytes().len() <= MAX_RECORD_BYTES);
         assert_eq!(sealed.bytes(), bytes, "record must be forwarded unchanged");
     }
@@ -304,7 +304,7 @@ fn records() -> Vec<Vec<u8>> {
         topology: Some([7; 8]),
     };
     let seal = |record| {
-        let sealed = SignedRecord::seal(record, REALM, |bytes| key().sign(bytes));
+        let sealed = SignedRecord::sign(record, REALM, |bytes| key().sign(bytes));
         sealed.map(|sealed| sealed.bytes().to_vec()).unwrap_or_default()
     };
     // The maximum number of entries, each with a short encoding.
@@ -320,7 +320,7 @@ fn records() -> Vec<Vec<u8>> {
 
 fn digest(bytes: &[u8]) {
     if let Ok(digest) = decode_digest(bytes) {
-        let wanted = DirectoryReplica::default().compare(&digest).wanted;
+        let wanted = DirectoryReplica::default().compare(&digest).to_request;
         assert!(wanted.len() <= digest.len());
     }
 }

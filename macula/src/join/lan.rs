@@ -73,7 +73,7 @@ impl LanDiscovery {
 
     /// Returns the addresses of the discovered nodes. Re-announces this node when its marker changes.
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
-        let marker = self.trust.policy.load().lan_marks(today()).into_iter().next();
+        let marker = self.trust.policy.load().lan_markers(today()).into_iter().next();
         if self.announced != marker {
             self.announced = marker;
             if let Err(error) = self.announce() {
@@ -127,7 +127,7 @@ fn addrs_of(node: &ResolvedService, trust: &TrustStore) -> Vec<SocketAddr> {
     // Allow for clock skew.
     let today = today();
     let policy = trust.policy.load();
-    let mut markers = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_marks(day));
+    let mut markers = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_markers(day));
     if !markers.any(|ours| ours == marker) {
         return Vec::new();
     }

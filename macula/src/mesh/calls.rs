@@ -257,7 +257,7 @@ impl Mesh {
             .local
             .server
             .rejections
-            .note(ReplyStatus::Overloaded { retry_after: Duration::ZERO });
+            .record(ReplyStatus::Overloaded { retry_after: Duration::ZERO });
     }
 }
 

@@ -112,13 +112,13 @@ impl DirectorySync {
     }
 
     pub(super) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
-        if self.cluster.state().replica().has(&bytes) {
+        if self.cluster.state().replica().contains_encoded(&bytes) {
             return;
         }
         // The bytes are copied, so that a small record does not keep the large receive buffer
         // alive.
         let bytes = Bytes::copy_from_slice(&bytes);
-        let sealed = match SignedRecord::open(bytes, self.local.realm_tag, NodeId::verify) {
+        let sealed = match SignedRecord::verify(bytes, self.local.realm_tag, NodeId::verify) {
             Ok(sealed) => sealed,
             Err(error) => {
                 if let Some(suppressed) =
@@ -207,11 +207,11 @@ impl DirectorySync {
         let (wanted, newer, has_settled) = {
             let state = self.cluster.state();
             let compared = state.replica().compare(&theirs);
-            let newer = compared.newer_locally.iter();
+            let newer = compared.to_send.iter();
             let newer: Vec<_> = newer.filter_map(|it| self.record_to_send(&state, it)).collect();
-            let is_diverged = compared.wanted.is_empty() && state.has_settled();
+            let is_diverged = compared.to_request.is_empty() && state.has_settled();
             self.is_diverged.store(is_diverged, Ordering::Relaxed);
-            (compared.wanted, newer, state.has_settled())
+            (compared.to_request, newer, state.has_settled())
         };
         // A hidden node gets the member list from its contact node.
         if has_settled && self.local.is_partial {
@@ -295,7 +295,7 @@ impl DirectorySync {
                     && (state.replica().len() <= SMALL_DIRECTORY
                         || state.has_settled()
                         || rand::rng().random_ratio(1, UNSETTLED_ROUNDS));
-                let missed = state.replica().missed(MISSED_NODE_DIAL_DELAY, now);
+                let missed = state.replica().missed_joins(MISSED_NODE_DIAL_DELAY, now);
                 let missed = missed.filter(|_| !self.local.is_partial);
                 let missed = missed.filter_map(|it| Some((it.node, *it.addrs.first()?)));
                 let missed = missed.sample(&mut rand::rng(), MAX_MISSED);

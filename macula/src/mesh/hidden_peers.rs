@@ -17,7 +17,7 @@ use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::trust::TrustEnforcer;
 use super::upkeep::Upkeep;
-use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_FACT_BYTES, encode_batch};
+use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_LOAD_REPORT_BYTES, encode_batch};
 use crate::identity::NodeId;
 use crate::limits::{HIDDEN_PEERS, LEAF_PEERS};
 use crate::membership::MembershipInput;
@@ -28,7 +28,7 @@ use crate::trust::Certificate;
 use crate::wire::Message;
 
 /// Maximum total size of the load reports sent to a hidden node.
-const MAX_REPORTS_BYTES: usize = MAX_BATCH_ENTRIES * (MAX_FACT_BYTES + 64);
+const MAX_REPORTS_BYTES: usize = MAX_BATCH_ENTRIES * (MAX_LOAD_REPORT_BYTES + 64);
 
 /// Limits and serves the hidden nodes that connect to this node.
 pub(super) struct HiddenPeers {

@@ -188,7 +188,7 @@ impl MemberTracker {
             incarnation: hint.incarnation,
             version: hint.version,
         };
-        if !self.cluster.state().replica().compare(&[entry]).wanted.is_empty() {
+        if !self.cluster.state().replica().compare(&[entry]).to_request.is_empty() {
             let from = from.map(|member| member.id);
             let channel =
                 self.connections.channel(&hint.node).or_else(|| self.connections.channel(&from?));

@@ -95,7 +95,7 @@ impl RecordPublisher {
             credential::embed(&self.local.trust.policy.load().credential, &mut record.services);
             record.version += 1;
             let sealed =
-                SignedRecord::seal(record, self.local.realm_tag, |bytes| self.key.sign(bytes))?;
+                SignedRecord::sign(record, self.local.realm_tag, |bytes| self.key.sign(bytes))?;
             let encoded = sealed.bytes().clone();
             state.set_local_record(sealed);
             before_publish();
@@ -111,7 +111,7 @@ impl RecordPublisher {
 
     /// Gossips a hint of this node's latest record version.
     pub(super) fn announce(&self) {
-        let (incarnation, version) = self.cluster.state().local_record().record().stamp();
+        let (incarnation, version) = self.cluster.state().local_record().record().full_version();
         let hint = RecordVersionHint { node: self.local.me().id, incarnation, version };
         self.local.membership.send_detached(MembershipInput::Announce(hint));
     }
@@ -121,7 +121,7 @@ impl RecordPublisher {
     /// of this run. The node continues with a higher incarnation.
     pub(super) fn raise_incarnation(&self, theirs: &NodeRecord) {
         let ours = self.cluster.state().local_record().record().clone();
-        if theirs.stamp() > ours.stamp() {
+        if theirs.full_version() > ours.full_version() {
             match self.reporter.classify_newer_record(theirs, &ours) {
                 SharedKeyVerdict::EarlierRun => {
                     tracing::warn!(
@@ -247,7 +247,7 @@ impl RecordPublisher {
             .record()
             .services
             .iter()
-            .filter(|it| !credential::is_part(it))
+            .filter(|it| !credential::is_credential_chunk(it))
             .eq(records)
     }
 

@@ -168,7 +168,7 @@ pub(super) fn start(
             topology: builder.topology,
         };
         credential::embed(&policy.credential, &mut record.services);
-        let local_record = SignedRecord::seal(record, policy.tag, |bytes| key.sign(bytes))?;
+        let local_record = SignedRecord::sign(record, policy.tag, |bytes| key.sign(bytes))?;
         let sockets = SocketConfig {
             identity: tls,
             bound,

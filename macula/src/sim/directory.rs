@@ -194,10 +194,10 @@ impl Directory {
         change(&mut record);
         record.version += 1;
         node.local_record =
-            SignedRecord::seal(record, REALM, |bytes| node.key.sign(bytes)).unwrap();
+            SignedRecord::sign(record, REALM, |bytes| node.key.sign(bytes)).unwrap();
         self.store_local_record(index);
         let local_record = self.nodes[index].local_record.clone();
-        let (incarnation, version) = local_record.record().stamp();
+        let (incarnation, version) = local_record.record().full_version();
         let hint = NodeRecordVersion { node: local_record.record().node, incarnation, version };
         for peer in self.peers(index) {
             self.send(index, peer, Message::Record(local_record.bytes().clone()));
@@ -260,10 +260,10 @@ impl Directory {
             Message::Digest(bytes) => {
                 let replica = &self.nodes[to].replica;
                 let compared = replica.compare(&decode_digest(&bytes).unwrap());
-                let newer = compared.newer_locally.iter().filter_map(|node| replica.get(node));
+                let newer = compared.to_send.iter().filter_map(|node| replica.get(node));
                 let newer: Vec<_> = newer.map(|sealed| sealed.bytes().clone()).collect();
                 newer.into_iter().for_each(|record| self.send(to, from, Message::Record(record)));
-                self.pull(to, from, compared.wanted);
+                self.pull(to, from, compared.to_request);
             }
             Message::Pull(wanted) => {
                 let replica = &self.nodes[to].replica;
@@ -272,7 +272,7 @@ impl Directory {
                 records.into_iter().for_each(|one| self.send(to, from, Message::Record(one)));
             }
             Message::Hint(hint) => {
-                if !self.nodes[to].replica.compare(&[hint]).wanted.is_empty() {
+                if !self.nodes[to].replica.compare(&[hint]).to_request.is_empty() {
                     self.pull(to, self.by_id[&hint.node], vec![hint.node]);
                 }
             }
@@ -286,15 +286,15 @@ impl Directory {
     }
 
     fn record(&mut self, to: usize, bytes: Bytes) {
-        let Ok(sealed) = SignedRecord::open(bytes, REALM, NodeId::verify) else {
+        let Ok(sealed) = SignedRecord::verify(bytes, REALM, NodeId::verify) else {
             self.refused += 1;
             return;
         };
-        let (owner, stamp) = (sealed.record().node, sealed.record().stamp());
+        let (owner, stamp) = (sealed.record().node, sealed.record().full_version());
         if owner == self.nodes[to].key.id() {
             // Other nodes know a newer record of this node, so it continues with a higher
             // incarnation.
-            if stamp > self.nodes[to].local_record.record().stamp() {
+            if stamp > self.nodes[to].local_record.record().full_version() {
                 self.update(to, |record| record.incarnation = stamp.0 + 1);
             }
             return;
@@ -321,7 +321,7 @@ impl Directory {
         record.version += 1000;
         record.name = "forged".into();
         let key = &self.nodes[forger].key;
-        let forged = SignedRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap();
+        let forged = SignedRecord::sign(record, REALM, |bytes| key.sign(bytes)).unwrap();
         let bytes = match self.world.rng.random_range(0..3) {
             // The record is signed with another key.
             0 => forged.bytes().to_vec(),
@@ -357,5 +357,5 @@ fn sealed(key: &SecretKey, incarnation: u64, version: u64, status: NodeStatus) -
         services: Vec::new(),
         topology: None,
     };
-    SignedRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap()
+    SignedRecord::sign(record, REALM, |bytes| key.sign(bytes)).unwrap()
 }

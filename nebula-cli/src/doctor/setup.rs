@@ -50,10 +50,10 @@ pub(super) fn check_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 }
 
 /// Reports addresses that several nodes advertise, as containers on different hosts do by default.
-pub(super) fn check_duplicate_addresses(survey: &Survey) -> Vec<Finding> {
+pub(super) fn check_duplicate_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     // Nodes behind NATs are not dialled at their addresses, and relays may share a load balancer.
-    for node in survey.nodes.iter().filter(|it| it.is_live() && !it.is_relayed() && !it.is_relay())
+    for node in snapshot.nodes.iter().filter(|it| it.is_live() && !it.is_relayed() && !it.is_relay())
     {
         if let Some(addr) = node.address {
             names.entry(addr).or_default().push(&node.name);

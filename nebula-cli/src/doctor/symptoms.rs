@@ -86,7 +86,7 @@ pub(super) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
                 && edge.failure().is_some_and(|it| is_network(it.cause))
         };
         let id = target.id.to_string();
-        let row = survey.nodes.iter().find(|node| node.id == id && !node.is_relayed());
+        let row = snapshot.nodes.iter().find(|node| node.id == id && !node.is_relayed());
         let advertised = row.and_then(|node| node.address).map(|addr| {
             format!(". If others cannot dial {addr} at all, set `advertise` on {}", target.name)
         });

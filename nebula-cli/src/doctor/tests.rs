@@ -79,14 +79,14 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
 
 #[test]
 fn duplicate_address_is_named_unless_it_belongs_to_relays() {
-    let mut survey = survey(json!({}), Vec::new());
-    survey.nodes[1].address = survey.nodes[0].address;
+    let mut snapshot = snapshot(json!({}), Vec::new());
+    snapshot.nodes[1].address = snapshot.nodes[0].address;
     assert_found(
-        &survey,
+        &snapshot,
         &["! addresses: a…b advertise the same address, 10.0.0.1:9443…`advertise`"],
     );
-    survey.nodes[1].roles.push(ClusterRole::Relay);
-    assert_found(&survey, &[]);
+    snapshot.nodes[1].roles.push(ClusterRole::Relay);
+    assert_found(&snapshot, &[]);
 }
 
 #[test]

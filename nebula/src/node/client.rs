@@ -151,7 +151,7 @@ impl StoredCall {
     ///
     /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
-        self.make_through(node.calls(), timeout, &[]).await.0
+        self.call_via(node.calls(), timeout, &[]).await.0
     }
 
     /// Like [`make`](Self::make), but adds `headers` to the call, and also returns the [reply
@@ -167,7 +167,7 @@ impl StoredCall {
         timeout: Duration,
         headers: &[(&str, &str)],
     ) -> (Result<(), CallError<String>>, Headers) {
-        self.make_through(node.calls(), timeout, headers).await
+        self.call_via(node.calls(), timeout, headers).await
     }
 
     /// Like [`timeout`](Self::timeout), but if neither the call nor its client set a timeout,

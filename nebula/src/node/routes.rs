@@ -138,7 +138,7 @@ fn local_methods(node: &Node) -> BTreeSet<u64> {
 impl Node {
     /// The current topology of this node, if it has one.
     pub fn topology(&self) -> Option<Arc<Topology>> {
-        self.calls().declared().map(|declared| Arc::clone(&declared.topology))
+        self.calls().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.

@@ -183,7 +183,7 @@ impl ExportedService {
             return types.key();
         }
         let values = self.values(method)?;
-        types.get_or_init(|| values.types()).key()
+        types.get_or_init(|| values.types_key()).key()
     }
 
     /// Returns an empty container for the values of a method.

@@ -350,7 +350,7 @@ impl ServiceCore {
 }
 
 fn actor_hash(cx: &Context) -> u64 {
-    StickyKey::of(&cx.header(KEY_HEADER)).number()
+    StickyKey::of(&cx.header(KEY_HEADER)).as_u64()
 }
 
 impl fmt::Debug for ServedService {

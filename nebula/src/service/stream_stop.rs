@@ -71,7 +71,7 @@ impl StopRule {
         let input = self.input.as_ref().map(|input| input.progress());
         if sent.is_none() {
             // Once no input is left to read, the normal call deadline applies.
-            let Some(input) = input.filter(|input| input.read_at().is_none()) else {
+            let Some(input) = input.filter(|input| input.finished_at().is_none()) else {
                 return Poll::Pending;
             };
             while input.items() > 0 && self.unread_input_timer.poll(input.items(), task).is_ready()

@@ -57,7 +57,7 @@ fn options(file: &str, constants: &[&str]) -> Names {
 /// that page, and its options.
 fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
     let of_status =
-        options("status/attribute.rs", &["CASE_OPTIONS", "FIELD_OPTIONS", "TYPE_OPTIONS"]);
+        options("status/attribute.rs", &["VARIANT_OPTIONS", "FIELD_OPTIONS", "TYPE_OPTIONS"]);
     [
         ("service", "guide/services.md", "`#[service]`", options("model.rs", &["SERVICE_OPTIONS"])),
         ("api", "guide/services.md", "`#[api]`", options("model.rs", &["API_OPTIONS"])),

@@ -32,7 +32,7 @@ pub(in super::super) struct Stamps(BTreeMap<NodeId, ((u64, u64), bool)>);
 impl Stamps {
     /// Checks that the version of a record stored in the replica has not regressed.
     pub(in super::super) fn has(&mut self, sealed: &SignedRecord) -> Result<(), String> {
-        let (node, stamp) = (sealed.record().node, sealed.record().stamp());
+        let (node, stamp) = (sealed.record().node, sealed.record().full_version());
         let before = self.0.insert(node, (stamp, false));
         match before {
             Some((before, removed)) if stamp < before || stamp == before && removed => {

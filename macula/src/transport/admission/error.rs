@@ -8,7 +8,7 @@ use crate::identity::NodeId;
 use crate::text::Safe;
 use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DISTRUSTED, CLOSE_DONE, CLOSE_REFUSED};
 use crate::trust::CertificateError;
-use crate::trust::policy::Distrust;
+use crate::trust::policy::ProofError;
 use crate::wire::{VERSIONS, WireError};
 
 /// Maximum length of a reason phrase, in bytes. It must fit into one packet.
@@ -134,11 +134,11 @@ fn reason_phrase(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_REASON_BYTES)]).into_owned()
 }
 
-impl From<Distrust> for AdmissionError {
-    fn from(distrust: Distrust) -> Self {
+impl From<ProofError> for AdmissionError {
+    fn from(distrust: ProofError) -> Self {
         match distrust {
-            Distrust::Cookie => Self::WrongCookie,
-            Distrust::Certificate(error) => Self::Certificate(error),
+            ProofError::Cookie => Self::WrongCookie,
+            ProofError::Certificate(error) => Self::Certificate(error),
         }
     }
 }

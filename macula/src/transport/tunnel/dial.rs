@@ -24,7 +24,7 @@ use super::stream::{ByteStream, for_datagrams};
 use super::{TunnelId, http, websocket};
 use crate::identity::tunnel_tls;
 use crate::transport::DialError;
-use crate::util::race::{Raced, race};
+use crate::util::race::{RaceOutcome, race};
 
 /// The minimum time between a tunnel's connections, which doubles after each failure.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
@@ -157,13 +157,13 @@ impl TunnelSocket {
                 self.proxy_failure.send_replace(Some(ProxyFailure { proxy: name.clone(), reason }));
             };
             match race(proxied, time / 3, attempt(Route::Direct)).await {
-                Raced::First(connected) => Ok(connected),
-                Raced::Fallback(connected, error) => {
+                RaceOutcome::First(connected) => Ok(connected),
+                RaceOutcome::Fallback(connected, error) => {
                     let error = error.map_or("no response".to_owned(), |error| error.to_string());
                     report(format!("{error}; connected to {target} without the proxy"));
                     Ok(connected)
                 }
-                Raced::Neither(proxied, direct) => {
+                RaceOutcome::Neither(proxied, direct) => {
                     // A working proxy also fails if the target is down, or is no relay.
                     if !is_usable.load(Relaxed) {
                         report(proxied.to_string());
@@ -192,8 +192,8 @@ impl TunnelSocket {
         let fallback =
             async { websocket.perform(self.connect_tls(target, route).await?, target).await };
         match race(native.perform(opened, target), self.limits.dial_timeout / 3, fallback).await {
-            Raced::First(connected) | Raced::Fallback(connected, _) => Ok(connected),
-            Raced::Neither(_, error) => Err(error),
+            RaceOutcome::First(connected) | RaceOutcome::Fallback(connected, _) => Ok(connected),
+            RaceOutcome::Neither(_, error) => Err(error),
         }
     }
 

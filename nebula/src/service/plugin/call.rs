@@ -103,7 +103,7 @@ impl Inbound<'_> {
     /// The arguments in their wire encoding, for example for cache keys and logs. `None` if the
     /// method has taken them, or if they cannot be encoded.
     pub fn encoded_args(&self) -> Option<Bytes> {
-        CallCodec::for_types(self.values.types()).write_args(self.values).ok().map(|(_, args)| args)
+        CallCodec::for_types(self.values.types_key()).write_args(self.values).ok().map(|(_, args)| args)
     }
 
     /// Whether there is a reply, from the method or from a plugin.
@@ -162,7 +162,7 @@ const SELF_DESCRIBED_CBOR_TAG: &[u8] = &[0xd9, 0xd9, 0xf7];
 /// Encodes the reply in the form that [`Inbound::answer_encoded`] accepts. Returns `None` if there
 /// is no reply, or if it cannot be encoded.
 pub(super) fn encoded_reply(values: &dyn TypedPayload) -> Option<Bytes> {
-    match CallCodec::for_types(values.types()).write_reply(values).ok()? {
+    match CallCodec::for_types(values.types_key()).write_reply(values).ok()? {
         (CallCodec::Cbor, reply) => Some([SELF_DESCRIBED_CBOR_TAG, &reply].concat().into()),
         (_, reply) => Some(reply),
     }
