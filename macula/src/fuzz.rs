@@ -61,7 +61,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "identity", run: identity, samples: identities, memory: PEER_MEMORY_LIMIT },
     Target { name: "address", run: address, samples: addresses, memory: PEER_MEMORY_LIMIT },
     Target { name: "relay", run: relay, samples: relay_frames, memory: PEER_MEMORY_LIMIT },
-    Target { name: "tunnel", run: tunnel, samples: tunnel_starts, memory: (16, 64 << 10) },
+    Target { name: "tunnel", run: tunnel, samples: tunnel_samples, memory: (16, 64 << 10) },
     Target {
         name: "credential",
         run: trust::credential,
@@ -139,7 +139,7 @@ fn tunnel(bytes: &[u8]) {
     }
 }
 
-fn tunnel_starts() -> Vec<Vec<u8>> {
+fn tunnel_samples() -> Vec<Vec<u8>> {
     let request = http::upgrade_request("relay:443", TunnelId(7));
     let texts =
         [&request, "HTTP/1.1 200 OK\r\n\r\n", "http://me:a%20b@[::2]:3128/", "a,11.0.0.0/8"];
@@ -276,9 +276,9 @@ fn introductions() -> Vec<Vec<u8>> {
 
 /// Accepts any signature, so that the fuzzer reaches the decoder behind the signature check.
 fn record(bytes: &[u8]) {
-    if let Ok(sealed) = SignedRecord::verify(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
-        assert!(sealed.bytes().len() <= MAX_RECORD_BYTES);
-        assert_eq!(sealed.bytes(), bytes, "record must be forwarded unchanged");
+    if let Ok(signed_record) = SignedRecord::verify(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
+        assert!(signed_record.bytes().len() <= MAX_RECORD_BYTES);
+        assert_eq!(signed_record.bytes(), bytes, "record must be forwarded unchanged");
     }
 }
 
@@ -303,9 +303,9 @@ fn records() -> Vec<Vec<u8>> {
         services: (0..services).map(service).collect(),
         topology: Some([7; 8]),
     };
-    let seal = |record| {
-        let sealed = SignedRecord::sign(record, REALM, |bytes| key().sign(bytes));
-        sealed.map(|sealed| sealed.bytes().to_vec()).unwrap_or_default()
+    let sign = |record| {
+        let signed_record = SignedRecord::sign(record, REALM, |bytes| key().sign(bytes));
+        signed_record.map(|signed_record| signed_record.bytes().to_vec()).unwrap_or_default()
     };
     // The maximum number of entries, each with a short encoding.
     let pair = |n: u8| (char::from(b'a' + n).to_string(), "");
@@ -315,7 +315,7 @@ fn records() -> Vec<Vec<u8>> {
         ..ServiceRecord::default()
     };
     let largest_record = NodeRecord { services: vec![minimal_service; 256], ..record(0) };
-    vec![seal(record(0)), seal(record(3)), seal(largest_record)]
+    vec![sign(record(0)), sign(record(3)), sign(largest_record)]
 }
 
 fn digest(bytes: &[u8]) {

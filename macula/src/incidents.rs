@@ -170,7 +170,7 @@ struct LoggedIncident {
 
 impl IncidentLog {
     /// Records `count` occurrences of an incident.
-    pub(crate) fn note(
+    pub(crate) fn record(
         &mut self,
         (kind, subject, detail): (IncidentKind, &str, &str),
         cause: Option<IncidentCause>,
@@ -246,7 +246,7 @@ mod tests {
     fn incident_is_extended_when_it_recurs_within_a_minute() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, detail) in [(0, "a"), (60, "b"), (121, "c")] {
-            log.note((Overloaded, "Users.find", detail), None, 5, start + SECOND * second);
+            log.record((Overloaded, "Users.find", detail), None, 5, start + SECOND * second);
         }
         let read = log.read(start + SECOND * 130);
         let rows =
@@ -258,9 +258,9 @@ mod tests {
     #[test]
     fn flood_of_one_kind_evicts_no_other_kind() {
         let (mut log, now) = (IncidentLog::default(), Instant::now());
-        log.note((Lost, "db-1", ""), None, 1, now);
+        log.record((Lost, "db-1", ""), None, 1, now);
         for number in 0..10_000 {
-            log.note((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), None, 1, now);
+            log.record((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), None, 1, now);
         }
         let read = log.read(now);
         assert_eq!(
@@ -274,7 +274,7 @@ mod tests {
     fn overloads_show_as_ongoing_when_they_exceed_the_capacity() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, method) in (0..10).flat_map(|second| (0..100).map(move |at| (second, at))) {
-            log.note((Overloaded, &method.to_string(), ""), None, 1, start + SECOND * second);
+            log.record((Overloaded, &method.to_string(), ""), None, 1, start + SECOND * second);
         }
         let read = log.read(start + SECOND * 9);
         assert!(

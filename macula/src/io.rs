@@ -104,7 +104,7 @@ impl IoThread {
     }
 
     /// Stops the thread and its remaining tasks, waiting at most `max_wait` for it to exit.
-    pub(crate) async fn end(&self, max_wait: Duration) {
+    pub(crate) async fn shutdown(&self, max_wait: Duration) {
         self.quit.cancel();
         if tokio::time::timeout(max_wait, self.exited.cancelled()).await.is_ok()
             && let Some(thread) = self.thread.lock().take()

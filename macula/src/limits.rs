@@ -99,39 +99,39 @@ fn replace_zero<T: Default + PartialEq>(limit: &str, value: &mut T, default: T) 
 
 /// The number of maximum-size replies that may be queued for one peer. A peer that requests more
 /// without reading them is disconnected.
-pub(crate) const UNSENT_REPLIES: usize = 64;
+pub(crate) const MAX_UNSENT_REPLIES: usize = 64;
 
 /// Maximum number of TCP connections to a relay.
-pub(crate) const TUNNELS: usize = 4096;
+pub(crate) const MAX_TUNNELS: usize = 4096;
 /// Maximum bytes of datagrams queued for one TCP connection: 512 KiB.
-pub(crate) const TUNNEL_QUEUE: usize = 512 << 10;
+pub(crate) const TUNNEL_QUEUE_BYTES: usize = 512 << 10;
 /// The queue limit before the node is admitted, and while the connection is congested: 16 KiB.
-pub(crate) const SHORT_TUNNEL_QUEUE: usize = 16 << 10;
+pub(crate) const SHORT_TUNNEL_QUEUE_BYTES: usize = 16 << 10;
 /// Maximum number of reads queued for QUIC across all TCP connections, each of at most 24 KiB.
-pub(crate) const TUNNEL_READS: usize = 64;
+pub(crate) const MAX_QUEUED_TUNNEL_READS: usize = 64;
 /// Maximum size of a datagram on a TCP connection: 8 KiB.
-pub(crate) const TUNNEL_DATAGRAM: u16 = 8 << 10;
+pub(crate) const MAX_TUNNEL_DATAGRAM_BYTES: u16 = 8 << 10;
 /// Maximum size of a WebSocket message on a TCP connection: 64 KiB.
-pub(crate) const TUNNEL_MESSAGE: usize = 64 << 10;
+pub(crate) const MAX_WEBSOCKET_MESSAGE_BYTES: usize = 64 << 10;
 /// Maximum size of the HTTP request or response that opens a TCP connection: 8 KiB.
-pub(crate) const TUNNEL_HEAD: usize = 8 << 10;
+pub(crate) const MAX_HTTP_HEAD_BYTES: usize = 8 << 10;
 
 /// A body of up to this length is always sent on the lane, the connection's shared stream: 32 KiB.
 pub(crate) const LANE_THRESHOLD: usize = 32 << 10;
 /// A body longer than this always uses its own stream, to avoid head-of-line blocking: 96 KiB.
-pub(crate) const LANE_BODY: usize = 96 << 10;
+pub(crate) const MAX_LANE_BODY_BYTES: usize = 96 << 10;
 /// Maximum size of a frame received on a lane: 128 KiB. Lanes also carry directory records, which
 /// can be larger than any call on a lane.
-pub(crate) const LANE_FRAME: usize = 128 << 10;
+pub(crate) const MAX_LANE_FRAME_BYTES: usize = 128 << 10;
 /// Maximum bytes of a frame beyond its body, for headers and a few fields.
 pub(crate) const FRAME_OVERHEAD: usize = 20 << 10;
-const _: () = assert!(LANE_BODY + FRAME_OVERHEAD <= LANE_FRAME);
+const _: () = assert!(MAX_LANE_BODY_BYTES + FRAME_OVERHEAD <= MAX_LANE_FRAME_BYTES);
 /// Maximum bytes of a body or of items in one fragment on a lane: 96 KiB.
-pub(crate) const FRAGMENT: usize = LANE_BODY;
+pub(crate) const MAX_FRAGMENT_BYTES: usize = MAX_LANE_BODY_BYTES;
 /// Maximum number of large messages per direction whose fragments are interleaved on a lane: 16.
 pub(crate) const BODY_SLOTS: u8 = 16;
 /// Maximum size of a digest or member table: 4 MiB, enough for 16 384 nodes.
-pub(crate) const DIRECTORY_BODY: usize = 4 << 20;
+pub(crate) const MAX_DIRECTORY_BODY_BYTES: usize = 4 << 20;
 /// Backpressure threshold: callers wait while the lane has more unsent bytes than this, excluding
 /// the batch being written: 1 MiB.
 pub(crate) const LANE_HIGH_WATER: usize = 1 << 20;
@@ -139,10 +139,10 @@ pub(crate) const LANE_HIGH_WATER: usize = 1 << 20;
 /// being written: 64 MiB.
 pub(crate) const LANE_CAPACITY: usize = 64 << 20;
 /// Maximum number of in-flight body streams per peer: 64.
-pub(crate) const BODY_STREAMS: u32 = 64;
+pub(crate) const MAX_BODY_STREAMS: u32 = 64;
 /// Initial limit on a peer's body streams, which is raised when its first stream arrives: 4. QUIC
 /// reserves memory for each stream that it allows.
-pub(crate) const FIRST_BODY_STREAMS: u32 = 4;
+pub(crate) const INITIAL_BODY_STREAMS: u32 = 4;
 /// Maximum number of concurrent streaming calls from one node to another: 512. Methods with few
 /// streams can exceed it by a small reserve.
 pub const STREAMING_CALLS: u32 = 512;
@@ -163,7 +163,7 @@ pub(crate) const UNADMITTED_WINDOW: u32 = 16 << 10;
 /// Receive window for an admitted peer, per connection: 26 MiB.
 pub(crate) const ADMITTED_WINDOW: u32 = 26 << 20;
 /// Maximum size of an outgoing datagram. It fits into QUIC's minimum packet size.
-pub(crate) const DATAGRAM: usize = 1100;
+pub(crate) const MAX_DATAGRAM_BYTES: usize = 1100;
 /// Maximum number of deadline extensions per call: 1000.
 pub const MAX_EXTENSIONS: u32 = 1000;
 /// Maximum size of the reason that a node sends with a denial: 4 KiB. A longer reason is truncated.
@@ -172,13 +172,13 @@ pub const MAX_DENIED_BYTES: usize = 4 << 10;
 /// h.
 pub(crate) const MAX_TIME_LEFT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of hidden nodes connected to one node: 256.
-pub(crate) const HIDDEN_PEERS: usize = 256;
+pub(crate) const MAX_HIDDEN_PEERS: usize = 256;
 /// Maximum number of leaves connected to one node, in addition to other hidden nodes: 1024.
-pub(crate) const LEAF_PEERS: usize = 1024;
+pub(crate) const MAX_LEAF_PEERS: usize = 1024;
 /// Maximum number of seeds per node: 1024.
-pub(crate) const SEEDS: usize = 1024;
+pub(crate) const MAX_SEEDS: usize = 1024;
 /// Maximum size of a seed file: 256 KiB.
-pub(crate) const SEED_FILE: u64 = 256 << 10;
+pub(crate) const MAX_SEED_FILE_BYTES: u64 = 256 << 10;
 /// Maximum number of SRV targets resolved, and of addresses dialled, per seed: 64.
 pub(crate) const MAX_SEED_ADDRS: usize = 64;
 /// Maximum number of seeds and local nodes dialled concurrently: 64.

@@ -15,7 +15,7 @@
 //! 2. **Actions:** `Dialler`, `RecordPublisher`, `SocketNegotiator`, `Shutdown`.
 //! 3. **Protocols:** `ClaimVerifier`, `Refresher`, `PartialMesh`, `RelayKeeper`, `MemberTracker`,
 //!    `IncidentMonitor`, `SeedDialler`, `JoinTask`, `TrustEnforcer`, `DirectorySync`.
-//! 4. **Handlers:** `Upkeep`, `ClusterFollower`, `HiddenPeers`, `Dispatcher`, `Acceptor`.
+//! 4. **Handlers:** `ConnectionSupervisor`, `ClusterFollower`, `HiddenPeers`, `Dispatcher`, `Acceptor`.
 //!
 //! The one exception is the trait `ChannelOpener`, through which the `Dialler` hands a new
 //! connection up to the `Dispatcher`. `docs/internals/architecture.md` lists what each one owns.
@@ -138,7 +138,7 @@ impl Mesh {
     /// Returns the last known record of a node. The record is kept for half a minute after the node
     /// is gone.
     pub fn record(&self, node: &NodeId) -> Option<Arc<NodeRecord>> {
-        self.0.core.cluster.state().replica().get(node).map(|sealed| sealed.record().clone())
+        self.0.core.cluster.state().replica().get(node).map(|signed_record| signed_record.record().clone())
     }
 
     /// Returns a receiver that is notified of each new [`view`](Self::view).
@@ -198,12 +198,12 @@ impl Mesh {
     /// Returns the bytes if they exceed the limit.
     pub fn share_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let now = Instant::now().into_std();
-        self.0.core.cluster.state().facts_mut().set_local(fact, now)
+        self.0.core.cluster.state().load_reports_mut().set_local(fact, now)
     }
 
     /// Returns the latest fact received about a node, and its age.
     pub fn fact(&self, node: &NodeId) -> Option<(Bytes, Duration)> {
-        let fact = self.0.core.cluster.state().facts().get(node, Instant::now().into_std())?;
+        let fact = self.0.core.cluster.state().load_reports().get(node, Instant::now().into_std())?;
         Some((fact.bytes, fact.age))
     }
 
@@ -211,7 +211,7 @@ impl Mesh {
     pub fn facts(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Option<(Bytes, Duration)>> {
         let state = self.0.core.cluster.state();
         let now = Instant::now().into_std();
-        let get = |node| state.facts().get(&node, now).map(|fact| (fact.bytes, fact.age));
+        let get = |node| state.load_reports().get(&node, now).map(|fact| (fact.bytes, fact.age));
         nodes.into_iter().map(get).collect()
     }
 

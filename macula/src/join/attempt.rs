@@ -134,7 +134,7 @@ impl JoinRetries {
 
     /// Marks the seed as previously reachable, because this node has joined a cluster over an
     /// inbound or outbound connection.
-    pub(crate) fn expect_member(&mut self) {
+    pub(crate) fn mark_previously_reachable(&mut self) {
         self.was_member = true;
     }
 
@@ -155,7 +155,7 @@ impl JoinRetries {
     }
 
     /// Returns whether the last attempt found no other node, not even one that rejects this node.
-    pub(crate) fn is_vacant(&self) -> bool {
+    pub(crate) fn found_no_peer(&self) -> bool {
         self.outcome.is_some() && !self.was_rejected
     }
 

@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::{Seed, SeedError};
-use crate::limits::{SEED_FILE, SEEDS};
+use crate::limits::{MAX_SEED_FILE_BYTES, MAX_SEEDS};
 use crate::text::{NoText, decode};
 
 /// The environment variable that holds seeds.
@@ -68,7 +68,7 @@ impl SeedLists {
 
     fn check_limit(self) -> Result<Self, SeedError> {
         let count = self.seeds().len();
-        if count > SEEDS { Err(SeedError::TooMany(count)) } else { Ok(self) }
+        if count > MAX_SEEDS { Err(SeedError::TooMany(count)) } else { Ok(self) }
     }
 }
 
@@ -84,8 +84,8 @@ fn read_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
     let failed = |source| SeedError::File { path: path.into(), source };
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(failed)?;
-    file.take(SEED_FILE + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > SEED_FILE {
+    file.take(MAX_SEED_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
+    if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_SEED_FILE_BYTES {
         return Err(SeedError::TooLong { path: path.into() });
     }
     let at = path.display().to_string();
@@ -143,9 +143,9 @@ mod tests {
             read_error(b"a:1\n\xff")
                 .starts_with(&format!("{shown}:2: invalid seed list: not UTF-8"))
         );
-        let long = read_error(&vec![b'#'; usize::try_from(SEED_FILE).unwrap() + 1]);
+        let long = read_error(&vec![b'#'; usize::try_from(MAX_SEED_FILE_BYTES).unwrap() + 1]);
         assert!(long.contains("exceeds the limit of 262144 bytes"), "{long}");
-        let many: String = (0..=SEEDS).map(|n| format!("h{n}\n")).collect();
+        let many: String = (0..=MAX_SEEDS).map(|n| format!("h{n}\n")).collect();
         assert!(read_error(many.as_bytes()).starts_with("too many seeds: 1025"));
         fs::remove_file(&path).unwrap();
         let missing = SeedLists::read(&[], None, vec![path.clone()]).unwrap_err().to_string();
@@ -180,7 +180,7 @@ mod tests {
         let (lists, errors) = lists.reread();
         assert_eq!(texts(&lists), ["c:1", "d:1", "e:1"]);
         assert_eq!(errors.len(), 1);
-        let many: String = (0..=SEEDS).map(|n| format!("h{n}\n")).collect();
+        let many: String = (0..=MAX_SEEDS).map(|n| format!("h{n}\n")).collect();
         fs::write(&one, many).unwrap();
         fs::write(&two, "f:1").unwrap();
         let (lists, errors) = lists.reread();

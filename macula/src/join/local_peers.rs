@@ -37,7 +37,7 @@ impl OwnAddressFiles {
     }
 
     /// Returns whether this node's address file exists in this directory.
-    fn is_in(&self, base: &RuntimeDir) -> bool {
+    fn is_published_in(&self, base: &RuntimeDir) -> bool {
         self.published.lock().get(base).is_some_and(AddressFile::is_present)
     }
 
@@ -174,7 +174,7 @@ impl LocalDiscovery {
             let directory = RealmDir::existing(base, &self.realm)?;
             return directory.map_or(Ok(Vec::new()), |directory| directory.peers());
         };
-        if !self.address_files.is_in(base) {
+        if !self.address_files.is_published_in(base) {
             let (directory, published) = self.publish_in(base, this_node)?;
             self.address_files.insert(base.clone(), published);
             self.directories.insert(base.clone(), directory);

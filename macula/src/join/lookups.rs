@@ -56,9 +56,9 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         host: &str,
         lookup: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> io::Result<T> {
-        let answer = self.begin(host, lookup);
+        let answer = self.get_or_start(host, lookup);
         let result = answer.clone().await;
-        self.forget(host, &answer);
+        self.remove_result(host, &answer);
         result.map_err(|error| io::Error::new(error.kind(), error))
     }
 
@@ -67,7 +67,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         self.hosts.lock().get(host).is_some_and(|known| matches!(known.stage, LookupStage::Queued))
     }
 
-    fn begin(
+    fn get_or_start(
         &self,
         host: &str,
         lookup: impl Future<Output = io::Result<T>> + Send + 'static,
@@ -117,7 +117,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
     }
 
     /// Removes a result that a caller has received.
-    fn forget(&self, host: &str, received: &Shared<BoxFuture<'static, LookupResult<T>>>) {
+    fn remove_result(&self, host: &str, received: &Shared<BoxFuture<'static, LookupResult<T>>>) {
         let mut hosts = self.hosts.lock();
         let is_same = hosts.get(host).is_some_and(|known| known.answer.ptr_eq(received));
         let removed = if is_same { hosts.remove(host) } else { None };
@@ -161,9 +161,9 @@ impl<T: Clone> Drop for RunningLookup<T> {
         let mut hosts = self.hosts.lock();
         let mut removed = None;
         // Errors may be transient, so they are not cached.
-        let is_kept = matches!(self.answer, Some(Ok(_))) && hosts.len() <= MAX_HOSTS;
+        let should_cache = matches!(self.answer, Some(Ok(_))) && hosts.len() <= MAX_HOSTS;
         match hosts.get_mut(&self.host) {
-            Some(known) if is_kept => known.stage = LookupStage::Finished(Instant::now()),
+            Some(known) if should_cache => known.stage = LookupStage::Finished(Instant::now()),
             _ => removed = hosts.remove(&self.host),
         }
         drop(hosts);
@@ -226,7 +226,7 @@ mod tests {
                 sleep(SECOND).await;
                 answer
             };
-            let begun = lookups.begin(&host, slow);
+            let begun = lookups.get_or_start(&host, slow);
             async move { assert!(timeout(SECOND / 2, begun).await.is_err()) }
         };
         let next = async |host| lookups.run(host, async { Ok(2) }).await.unwrap();
@@ -252,7 +252,7 @@ mod tests {
         let (lookups, gate) = (HostLookups::default(), Arc::new(Semaphore::new(0)));
         for n in 0..MAX_CONCURRENT_ATTEMPTS {
             let gate = gate.clone();
-            drop(lookups.begin(&n.to_string(), async move {
+            drop(lookups.get_or_start(&n.to_string(), async move {
                 drop(gate.acquire().await.map_err(io::Error::other)?);
                 Ok(0)
             }));

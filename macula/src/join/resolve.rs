@@ -41,7 +41,7 @@ pub(crate) trait NameResolver: fmt::Debug + Send + Sync {
 
     /// Returns the SRV records of a service such as `_macula._udp.example`. Returns an empty list
     /// if there are none, or if this resolver does not support SRV records.
-    fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>>;
+    fn srv_records<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>>;
 
     /// Returns whether this host's lookup is queued behind others.
     fn is_queued(&self, _host: &str) -> bool {
@@ -85,12 +85,12 @@ impl NameResolver for SystemResolver {
     }
 
     #[cfg(feature = "dns")]
-    fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
-        Box::pin(super::dns::services(name))
+    fn srv_records<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
+        Box::pin(super::dns::srv_records(name))
     }
 
     #[cfg(not(feature = "dns"))]
-    fn services<'a>(&'a self, _: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
+    fn srv_records<'a>(&'a self, _: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 }
@@ -122,7 +122,7 @@ pub(crate) async fn look_up(
             SeedLocation::Host { host, port } => {
                 addresses(resolver, host, *port).await.map(ResolvedSeed::all)
             }
-            SeedLocation::Service { service, host } => hosts(resolver, service, host, rng).await,
+            SeedLocation::Service { service, host } => resolve_srv_targets(resolver, service, host, rng).await,
         }
     };
     let found = timeout(LOOKUP_TIMEOUT, found).await;
@@ -157,14 +157,14 @@ fn timeout_error<'h>(
 
 /// Returns the hosts in the SRV records of the service. If there are no records, or the resolver
 /// does not support them, returns the host itself.
-async fn hosts(
+async fn resolve_srv_targets(
     resolver: &dyn NameResolver,
     service: &str,
     host: &str,
     mut rng: StdRng,
 ) -> Result<ResolvedSeed, SeedLookupError> {
     let name = format!("_{service}._udp.{host}");
-    let query = timeout(SRV_TIMEOUT, resolver.services(&name)).await;
+    let query = timeout(SRV_TIMEOUT, resolver.srv_records(&name)).await;
     let query = query.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let mut records = query.unwrap_or_else(|error| {
         let error = error.to_string();
@@ -255,7 +255,7 @@ mod tests {
             Box::pin(self.0.run(host, lookup))
         }
 
-        fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
+        fn srv_records<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
             let record = |target: &str| SrvRecord {
                 priority: 0,
                 weight: 0,
@@ -274,8 +274,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn host_behind_hanging_lookups_is_reported_as_waiting_and_resolved_later() {
         let queue = Queue(HostLookups::default(), Arc::new(Semaphore::new(0)));
-        let silent: Vec<_> = (0..MAX_CONCURRENT_ATTEMPTS).map(|n| format!("silent{n}:1")).collect();
-        let all = join_all(silent.iter().map(|seed| found(&queue, seed))).await;
+        let hanging_hosts: Vec<_> = (0..MAX_CONCURRENT_ATTEMPTS).map(|n| format!("silent{n}:1")).collect();
+        let all = join_all(hanging_hosts.iter().map(|seed| found(&queue, seed))).await;
         assert!(all.into_iter().all(|found| found.unwrap_err() == "DNS lookup timed out"));
         for seed in ["good:1", "good", "users@site"] {
             let behind = found(&queue, seed).await.unwrap_err();
@@ -323,7 +323,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn host_addresses_are_used_when_the_srv_lookup_fails_or_hangs() {
-        for table in [FakeResolver::default().srv_fails(), FakeResolver::default().srv_never()] {
+        for table in [FakeResolver::default().srv_fails(), FakeResolver::default().srv_hangs()] {
             let table = table.host("site", &["10.0.0.1"]);
             assert_eq!(found(&table, "site").await.unwrap(), ["10.0.0.1:9443"]);
         }
@@ -369,13 +369,13 @@ mod tests {
             .srv("_macula._udp.site", 0, 0, 7, "silent.site")
             .srv("_macula._udp.site", 1, 0, 7, "b.site")
             .host("b.site", &["10.0.0.2"])
-            .silent("silent.site");
+            .hanging_host("silent.site");
         assert_eq!(found(&table, "site").await.unwrap(), ["10.0.0.2:7"]);
         // The result is marked as incomplete.
         let rng = StdRng::seed_from_u64(1);
         let all = look_up(&Seed::parse("site", "").unwrap(), &table, rng).await.unwrap();
         assert!(!all.is_complete);
-        let table = FakeResolver::default().never();
+        let table = FakeResolver::default().hangs();
         assert_eq!(found(&table, "site:1").await.unwrap_err(), "DNS lookup timed out");
     }
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use rand::{Rng, RngExt};
 
-use crate::limits::{SEED_FILE, SEEDS};
+use crate::limits::{MAX_SEED_FILE_BYTES, MAX_SEEDS};
 use crate::text::Safe;
 
 /// The port used for a seed that has neither a port nor an SRV record.
@@ -87,13 +87,13 @@ pub enum SeedError {
     },
     /// A seed file is too large. This is fatal at startup. A running node keeps the seeds that it
     /// last read.
-    #[error("seed file `{}` exceeds the limit of {SEED_FILE} bytes; list fewer seeds", path.display())]
+    #[error("seed file `{}` exceeds the limit of {MAX_SEED_FILE_BYTES} bytes; list fewer seeds", path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
     },
     /// There are too many seeds. This is fatal at startup. A running node keeps its previous seeds.
-    #[error("too many seeds: {0} exceeds the limit of {SEEDS}; a few that are usually up suffice")]
+    #[error("too many seeds: {0} exceeds the limit of {MAX_SEEDS}; a few that are usually up suffice")]
     TooMany(usize),
 }
 

@@ -15,11 +15,11 @@ pub(crate) struct FakeResolver {
     hosts: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     services: BTreeMap<String, Vec<SrvRecord>>,
     /// The queried names, one entry per lookup.
-    asked: Mutex<Vec<String>>,
+    queried_names: Mutex<Vec<String>>,
     srv_fails: bool,
-    srv_never: bool,
-    never: bool,
-    silent: Option<String>,
+    srv_hangs: bool,
+    hangs: bool,
+    hanging_host: Option<String>,
     /// The number of lookups in progress, and the highest number so far.
     in_flight: AtomicUsize,
     peak_in_flight: AtomicUsize,
@@ -55,19 +55,19 @@ impl FakeResolver {
         self
     }
 
-    pub(crate) fn srv_never(mut self) -> Self {
-        self.srv_never = true;
+    pub(crate) fn srv_hangs(mut self) -> Self {
+        self.srv_hangs = true;
         self
     }
 
-    pub(crate) fn never(mut self) -> Self {
-        self.never = true;
+    pub(crate) fn hangs(mut self) -> Self {
+        self.hangs = true;
         self
     }
 
     /// Never answers lookups of this host.
-    pub(crate) fn silent(mut self, host: &str) -> Self {
-        self.silent = Some(host.into());
+    pub(crate) fn hanging_host(mut self, host: &str) -> Self {
+        self.hanging_host = Some(host.into());
         self
     }
 
@@ -77,19 +77,19 @@ impl FakeResolver {
     }
 
     /// Returns how often this name was looked up.
-    pub(crate) fn asked(&self, name: &str) -> usize {
-        self.queries().iter().filter(|asked| *asked == name).count()
+    pub(crate) fn query_count(&self, name: &str) -> usize {
+        self.queries().iter().filter(|queried| *queried == name).count()
     }
 
     fn queries(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
-        self.asked.lock()
+        self.queried_names.lock()
     }
 }
 
 impl NameResolver for FakeResolver {
     fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>> {
         self.queries().push(host.into());
-        if self.never || self.silent.as_deref() == Some(host) {
+        if self.hangs || self.hanging_host.as_deref() == Some(host) {
             return Box::pin(std::future::pending());
         }
         let addrs = self.hosts.lock().get(host).cloned();
@@ -103,9 +103,9 @@ impl NameResolver for FakeResolver {
         })
     }
 
-    fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
+    fn srv_records<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
         self.queries().push(name.into());
-        if self.srv_never {
+        if self.srv_hangs {
             return Box::pin(std::future::pending());
         }
         let records = if self.srv_fails {

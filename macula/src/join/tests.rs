@@ -153,7 +153,7 @@ async fn name_is_looked_up_at_each_attempt() {
     tokio::time::sleep(600 * SECOND).await;
     assert_eq!(b.incidents()[0].cause, Some(crate::IncidentCause::UnresolvedName));
     // Ten minutes of retries, with a backoff that grows to between 8 s and 15 s.
-    let asked = site.names.asked("site");
+    let asked = site.names.query_count("site");
     assert!((40..90).contains(&asked), "{asked}");
     site.names.set("site", &["10.0.0.1"]);
     assert!(reach(&[&a, &b], 2).await < 20 * SECOND);
@@ -227,11 +227,11 @@ async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
     reach(&[&a, &b, &c], 3).await;
     // By the second round, each name is known to include one of the node's own addresses.
     tokio::time::sleep(60 * SECOND).await;
-    let (before, asked) = (dials(&c), site.names.asked("site"));
+    let (before, asked) = (dials(&c), site.names.query_count("site"));
     tokio::time::sleep(600 * SECOND).await;
     assert_eq!(dials(&c), before);
     // There are two seeds with that name, and each is looked up every 15 to 30 s.
-    let asked = site.names.asked("site") - asked;
+    let asked = site.names.query_count("site") - asked;
     assert!((38..=82).contains(&asked), "{asked}");
     assert!(tried(&c).is_empty(), "{:?}", tried(&c));
 

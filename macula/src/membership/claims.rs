@@ -37,7 +37,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum ClaimVerdict {
     /// Accept the claim.
     Accept,
-    /// Verify the claim, then accept or [`settle`](ClaimFilter::settle) it.
+    /// Verify the claim, then call [`complete_verification`](ClaimFilter::complete_verification).
     Verify,
     /// Ignore the claim.
     Drop,
@@ -49,12 +49,12 @@ pub(crate) struct Packet<'p> {
     /// The sender.
     pub(super) from: Member,
     /// The recipient, if the packet notifies it that it was declared dead.
-    pub(super) accused: Option<Member>,
+    pub(super) declared_dead: Option<Member>,
     pub(super) message: Message<Member>,
     has_claim_count: bool,
     /// The claims of the sender about other nodes.
     pub(super) claims: Vec<MemberClaim>,
-    tail: &'p [u8],
+    custom_broadcasts: &'p [u8],
 }
 
 /// Tracks third-party claims about nodes.
@@ -128,7 +128,7 @@ impl ClaimFilter {
 
     /// Completes the verification of a claim about this generation of a node. Returns the claim if
     /// it was true.
-    pub(super) fn settle(&mut self, claimed: &Member, is_true: bool) -> Option<MemberClaim> {
+    pub(super) fn complete_verification(&mut self, claimed: &Member, is_true: bool) -> Option<MemberClaim> {
         let pending = self.pending.get(&claimed.id)?;
         if pending.id().generation != claimed.generation {
             return None;
@@ -179,11 +179,11 @@ impl<'p> Packet<'p> {
         Packet {
             header,
             from: src,
-            accused: None,
+            declared_dead: None,
             message,
             has_claim_count: true,
             claims,
-            tail: &[],
+            custom_broadcasts: &[],
         }
         .write(false)
     }
@@ -198,7 +198,7 @@ impl<'p> Packet<'p> {
         }
         let mut packet = postcard::to_allocvec(&Header { dst: to, ..header }).ok()?;
         packet.extend(rest);
-        (packet.len() < limits::DATAGRAM).then_some(packet)
+        (packet.len() < limits::MAX_DATAGRAM_BYTES).then_some(packet)
     }
 
     /// Rewrites the destination of a packet for an earlier generation of this node, which foca would
@@ -261,20 +261,20 @@ impl<'p> Packet<'p> {
             }
             rest = members;
         }
-        let accused = (header.message == Message::TurnUndead).then_some(header.dst);
+        let declared_dead = (header.message == Message::TurnUndead).then_some(header.dst);
         Some(Self {
             header: packet.get(..header_len)?,
             from: header.src,
-            accused,
+            declared_dead,
             message: header.message,
             has_claim_count,
             claims,
-            tail: rest,
+            custom_broadcasts: rest,
         })
     }
 
     /// Encodes the packet, with or without the custom broadcasts that follow the claims.
-    pub(super) fn write(&self, with_tail: bool) -> Vec<u8> {
+    pub(super) fn write(&self, with_broadcasts: bool) -> Vec<u8> {
         let mut packet = self.header.to_vec();
         if self.has_claim_count {
             packet.extend(u16::try_from(self.claims.len()).unwrap_or(0).to_be_bytes());
@@ -283,8 +283,8 @@ impl<'p> Packet<'p> {
             // Encoding into memory does not fail for any value of this type.
             packet.extend(postcard::to_allocvec(claim).unwrap_or_default());
         }
-        if with_tail {
-            packet.extend(self.tail);
+        if with_broadcasts {
+            packet.extend(self.custom_broadcasts);
         }
         packet
     }
@@ -435,18 +435,18 @@ mod tests {
         };
         assert_eq!(evaluate(&mut filter, 5), ClaimVerdict::Verify);
         assert_eq!(evaluate(&mut filter, 6), ClaimVerdict::Drop);
-        assert_eq!(filter.settle(&member_with_generation(2, 5), false), None);
+        assert_eq!(filter.complete_verification(&member_with_generation(2, 5), false), None);
         assert_eq!(evaluate(&mut filter, 6), ClaimVerdict::Verify);
         assert_eq!(
-            filter.settle(&member_with_generation(2, 5), true),
+            filter.complete_verification(&member_with_generation(2, 5), true),
             None,
             "a different generation is pending"
         );
         assert_eq!(
-            filter.settle(&member_with_generation(2, 6), true),
+            filter.complete_verification(&member_with_generation(2, 6), true),
             Some(MemberClaim::down(member_with_generation(2, 6)))
         );
-        assert_eq!(filter.settle(&member_with_generation(2, 6), true), None);
+        assert_eq!(filter.complete_verification(&member_with_generation(2, 6), true), None);
     }
 
     #[test]
@@ -479,15 +479,15 @@ mod tests {
             .unwrap()
         });
         let claims = prop::collection::vec(claim, 0..10);
-        let tail = prop::collection::vec(any::<u8>(), 0..60);
+        let custom_broadcasts = prop::collection::vec(any::<u8>(), 0..60);
         let message = prop::sample::select(vec![Message::Gossip, Message::Ping(3), Message::Feed]);
-        (message, claims, tail).prop_map(|(message, claims, tail)| {
+        (message, claims, custom_broadcasts).prop_map(|(message, claims, custom_broadcasts)| {
             let (src, dst) = (member_with_generation(1, 1), member_with_generation(9, 5));
             let header = Header { src, src_incarnation: 3, dst, message };
             let mut packet = postcard::to_stdvec(&header).unwrap();
             packet.extend((claims.len() as u16).to_be_bytes());
             packet.extend(claims.concat());
-            packet.extend(tail);
+            packet.extend(custom_broadcasts);
             packet
         })
     }
@@ -497,7 +497,7 @@ mod tests {
         fn packet_round_trips(packet in packets()) {
             let read = Packet::read(&packet).unwrap();
             prop_assert_eq!(read.write(true), &packet[..]);
-            let without = &packet[..packet.len() - read.tail.len()];
+            let without = &packet[..packet.len() - read.custom_broadcasts.len()];
             prop_assert_eq!(read.write(false), without);
             prop_assert_eq!(Packet::sender(&packet), Some(member_with_generation(1, 1).id));
             let to = member_with_generation(4, 1);
@@ -505,7 +505,7 @@ mod tests {
                 let header: Header<Member> = PostcardCodec.decode_header(&other[..]).unwrap();
                 prop_assert_eq!((header.src, header.dst), (member_with_generation(1, 1), to));
                 prop_assert_eq!(&header.message, &Message::Gossip);
-                prop_assert!(other.ends_with(&packet[packet.len() - read.tail.len()..]));
+                prop_assert!(other.ends_with(&packet[packet.len() - read.custom_broadcasts.len()..]));
                 let claims = Packet::read(&other).unwrap().claims;
                 prop_assert_eq!(claims, read.claims);
             }
@@ -514,7 +514,7 @@ mod tests {
         #[test]
         fn packet_decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             if let Some(read) = Packet::read(&bytes) {
-                prop_assert!(read.write(true).len() >= read.tail.len());
+                prop_assert!(read.write(true).len() >= read.custom_broadcasts.len());
             }
         }
     }

@@ -42,7 +42,7 @@ pub(crate) struct MembershipMachine {
     inbox: HintInbox,
     outputs: AccumulatingRuntime<Member>,
     timers: BTreeMap<(Instant, u64), Timer<Member>>,
-    timer_number: u64,
+    timer_sequence: u64,
     /// The gossip timer while there is nothing to gossip, and when it last fired.
     parked_gossip: Option<(Timer<Member>, Instant)>,
     configured_size: u32,
@@ -85,7 +85,7 @@ impl MembershipMachine {
             inbox,
             outputs: AccumulatingRuntime::new(),
             timers: BTreeMap::new(),
-            timer_number: 0,
+            timer_sequence: 0,
             parked_gossip: None,
             configured_size: 1,
             max_members,
@@ -128,7 +128,7 @@ impl MembershipMachine {
     /// target, because it is connected or should be. The caller must call [`flush`](Self::flush)
     /// afterwards.
     pub(crate) fn handle_timers(&mut self, now: Instant, is_preferred: &dyn Fn(&NodeId) -> bool) {
-        self.extend_timers(now);
+        self.postpone_timers_after_pause(now);
         self.ping_if_unacknowledged(now);
         while let Some(entry) = self.timers.first_entry() {
             if entry.key().0 > now {
@@ -147,8 +147,8 @@ impl MembershipMachine {
     }
 
     fn schedule(&mut self, timer: Timer<Member>, at: Instant) {
-        self.timer_number += 1;
-        self.timers.insert((at, self.timer_number), timer);
+        self.timer_sequence += 1;
+        self.timers.insert((at, self.timer_sequence), timer);
     }
 
     /// Returns the state of this generation of a node, unless it is unknown or superseded.
@@ -168,7 +168,7 @@ impl MembershipMachine {
 
     /// Postpones the timers after the process was paused. Otherwise the pause would make this node
     /// declare others dead before reading their refutations.
-    fn extend_timers(&mut self, now: Instant) {
+    fn postpone_timers_after_pause(&mut self, now: Instant) {
         let Some(late) = self.due().map(|due| now.saturating_duration_since(due)) else { return };
         if late < PAUSE_THRESHOLD {
             return;
@@ -250,7 +250,7 @@ impl MembershipMachine {
                 }
             }
             MembershipInput::Left(member) => {
-                self.note_departure(&member);
+                self.record_departure(&member);
                 // This incarnation overrides all suspicions and refutations of that generation.
                 let down = foca::Member::new(member, LEFT_INCARNATION, foca::State::Down);
                 self.foca.apply_many([down].into_iter(), true, &mut self.outputs)
@@ -269,7 +269,7 @@ impl MembershipMachine {
                 let Some(table) = self.read_table(sender, &table, now) else { return };
                 self.foca.apply_many(table.into_iter(), false, &mut self.outputs)
             }
-            MembershipInput::Verified(claimed, is_true) => self.settle(&claimed, is_true, now),
+            MembershipInput::Verified(claimed, is_true) => self.complete_verification(&claimed, is_true, now),
             MembershipInput::Pinged(member, has_answered) => self.on_pinged(member, has_answered),
             MembershipInput::RaiseGeneration(generation) => {
                 let me = *self.foca.identity();

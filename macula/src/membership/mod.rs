@@ -103,7 +103,7 @@ pub(crate) enum MembershipOutput {
     /// [`Pinged`](MembershipInput::Pinged).
     Ping(Member),
     /// The member table of a peer has been processed.
-    Introduced,
+    MemberTableReceived,
     /// There are no more events for now.
     Idle,
 }
@@ -166,5 +166,5 @@ fn config_for(size: u32) -> Config {
 
 /// The maximum packet size. One byte of each datagram is reserved for its kind.
 fn packet_size() -> NonZeroUsize {
-    NonZeroUsize::new(limits::DATAGRAM - 1).unwrap_or(NonZeroUsize::MIN)
+    NonZeroUsize::new(limits::MAX_DATAGRAM_BYTES - 1).unwrap_or(NonZeroUsize::MIN)
 }

@@ -13,7 +13,7 @@ use super::join_status::JoinStatus;
 use super::local::LocalNode;
 use super::reach::Reachability;
 use super::reporter::Reporter;
-use super::upkeep::Upkeep;
+use super::upkeep::ConnectionSupervisor;
 use crate::identity::tls::has_hidden_node;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 
@@ -23,7 +23,7 @@ pub(super) struct Acceptor {
     reach: Arc<Reachability>,
     join_status: Arc<JoinStatus>,
     reporter: Arc<Reporter>,
-    upkeep: Arc<Upkeep>,
+    supervisor: Arc<ConnectionSupervisor>,
     hidden_peers: Arc<HiddenPeers>,
     dispatcher: Arc<Dispatcher>,
     /// Limits concurrent handshakes.
@@ -33,7 +33,7 @@ pub(super) struct Acceptor {
 impl Acceptor {
     pub(super) fn new(
         core: &Core,
-        upkeep: &Arc<Upkeep>,
+        supervisor: &Arc<ConnectionSupervisor>,
         hidden_peers: &Arc<HiddenPeers>,
         dispatcher: &Arc<Dispatcher>,
     ) -> Arc<Self> {
@@ -42,7 +42,7 @@ impl Acceptor {
             reach: core.reach.clone(),
             join_status: core.join_status.clone(),
             reporter: core.reporter.clone(),
-            upkeep: upkeep.clone(),
+            supervisor: supervisor.clone(),
             hidden_peers: hidden_peers.clone(),
             dispatcher: dispatcher.clone(),
             admissions: Arc::new(Semaphore::new(core.local.limits.max_admissions)),
@@ -84,7 +84,7 @@ impl Acceptor {
                     Ok((connection, admitted)) if is_hidden_peer => {
                         return this
                             .hidden_peers
-                            .serve_hidden_node(this.upkeep.link(connection, admitted, false));
+                            .serve_hidden_node(this.supervisor.link(connection, admitted, false));
                     }
                     Ok((connection, admitted)) => {
                         return drop(
@@ -95,12 +95,12 @@ impl Acceptor {
                 };
                 connection.inspect(|connection| reason.close(connection));
                 match reason {
-                    AdmissionError::OwnKey(at) if at == this.local.me().addr => {}
-                    AdmissionError::Leaving
+                    AdmissionError::DuplicateKey(at) if at == this.local.me().addr => {}
+                    AdmissionError::PeerNotAccepting
                     | AdmissionError::PeerTimedOut
-                    | AdmissionError::Ending
+                    | AdmissionError::ShuttingDown
                     | AdmissionError::StalePacket
-                    | AdmissionError::WantsOtherKey => {
+                    | AdmissionError::PeerExpectedOtherKey => {
                         tracing::debug!(
                             target: "macula::mesh::connections",
                             %addr,

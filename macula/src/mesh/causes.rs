@@ -10,15 +10,15 @@ impl AdmissionError {
     pub(super) fn incident_cause(&self) -> Cause {
         match self {
             Self::Connection(_) => Cause::ConnectionFailed,
-            Self::ClosedByPeer | Self::Leaving | Self::Distrusted(_) => Cause::RejectedByPeer,
-            Self::Ending => Cause::ShuttingDown,
+            Self::ClosedByPeer | Self::PeerNotAccepting | Self::Distrusted(_) => Cause::RejectedByPeer,
+            Self::ShuttingDown => Cause::ShuttingDown,
             Self::PeerTimedOut | Self::AuthenticationTimeout | Self::HandshakeTimeout => {
                 Cause::Timeout
             }
-            Self::WantsOtherKey | Self::OtherNode | Self::NoIdentity | Self::IdMismatch(_) => {
+            Self::PeerExpectedOtherKey | Self::OtherNode | Self::NoIdentity | Self::IdMismatch(_) => {
                 Cause::IdentityMismatch
             }
-            Self::OwnKey(_) => Cause::SameKey,
+            Self::DuplicateKey(_) => Cause::SameKey,
             Self::NoHiddenNodes | Self::Version(..) => Cause::IncompatibleVersion,
             Self::OtherRealm => Cause::OtherRealm,
             Self::WrongCookie => Cause::WrongCookie,

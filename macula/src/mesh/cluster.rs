@@ -33,7 +33,7 @@ pub(super) struct Cluster {
     state: Mutex<ClusterState>,
     view: ArcSwap<View>,
     /// Locked while a view is built and published, so that the latest view is published last.
-    publishing: Mutex<()>,
+    publish_lock: Mutex<()>,
     /// Notified when there are changes to publish.
     has_changes: Notify,
     /// The number of published views.
@@ -49,7 +49,7 @@ impl Cluster {
             local: local.clone(),
             state: Mutex::new(ClusterState::new(local_record, local.is_hidden)),
             view: ArcSwap::default(),
-            publishing: Mutex::default(),
+            publish_lock: Mutex::default(),
             has_changes: Notify::default(),
             version: watch::Sender::new(0),
             changed_at: Mutex::new(Instant::now()),
@@ -89,7 +89,7 @@ impl Cluster {
     /// Returns a node's name, or a prefix of its id if its record is unknown.
     pub(super) fn name_of(&self, node: &NodeId) -> String {
         let state = self.state();
-        let name = state.replica().get(node).map(|sealed| Safe(&sealed.record().name).to_string());
+        let name = state.replica().get(node).map(|signed_record| Safe(&signed_record.record().name).to_string());
         name.unwrap_or_else(|| format!("{node:?}"))
     }
 
@@ -144,12 +144,12 @@ impl Cluster {
     /// Stores the verified record of another node. Also returns whether that node is a member.
     pub(super) fn insert_record(
         &self,
-        sealed: SignedRecord,
+        signed_record: SignedRecord,
         certificate: Option<Arc<Certificate>>,
     ) -> (RecordInsertResult, bool) {
-        let node = sealed.record().node;
+        let node = signed_record.record().node;
         let mut state = self.state();
-        let inserted = state.replica.insert(sealed, Instant::now().into_std());
+        let inserted = state.replica.insert(signed_record, Instant::now().into_std());
         if matches!(inserted, RecordInsertResult::New | RecordInsertResult::Updated) {
             match certificate {
                 Some(certificate) => state.certificates.insert(node, certificate),
@@ -187,10 +187,10 @@ impl Cluster {
     /// Expires the records and facts of nodes that are no longer members.
     pub(super) fn expire_departed(&self) {
         let me = self.local.me().id;
-        let ClusterState { replica, facts, broadcasts, members, .. } = &mut *self.state();
+        let ClusterState { replica, load_reports, broadcasts, members, .. } = &mut *self.state();
         let is_alive = |node: &NodeId| *node == me || members.contains_key(node);
         replica.expire(is_alive, Instant::now().into_std());
-        facts.retain(is_alive);
+        load_reports.retain(is_alive);
         broadcasts.retain(is_alive);
     }
 
@@ -202,7 +202,7 @@ impl Cluster {
 
     /// Publishes a view with all changes, and then sends the membership events.
     pub(super) fn publish(&self) {
-        let guard = self.publishing.lock();
+        let guard = self.publish_lock.lock();
         let (changes, events) = {
             let me = self.local.me();
             let mut state = self.state();
@@ -213,7 +213,7 @@ impl Cluster {
                 let node = member.map(|member| NodeView {
                     id,
                     addr: member.addr,
-                    record: state.replica.get(&id).map(|sealed| sealed.record().clone()),
+                    record: state.replica.get(&id).map(|signed_record| signed_record.record().clone()),
                 });
                 (id, node)
             };
@@ -247,7 +247,7 @@ pub(super) struct ClusterState {
     replica: DirectoryReplica,
     /// The certificates that prove the records of other nodes.
     certificates: BTreeMap<NodeId, Arc<Certificate>>,
-    facts: LoadReportTable,
+    load_reports: LoadReportTable,
     broadcasts: LoadReportTable,
     /// The live members other than this node.
     members: BTreeMap<NodeId, Member>,
@@ -268,14 +268,14 @@ impl ClusterState {
         if !is_hidden {
             replica.insert(local_record.clone(), now.into_std());
         }
-        let facts = LoadReportTable::new(me, local_record.record().incarnation);
+        let load_reports = LoadReportTable::new(me, local_record.record().incarnation);
         let broadcasts = LoadReportTable::new(me, local_record.record().incarnation)
             .with_max_bytes(MAX_BROADCAST_BYTES);
         Self {
             local_record,
             replica,
             certificates: BTreeMap::new(),
-            facts,
+            load_reports,
             broadcasts,
             members: BTreeMap::new(),
             unpublished: BTreeSet::from([me]),
@@ -298,10 +298,10 @@ impl ClusterState {
     }
 
     /// Replaces this node's record. The caller must [`publish`](Cluster::publish) the change.
-    pub(super) fn set_local_record(&mut self, sealed: SignedRecord) {
-        self.local_record = sealed.clone();
-        self.unpublished.insert(sealed.record().node);
-        self.replica.insert(sealed, Instant::now().into_std());
+    pub(super) fn set_local_record(&mut self, signed_record: SignedRecord) {
+        self.local_record = signed_record.clone();
+        self.unpublished.insert(signed_record.record().node);
+        self.replica.insert(signed_record, Instant::now().into_std());
         self.record_changed_at = Instant::now();
     }
 
@@ -320,16 +320,16 @@ impl ClusterState {
         mut keep: impl FnMut(&Arc<NodeRecord>, &Arc<Certificate>) -> bool,
     ) {
         self.certificates.retain(|node, certificate| {
-            self.replica.get(node).is_some_and(|sealed| keep(sealed.record(), certificate))
+            self.replica.get(node).is_some_and(|signed_record| keep(signed_record.record(), certificate))
         });
     }
 
-    pub(super) fn facts(&self) -> &LoadReportTable {
-        &self.facts
+    pub(super) fn load_reports(&self) -> &LoadReportTable {
+        &self.load_reports
     }
 
-    pub(super) fn facts_mut(&mut self) -> &mut LoadReportTable {
-        &mut self.facts
+    pub(super) fn load_reports_mut(&mut self) -> &mut LoadReportTable {
+        &mut self.load_reports
     }
 
     pub(super) fn broadcasts(&self) -> &LoadReportTable {

@@ -25,7 +25,7 @@ use super::refresh::Refresher;
 use super::reporter::Reporter;
 use super::shutdown::Shutdown;
 use super::trust::TrustEnforcer;
-use super::upkeep::Upkeep;
+use super::upkeep::ConnectionSupervisor;
 use super::verify::ClaimVerifier;
 use crate::directory::record::SignedRecord;
 use crate::identity::SecretKey;
@@ -72,7 +72,7 @@ pub(super) struct MeshInner {
     pub(super) members: Arc<MemberTracker>,
     pub(super) enforcer: Arc<TrustEnforcer>,
     pub(super) directory: Arc<DirectorySync>,
-    pub(super) upkeep: Arc<Upkeep>,
+    pub(super) supervisor: Arc<ConnectionSupervisor>,
     pub(super) follower: Arc<ClusterFollower>,
     pub(super) hidden_peers: Arc<HiddenPeers>,
     pub(super) dispatcher: Arc<Dispatcher>,
@@ -98,12 +98,12 @@ impl MeshInner {
             let enforcer = TrustEnforcer::new(&core, &publisher, &members);
             let directory =
                 DirectorySync::new(&core, &dialler, &publisher, &partial_mesh, &enforcer);
-            let upkeep = Upkeep::new(&core, &dialler, &sockets, &members, &enforcer);
+            let supervisor = ConnectionSupervisor::new(&core, &dialler, &sockets, &members, &enforcer);
             let follower =
-                ClusterFollower::new(&core, &dialler, &members, &enforcer, &directory, &upkeep);
-            let hidden_peers = HiddenPeers::new(&core, &enforcer, &directory, &upkeep);
+                ClusterFollower::new(&core, &dialler, &members, &enforcer, &directory, &supervisor);
+            let hidden_peers = HiddenPeers::new(&core, &enforcer, &directory, &supervisor);
             let dispatcher = Dispatcher::new(
-                &core, &dialler, &sockets, &enforcer, &directory, &upkeep, &follower,
+                &core, &dialler, &sockets, &enforcer, &directory, &supervisor, &follower,
             );
             Self {
                 core,
@@ -116,7 +116,7 @@ impl MeshInner {
                 members,
                 enforcer,
                 directory,
-                upkeep,
+                supervisor,
                 follower,
                 hidden_peers,
                 dispatcher,

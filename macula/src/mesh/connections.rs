@@ -31,7 +31,7 @@ const RETIRED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// round trips. This leaves time for one more ping.
 const DEAD_FLOW_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Grace period for the last replies of a node that left.
-const LAST_REPLIES_TIME: Duration = Duration::from_secs(1);
+const LAST_REPLIES_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The per-message overhead on the lane: the length, the kind and the fields other than the body.
 const HEADER_BYTES: usize = 8;
 /// Maximum number of records pulled per request.
@@ -152,7 +152,7 @@ impl Connections {
                 "closing idle connection"
             );
             self.local.traffic.closed_idle.fetch_add(1, Ordering::Relaxed);
-            channel.forget_unanswered();
+            channel.expire_unanswered();
             self.local.tasks.spawn(async move { channel.end(false).await });
         }
     }
@@ -255,7 +255,7 @@ impl Connections {
         }
         self.pool().retire(channel.clone());
         self.local.tasks.spawn(async move {
-            if timeout(LAST_REPLIES_TIME, channel.end(true)).await.is_err() {
+            if timeout(LAST_REPLIES_GRACE_PERIOD, channel.end(true)).await.is_err() {
                 channel.link.close();
             }
         });

@@ -48,7 +48,7 @@ pub(super) trait ChannelOpener: Send + Sync {
 }
 
 /// The result of a successful handshake.
-enum Dialled {
+enum DialOutcome {
     New(Connection, Box<AdmittedPeer>),
     /// The unresponsive connection to the peer works again, so the new one is not needed.
     Recovered(Arc<Channel>),
@@ -116,7 +116,7 @@ impl Dialler {
                 && redial::has_recovered(&stalled, established.rtt()).await
             {
                 established.close(CLOSE_DONE, b"");
-                return Ok(Dialled::Recovered(stalled));
+                return Ok(DialOutcome::Recovered(stalled));
             }
             // A peer that is dialled without a known id is a seed.
             self.reach.refine_guessed_addr(addr, expected.is_none()).await;
@@ -126,10 +126,10 @@ impl Dialler {
             match admission::dial(established, &self.local.trust, &self.join_status.introduction())
                 .await
             {
-                Err(AdmissionError::OwnKey(at)) if at == self.local.me().addr => {
+                Err(AdmissionError::DuplicateKey(at)) if at == self.local.me().addr => {
                     Err(DialError::OwnAddress)
                 }
-                admitted => Ok(Dialled::New(established.clone(), admitted?.into())),
+                admitted => Ok(DialOutcome::New(established.clone(), admitted?.into())),
             }
         };
         let dialled = async {
@@ -143,8 +143,8 @@ impl Dialler {
             }
         };
         let error = match timeout(dial_timeout, dialled).await {
-            Ok(Ok(Dialled::Recovered(channel))) => return Ok(channel),
-            Ok(Ok(Dialled::New(established, admitted))) => {
+            Ok(Ok(DialOutcome::Recovered(channel))) => return Ok(channel),
+            Ok(Ok(DialOutcome::New(established, admitted))) => {
                 let opener = self.opener.upgrade().ok_or(DialError::Closed)?;
                 let channel = opener.open_dialled(established, *admitted).await;
                 if expected.is_none() {
@@ -237,7 +237,7 @@ impl ChannelProvider for Dialler {
                 return Err(RpcError::Unreachable("the target is the local node".into()));
             }
             let channel = self.channel_to(node, addr).await;
-            channel.map_err(|error| RpcError::Unreachable(self.explain(&error, node, addr)))
+            channel.map_err(|error| RpcError::Unreachable(self.describe_dial_error(&error, node, addr)))
         }
         .boxed()
     }

@@ -33,8 +33,8 @@ use crate::transport::link::PeerLink;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
 
-/// The first byte of a datagram with facts.
-pub(crate) const FACTS: u8 = 1;
+/// The first byte of a datagram with load reports.
+pub(crate) const LOAD_REPORTS: u8 = 1;
 /// The interval at which directories are compared and facts are sent.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of peers that receive facts in a round.
@@ -95,7 +95,7 @@ impl DirectorySync {
     pub(super) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
         let (local_record, summary) = {
             let state = self.cluster.state();
-            let joined = !joining && self.join_status.is_introduced() && !self.local.is_partial;
+            let joined = !joining && self.join_status.has_member_table() && !self.local.is_partial;
             let has_peer_record = state.replica().get(&link.peer.id).is_some();
             if joined
                 && has_peer_record
@@ -118,8 +118,8 @@ impl DirectorySync {
         // The bytes are copied, so that a small record does not keep the large receive buffer
         // alive.
         let bytes = Bytes::copy_from_slice(&bytes);
-        let sealed = match SignedRecord::verify(bytes, self.local.realm_tag, NodeId::verify) {
-            Ok(sealed) => sealed,
+        let signed_record = match SignedRecord::verify(bytes, self.local.realm_tag, NodeId::verify) {
+            Ok(signed_record) => signed_record,
             Err(error) => {
                 if let Some(suppressed) =
                     self.reporter.may_log(LogTopic::BadRecord, LogSubject::Node(link.peer.id))
@@ -135,18 +135,18 @@ impl DirectorySync {
                 return;
             }
         };
-        if sealed.record().node == self.local.me().id {
-            return self.publisher.raise_incarnation(sealed.record());
+        if signed_record.record().node == self.local.me().id {
+            return self.publisher.raise_incarnation(signed_record.record());
         }
-        let node = sealed.record().node;
-        let record = Arc::clone(sealed.record());
+        let node = signed_record.record().node;
+        let record = Arc::clone(signed_record.record());
         let certificate = match self.enforcer.check_record(&record) {
             Ok(certificate) => certificate,
             Err(_) if !self.cluster.state().replica().wants(&record) => return,
             Err(error) => return self.enforcer.reject_record(&record, &error),
         };
-        self.reach.note_record(sealed.record());
-        let (inserted, is_member) = self.cluster.insert_record(sealed, certificate);
+        self.reach.update_relay_flags(signed_record.record());
+        let (inserted, is_member) = self.cluster.insert_record(signed_record, certificate);
         match inserted {
             RecordInsertResult::New | RecordInsertResult::Updated => {
                 if inserted == RecordInsertResult::New && is_member {
@@ -235,18 +235,18 @@ impl DirectorySync {
     /// In a partial mesh, the record of a dead node is withheld, because the receiver would take
     /// it for a sign of life.
     fn record_to_send(&self, state: &ClusterState, node: &NodeId) -> Option<Bytes> {
-        let sealed = state.replica().get(node)?;
+        let signed_record = state.replica().get(node)?;
         let is_withheld = self.local.is_partial
-            && sealed.record().status == NodeStatus::Serving
+            && signed_record.record().status == NodeStatus::Serving
             && !state.members().contains_key(node)
             && *node != state.local_record().record().node;
-        (!is_withheld).then(|| sealed.bytes().clone())
+        (!is_withheld).then(|| signed_record.bytes().clone())
     }
 
-    pub(super) fn on_facts(&self, bytes: &[u8]) {
+    pub(super) fn on_load_reports(&self, bytes: &[u8]) {
         match decode_batch(bytes) {
             Ok(entries) => {
-                self.cluster.state().facts_mut().merge(entries, Instant::now().into_std())
+                self.cluster.state().load_reports_mut().merge(entries, Instant::now().into_std())
             }
             Err(error) => tracing::debug!(
                 target: "macula::mesh::directory_sync",
@@ -281,7 +281,7 @@ impl DirectorySync {
             let (summary, batch, missed) = {
                 let mut state = self.cluster.state();
                 let mut batch =
-                    state.facts_mut().batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+                    state.load_reports_mut().batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
                 if self.local.is_partial {
                     batch.retain(|entry| entry.node == state.local_record().record().node);
                     // Neighbours may disagree about a third node for long, and each comparison
@@ -313,7 +313,7 @@ impl DirectorySync {
             if let (Some(channel), Some(summary)) = (channels.first(), summary) {
                 let _ = self.connections.send_counted(&channel.link, Message::Summary(summary));
             }
-            let mut datagram = vec![FACTS];
+            let mut datagram = vec![LOAD_REPORTS];
             datagram.extend_from_slice(&encode_batch(&batch).unwrap_or_default());
             let datagram = Bytes::from(datagram);
             for channel in &channels {

@@ -12,13 +12,13 @@ use super::connections::Connections;
 use super::dial::Dialler;
 use super::dial::hole_punching::CANDIDATES;
 use super::directory_sync::fact_broadcast::BROADCAST;
-use super::directory_sync::{DirectorySync, FACTS};
+use super::directory_sync::{DirectorySync, LOAD_REPORTS};
 use super::hidden::ClusterFollower;
 use super::links::SocketNegotiator;
 use super::local::LocalNode;
 use super::members::MEMBERSHIP;
 use super::trust::TrustEnforcer;
-use super::upkeep::Upkeep;
+use super::upkeep::ConnectionSupervisor;
 use crate::membership::{MembershipInput, Packet};
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::transport::admission::AdmittedPeer;
@@ -33,7 +33,7 @@ pub(super) struct Dispatcher {
     sockets: Arc<SocketNegotiator>,
     enforcer: Arc<TrustEnforcer>,
     directory: Arc<DirectorySync>,
-    upkeep: Arc<Upkeep>,
+    supervisor: Arc<ConnectionSupervisor>,
     follower: Arc<ClusterFollower>,
 }
 
@@ -44,7 +44,7 @@ impl Dispatcher {
         sockets: &Arc<SocketNegotiator>,
         enforcer: &Arc<TrustEnforcer>,
         directory: &Arc<DirectorySync>,
-        upkeep: &Arc<Upkeep>,
+        supervisor: &Arc<ConnectionSupervisor>,
         follower: &Arc<ClusterFollower>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -55,7 +55,7 @@ impl Dispatcher {
             sockets: sockets.clone(),
             enforcer: enforcer.clone(),
             directory: directory.clone(),
-            upkeep: upkeep.clone(),
+            supervisor: supervisor.clone(),
             follower: follower.clone(),
         })
     }
@@ -68,7 +68,7 @@ impl Dispatcher {
     ) -> Arc<Channel> {
         let Introduction { member: peer, joining } = admitted.introduction;
         let requested_members = admitted.requested_members;
-        let link = self.upkeep.link(connection, admitted, dialled);
+        let link = self.supervisor.link(connection, admitted, dialled);
         if self.local.is_hidden {
             return self.follower.open_member_channel(link);
         }
@@ -85,7 +85,7 @@ impl Dispatcher {
             dialled,
             "linked"
         );
-        self.upkeep.pool_channel(&channel);
+        self.supervisor.pool_channel(&channel);
         self.directory.send_directory_state(&channel.link, joining);
         self.local.membership.send(MembershipInput::Alive(peer)).await;
         if joining && let Some(table) = self.local.membership.ask(MembershipInput::GetTable).await {
@@ -185,7 +185,7 @@ impl ControlMessageHandler for PeerMessageHandler {
                     .membership
                     .try_send(MembershipInput::Datagram(datagram.slice(1..)));
             }
-            Some((&FACTS, facts)) => self.dispatcher.directory.on_facts(facts),
+            Some((&LOAD_REPORTS, reports)) => self.dispatcher.directory.on_load_reports(reports),
             Some((&BROADCAST, facts)) => self.dispatcher.directory.on_broadcast(facts),
             Some((&CANDIDATES, candidates)) => {
                 self.dispatcher.dialler.on_candidates(channel, candidates)
@@ -198,6 +198,6 @@ impl ControlMessageHandler for PeerMessageHandler {
     }
 
     fn closed(&self, channel: &Arc<Channel>) {
-        self.dispatcher.upkeep.remove_channel(channel);
+        self.dispatcher.supervisor.remove_channel(channel);
     }
 }

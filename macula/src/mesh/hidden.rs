@@ -23,7 +23,7 @@ use super::join_status::JoinStatus;
 use super::local::LocalNode;
 use super::members::MemberTracker;
 use super::trust::TrustEnforcer;
-use super::upkeep::Upkeep;
+use super::upkeep::ConnectionSupervisor;
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipOutput, read_members};
 use crate::rpc::channel::{Channel, ControlMessageHandler};
@@ -45,7 +45,7 @@ pub(super) struct ClusterFollower {
     members: Arc<MemberTracker>,
     enforcer: Arc<TrustEnforcer>,
     directory: Arc<DirectorySync>,
-    upkeep: Arc<Upkeep>,
+    supervisor: Arc<ConnectionSupervisor>,
 }
 
 impl ClusterFollower {
@@ -55,7 +55,7 @@ impl ClusterFollower {
         members: &Arc<MemberTracker>,
         enforcer: &Arc<TrustEnforcer>,
         directory: &Arc<DirectorySync>,
-        upkeep: &Arc<Upkeep>,
+        supervisor: &Arc<ConnectionSupervisor>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),
@@ -66,7 +66,7 @@ impl ClusterFollower {
             members: members.clone(),
             enforcer: enforcer.clone(),
             directory: directory.clone(),
-            upkeep: upkeep.clone(),
+            supervisor: supervisor.clone(),
         })
     }
 
@@ -84,12 +84,12 @@ impl ClusterFollower {
     ) -> Arc<Channel> {
         let messages = MemberMessageHandler { follower: Arc::clone(self) };
         let channel = Channel::start(link, self.local.server.clone(), messages);
-        self.upkeep.pool_channel(&channel);
+        self.supervisor.pool_channel(&channel);
         // The pool may have kept another connection to the same member.
         let channel = self.connections.channel(&channel.link.peer.id).unwrap_or(channel);
         self.members.on_membership(MembershipOutput::Up(channel.link.peer));
         self.cluster.publish();
-        if !self.join_status.is_introduced() {
+        if !self.join_status.has_member_table() {
             self.request_view(&channel.link);
         }
         channel
@@ -162,7 +162,7 @@ impl ClusterFollower {
             }
         }
         self.cluster.publish();
-        self.join_status.set_introduced();
+        self.join_status.mark_member_table_received();
     }
 
     /// Whether a member responds on its connection, or on a replaced one that still has calls. Also
@@ -193,7 +193,7 @@ impl ControlMessageHandler for MemberMessageHandler {
         match message {
             Message::Record(bytes) => follower.directory.on_record(link, bytes),
             Message::Digest(bytes) => follower.directory.on_digest(link, &bytes),
-            Message::LoadReports(bytes) => follower.directory.on_facts(&bytes),
+            Message::LoadReports(bytes) => follower.directory.on_load_reports(&bytes),
             Message::Members(table) => {
                 match read_members(&table, follower.local.limits.max_members) {
                     Ok(members) => follower.replace_members(&members),
@@ -219,6 +219,6 @@ impl ControlMessageHandler for MemberMessageHandler {
     }
 
     fn closed(&self, channel: &Arc<Channel>) {
-        self.follower.upkeep.remove_channel(channel);
+        self.follower.supervisor.remove_channel(channel);
     }
 }

@@ -16,10 +16,10 @@ use super::directory_sync::DirectorySync;
 use super::local::LocalNode;
 use super::reporter::Reporter;
 use super::trust::TrustEnforcer;
-use super::upkeep::Upkeep;
+use super::upkeep::ConnectionSupervisor;
 use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_LOAD_REPORT_BYTES, encode_batch};
 use crate::identity::NodeId;
-use crate::limits::{HIDDEN_PEERS, LEAF_PEERS};
+use crate::limits::{MAX_HIDDEN_PEERS, MAX_LEAF_PEERS};
 use crate::membership::MembershipInput;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::sync::Mutex;
@@ -38,7 +38,7 @@ pub(super) struct HiddenPeers {
     connections: Arc<Connections>,
     enforcer: Arc<TrustEnforcer>,
     directory: Arc<DirectorySync>,
-    upkeep: Arc<Upkeep>,
+    supervisor: Arc<ConnectionSupervisor>,
     hidden_permits: Arc<Semaphore>,
     /// Separate permits for leaves, so that they cannot lock out the CLI.
     leaf_permits: Arc<Semaphore>,
@@ -51,7 +51,7 @@ impl HiddenPeers {
         core: &Core,
         enforcer: &Arc<TrustEnforcer>,
         directory: &Arc<DirectorySync>,
-        upkeep: &Arc<Upkeep>,
+        supervisor: &Arc<ConnectionSupervisor>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),
@@ -60,9 +60,9 @@ impl HiddenPeers {
             connections: core.connections.clone(),
             enforcer: enforcer.clone(),
             directory: directory.clone(),
-            upkeep: upkeep.clone(),
-            hidden_permits: Arc::new(Semaphore::new(HIDDEN_PEERS)),
-            leaf_permits: Arc::new(Semaphore::new(LEAF_PEERS)),
+            supervisor: supervisor.clone(),
+            hidden_permits: Arc::new(Semaphore::new(MAX_HIDDEN_PEERS)),
+            leaf_permits: Arc::new(Semaphore::new(MAX_LEAF_PEERS)),
             links: Mutex::default(),
         })
     }
@@ -77,7 +77,7 @@ impl HiddenPeers {
         let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
             self.reporter
                 .reject_at_limit(link.0.remote_addr(), format!("too many {kind} are connected"));
-            self.upkeep.unlink(&link.0);
+            self.supervisor.unlink(&link.0);
             return link.0.close();
         };
         if link.0.trust.lock().proofs.certificate.is_some() {
@@ -119,7 +119,7 @@ impl HiddenPeers {
             };
             let now = Instant::now().into_std();
             let reports =
-                this.cluster.state().facts_mut().batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
+                this.cluster.state().load_reports_mut().batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
             let reports = encode_batch(&reports).unwrap_or_default();
             // Send the broadcast facts first, so that they usually arrive before the load reports.
             this.directory.send_broadcasts(&link);
@@ -171,6 +171,6 @@ impl ControlMessageHandler for HiddenPeerHandler {
                 links.remove();
             }
         }
-        self.hidden_peers.upkeep.remove_channel(channel);
+        self.hidden_peers.supervisor.remove_channel(channel);
     }
 }

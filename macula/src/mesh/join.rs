@@ -92,7 +92,7 @@ pub(super) async fn join(
         files_read_at: Instant::now(),
         errors: Vec::new(),
         attempts: BTreeMap::new(),
-        met: false,
+        has_met_peer: false,
     };
     core.local.tasks.spawn(joiner.run());
     let mut joining = core.join_status.watch_joining();
@@ -126,7 +126,7 @@ struct JoinTask {
     errors: Vec<String>,
     attempts: BTreeMap<JoinTarget, JoinRetries>,
     /// A member has joined or left.
-    met: bool,
+    has_met_peer: bool,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -138,7 +138,7 @@ enum JoinTarget {
 impl JoinTask {
     async fn run(mut self) {
         let mut members = self.cluster.watch_members();
-        let mut introduced: watch::Receiver<bool> = self.join_status.watch_introduced();
+        let mut member_table_received: watch::Receiver<bool> = self.join_status.watch_member_table();
         let mut in_flight = FuturesUnordered::new();
         // Remaining attempts in the initial batch; `None` once the limit is lifted.
         let mut initial_budget = Some(INITIAL_BATCH_SIZE);
@@ -151,11 +151,11 @@ impl JoinTask {
             let round = tokio::time::sleep_until(self.local.tasks.next_tick(POLL_INTERVAL));
             tokio::pin!(round);
             loop {
-                if self.join_status.is_introduced() {
+                if self.join_status.has_member_table() {
                     initial_budget = None;
                 }
                 let capacity = MAX_CONCURRENT_ATTEMPTS.saturating_sub(in_flight.len());
-                for target in self.begin(initial_budget.unwrap_or(capacity)) {
+                for target in self.start_due_attempts(initial_budget.unwrap_or(capacity)) {
                     initial_budget = initial_budget.map(|left| left - 1);
                     in_flight.push(self.attempt(target));
                 }
@@ -169,10 +169,10 @@ impl JoinTask {
                         }
                     }
                     event = members.recv() => {
-                        self.met |= !matches!(event, Err(RecvError::Closed));
+                        self.has_met_peer |= !matches!(event, Err(RecvError::Closed));
                         break;
                     }
-                    _ = introduced.changed() => break,
+                    _ = member_table_received.changed() => break,
                     () = &mut initial_batch_timeout, if initial_budget.is_some() => {
                         initial_budget = None;
                     }
@@ -182,7 +182,7 @@ impl JoinTask {
             // All membership changes are handled together, because each pass reads a file for each
             // local node.
             while !matches!(members.try_recv(), Err(TryRecvError::Empty | TryRecvError::Closed)) {
-                self.met = true;
+                self.has_met_peer = true;
             }
         }
     }
@@ -239,7 +239,7 @@ impl JoinTask {
     }
 
     /// Starts and returns up to `limit` due attempts, most overdue first.
-    fn begin(&mut self, limit: usize) -> Vec<JoinTarget> {
+    fn start_due_attempts(&mut self, limit: usize) -> Vec<JoinTarget> {
         let now = Instant::now();
         let known_members = self.known_members();
         let due = self.attempts.iter().filter_map(|(target, attempts)| {
@@ -283,7 +283,7 @@ impl JoinTask {
         // The seed may have been removed from its file in the meantime.
         let Some(attempts) = self.attempts.get_mut(target) else { return };
         if self.join_status.has_met_peer() {
-            attempts.expect_member();
+            attempts.mark_previously_reachable();
         }
         let hint = (result.cause == Some(IncidentCause::Timeout)).then_some(
             "check that UDP reaches the seed; in a network without UDP, set `tcp_fallback` on all \
@@ -329,14 +329,14 @@ impl JoinTask {
         let mut attempts = self.attempts.values();
         self.started_at.elapsed() >= self.sources.bootstrap_timeout
             && attempts.clone().any(|target| target.includes_node(me))
-            && attempts.all(|target| target.is_only_node(me) || target.is_vacant())
+            && attempts.all(|target| target.is_only_node(me) || target.found_no_peer())
     }
 
     fn publish_progress(&self) {
         // The member table of the peer has been processed, and readers see it in the view.
         let is_listed = usize::from(!self.local.is_hidden);
         let others = self.cluster.view().nodes().len() > is_listed;
-        let met = self.join_status.is_introduced() && others;
+        let has_met_peer = self.join_status.has_member_table() && others;
         let me = self.local.me().id;
         let alone = self.attempts.iter().all(|(target, attempts)| match target {
             // A node whose only seed is itself bootstraps a new cluster.
@@ -364,7 +364,7 @@ impl JoinTask {
                 }
             });
         let tried: Vec<_> = failed.chain(discovery_failure).collect();
-        let stage = if met || alone {
+        let stage = if has_met_peer || alone {
             JoinStage::Complete
         } else if !was_joined && self.may_bootstrap() {
             tracing::warn!(
@@ -375,6 +375,6 @@ impl JoinTask {
         } else {
             JoinStage::Searching
         };
-        self.join_status.update_progress(stage, self.met || others, tried);
+        self.join_status.update_progress(stage, self.has_met_peer || others, tried);
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct JoinStatus {
     /// The [`JoinStage`], for lock-free reads.
     stage: AtomicU8,
     /// True once a peer has sent its member table.
-    introduced: watch::Sender<bool>,
+    member_table_received: watch::Sender<bool>,
 }
 
 impl JoinStatus {
@@ -38,7 +38,7 @@ impl JoinStatus {
             cluster: cluster.clone(),
             joining: watch::Sender::default(),
             stage: AtomicU8::new(JoinStage::Searching as u8),
-            introduced: watch::Sender::default(),
+            member_table_received: watch::Sender::default(),
         })
     }
 
@@ -71,21 +71,21 @@ impl JoinStatus {
     }
 
     /// Whether a peer has sent its member table.
-    pub(super) fn is_introduced(&self) -> bool {
-        *self.introduced.borrow()
+    pub(super) fn has_member_table(&self) -> bool {
+        *self.member_table_received.borrow()
     }
 
-    pub(super) fn set_introduced(&self) {
-        self.introduced.send_replace(true);
+    pub(super) fn mark_member_table_received(&self) {
+        self.member_table_received.send_replace(true);
     }
 
-    pub(super) fn watch_introduced(&self) -> watch::Receiver<bool> {
-        self.introduced.subscribe()
+    pub(super) fn watch_member_table(&self) -> watch::Receiver<bool> {
+        self.member_table_received.subscribe()
     }
 
     /// What this node says about itself in a handshake.
     pub(super) fn introduction(&self) -> Introduction {
         let alone = self.cluster.state().members().is_empty();
-        Introduction { member: self.local.me(), joining: alone || !self.is_introduced() }
+        Introduction { member: self.local.me(), joining: alone || !self.has_member_table() }
     }
 }

@@ -60,7 +60,7 @@ pub(super) struct SocketNegotiator {
     reporter: Arc<Reporter>,
     config: SocketConfig,
     /// Locked during an offer of a socket, because all offers listen on the same TCP port.
-    socket_port: tokio::sync::Mutex<()>,
+    port_lock: tokio::sync::Mutex<()>,
 }
 
 impl SocketNegotiator {
@@ -70,7 +70,7 @@ impl SocketNegotiator {
             cluster: core.cluster.clone(),
             reporter: core.reporter.clone(),
             config,
-            socket_port: tokio::sync::Mutex::default(),
+            port_lock: tokio::sync::Mutex::default(),
         })
     }
 
@@ -102,9 +102,9 @@ impl SocketNegotiator {
     }
 
     async fn offer_socket(&self, link: &PeerLink) -> Option<Socket> {
-        let _port = self.socket_port.lock().await;
-        let (number, declined) = link.socket.next_offer();
-        let mut listeners = self.config.listen(link, number);
+        let _port = self.port_lock.lock().await;
+        let (socket_id, declined) = link.socket.next_offer();
+        let mut listeners = self.config.listen(link, socket_id);
         let offer = listeners.offer;
         let tcp_error = listeners.tcp_error.take();
         let mut socket = None;

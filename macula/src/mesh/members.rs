@@ -157,10 +157,10 @@ impl MemberTracker {
                 });
             }
             MembershipOutput::Hint { hint, from } => self.on_hint(&hint, from),
-            MembershipOutput::Introduced => {
-                // Tasks that wait for `introduced` read the view next, so it is published first.
+            MembershipOutput::MemberTableReceived => {
+                // Tasks that wait for `member_table_received` read the view next, so it is published first.
                 self.cluster.publish();
-                self.join_status.set_introduced();
+                self.join_status.mark_member_table_received();
             }
             MembershipOutput::Idle => self.cluster.publish(),
         }

@@ -61,13 +61,13 @@ impl IncidentMonitor {
         for period in 0_u64.. {
             let due = self.local.tasks.next_tick(RECORD_INTERVAL);
             sleep_until(due).await;
-            stalls.note(due.elapsed(), self.record_method_incidents(), Instant::now());
+            stalls.record(due.elapsed(), self.record_method_incidents(), Instant::now());
             if self.members.take_declared_dead()
                 && let Some(stall) = stalls.take_cause()
             {
                 self.report_stall(&stall);
             }
-            self.dialler.follow_own_addr().await;
+            self.dialler.handle_local_addr_change().await;
             // While the node is joining, a remote seed may still change the advertised address.
             if listens_on_all && self.join_status.has_joined() {
                 self.report_loopback_address(&mut is_loopback_logged);
@@ -142,7 +142,7 @@ impl IncidentMonitor {
             for method in &service.methods {
                 let name = || format!("{}.{}", service.name, method.name);
                 if let refused @ 1.. = method.counters.take_overloads() {
-                    self.reporter.note_overloads(&name(), refused);
+                    self.reporter.record_overloads(&name(), refused);
                 }
                 if let millis @ 1.. = method.polls.take_longest_stall_ms() {
                     self.reporter.note_incident(
@@ -161,8 +161,8 @@ impl IncidentMonitor {
     /// identity key, only one is listed, and it may otherwise never learn of the other.
     async fn probe_duplicate_key(self: Arc<Self>, addr: SocketAddr) {
         let dialled = self.dialler.connect_to(addr, Some(self.local.me().id)).await;
-        if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {
-            self.reporter.report_shared_key(at);
+        if let Err(DialError::Refused(AdmissionError::DuplicateKey(at))) = dialled {
+            self.reporter.report_duplicate_key(at);
             self.reporter.suspect_duplicate(addr);
         }
     }

@@ -10,7 +10,7 @@ use super::components::Core;
 use super::connections::Connections;
 use super::local::LocalNode;
 use super::reporter::Reporter;
-use super::shared_key::SharedKeyVerdict;
+use super::shared_key::DuplicateKeyVerdict;
 use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential};
 use crate::error::ServeError;
@@ -29,7 +29,7 @@ pub(super) struct RecordPublisher {
     connections: Arc<Connections>,
     key: SecretKey,
     /// Held across each read-modify-write of the service table.
-    changing_services: Mutex<()>,
+    services_lock: Mutex<()>,
     /// While nonzero, service changes are not published to other nodes.
     service_holds: AtomicUsize,
 }
@@ -42,7 +42,7 @@ impl RecordPublisher {
             reporter: core.reporter.clone(),
             connections: core.connections.clone(),
             key,
-            changing_services: Mutex::default(),
+            services_lock: Mutex::default(),
             service_holds: AtomicUsize::default(),
         })
     }
@@ -94,10 +94,10 @@ impl RecordPublisher {
             change(&mut record);
             credential::embed(&self.local.trust.policy.load().credential, &mut record.services);
             record.version += 1;
-            let sealed =
+            let signed_record =
                 SignedRecord::sign(record, self.local.realm_tag, |bytes| self.key.sign(bytes))?;
-            let encoded = sealed.bytes().clone();
-            state.set_local_record(sealed);
+            let encoded = signed_record.bytes().clone();
+            state.set_local_record(signed_record);
             before_publish();
             encoded
         };
@@ -123,7 +123,7 @@ impl RecordPublisher {
         let ours = self.cluster.state().local_record().record().clone();
         if theirs.full_version() > ours.full_version() {
             match self.reporter.classify_newer_record(theirs, &ours) {
-                SharedKeyVerdict::EarlierRun => {
+                DuplicateKeyVerdict::EarlierRun => {
                     tracing::warn!(
                         target: "macula::mesh::own_record",
                         "other nodes have a newer record of this node than the local record"
@@ -131,9 +131,9 @@ impl RecordPublisher {
                 }
                 verdict => {
                     if let Some(addr) = theirs.addrs.first() {
-                        self.reporter.report_shared_key(*addr);
+                        self.reporter.report_duplicate_key(*addr);
                     }
-                    if verdict == SharedKeyVerdict::Yield {
+                    if verdict == DuplicateKeyVerdict::Yield {
                         return;
                     }
                 }
@@ -210,7 +210,7 @@ impl RecordPublisher {
         // The handler of a removed service is application code, and may re-enter this function when
         // dropped. So values that contain handlers are dropped after the lock is released.
         let (mut services, old, next, mut before);
-        let _guard = self.changing_services.lock();
+        let _guard = self.services_lock.lock();
         services = self.local.server.services.load().services().to_vec();
         change(&mut services)?;
         old = self.local.server.services.load_full();
@@ -271,7 +271,7 @@ impl RecordPublisher {
 
     /// Releases one hold. The last one publishes the deferred service changes.
     fn release_hold(&self) {
-        let _guard = self.changing_services.lock();
+        let _guard = self.services_lock.lock();
         let is_last = self.service_holds.fetch_sub(1, Ordering::SeqCst) == 1;
         if !is_last || self.local.tasks.is_stopped() {
             return;

@@ -152,7 +152,7 @@ impl RelayKeeper {
     /// Tracks NAT rebinding, so that packets are forwarded to each node's current source address.
     /// Also dials unconnected members for which packets have arrived, because the sender may have
     /// no other path.
-    pub(super) async fn follow_relayed_nodes(self: Arc<Self>) {
+    pub(super) async fn track_nat_rebinding(self: Arc<Self>) {
         let Some(socket) = &self.local.endpoint.relays else { return };
         let mut next_full_check = Instant::now() + REBINDING_CHECK_INTERVAL;
         loop {
@@ -164,14 +164,14 @@ impl RelayKeeper {
             }
             // QUIC learns the new address from its next packet.
             sleep(REBINDING_CHECK_DELAY).await;
-            let moved = socket.table.lock().take_moved();
-            let channels = if is_full_check || !moved.is_empty() {
+            let rebound_links = socket.table.lock().take_rebound_links();
+            let channels = if is_full_check || !rebound_links.is_empty() {
                 self.connections.channels()
             } else {
                 Vec::new()
             };
             for channel in
-                channels.iter().filter(|it| is_full_check || moved.contains(&it.link.token))
+                channels.iter().filter(|it| is_full_check || rebound_links.contains(&it.link.token))
             {
                 // Lock order: this locks the connection, whose packet processing locks the table.
                 let addr = channel.link.peer_addr();

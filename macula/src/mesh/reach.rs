@@ -23,7 +23,7 @@ use crate::transport::tunnel::{TCP_PORT_MARK, is_tunnel};
 
 /// Destinations for looking up the default routes: TEST-NET-1 of RFC 5737, and the corresponding
 /// address of RFC 3849. They are routed like any other address, and belong to no host.
-const INTERNET: [SocketAddr; 2] = [
+const DEFAULT_ROUTE_TARGETS: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
 ];
@@ -170,7 +170,7 @@ impl Reachability {
     }
 
     /// Updates the relay flags from a received record.
-    pub(super) fn note_record(&self, record: &NodeRecord) {
+    pub(super) fn update_relay_flags(&self, record: &NodeRecord) {
         if record.is_relay() || relays_of(record).next().is_some() {
             self.has_relayed_nodes.store(true, Ordering::Relaxed);
         }
@@ -305,11 +305,11 @@ pub(super) fn default_advertise(
     // Also for a dual-stack socket, because local nodes listen on IPv4 by default.
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
 
-    let towards = seeds.iter().filter_map(Seed::literal).chain(INTERNET);
+    let towards = seeds.iter().filter_map(Seed::literal).chain(DEFAULT_ROUTE_TARGETS);
     // A socket that listens on all IPv6 addresses also receives IPv4 packets.
     let source = towards
         .filter(|target| bound.is_ipv6() || target.is_ipv4())
-        .filter_map(source_towards)
+        .filter_map(source_ip_for)
         .find(|ip| is_global(*ip) || is_listen_configured && ip.is_loopback());
     SocketAddr::new(source.unwrap_or(loopback), bound.port())
 }
@@ -317,7 +317,7 @@ pub(super) fn default_advertise(
 /// Whether the [`default_advertise`] address is only a guess: the node listens on all addresses, and no
 /// remote seed is an IP literal with a route.
 pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
-    let is_remote = |addr| source_towards(addr).is_some_and(is_global);
+    let is_remote = |addr| source_ip_for(addr).is_some_and(is_global);
     bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_remote)
 }
 
@@ -327,7 +327,7 @@ fn is_global(ip: IpAddr) -> bool {
     !ip.is_loopback() && !ip.is_unspecified() && !is_link_local
 }
 
-pub(super) fn source_towards(target: SocketAddr) -> Option<IpAddr> {
+pub(super) fn source_ip_for(target: SocketAddr) -> Option<IpAddr> {
     // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
     let target = match target.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::from((ip, target.port())),
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn source_address_is_of_ipv4_when_the_peer_has_a_mapped_one() {
         let mapped = "[::ffff:127.0.0.1]:9".parse().unwrap();
-        assert_eq!(source_towards(mapped), Some(Ipv4Addr::LOCALHOST.into()));
+        assert_eq!(source_ip_for(mapped), Some(Ipv4Addr::LOCALHOST.into()));
     }
 
     #[test]

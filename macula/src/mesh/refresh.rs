@@ -35,7 +35,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// If a connection is younger than this, the peer may have sent its record on another one.
 const NEW_CONNECTION_TIME: Duration = Duration::from_secs(5);
 /// Time for peers to learn that a node has left, after it closes its connections.
-const LEAVE_TIME: Duration = Duration::from_millis(50);
+const LEAVE_PROPAGATION_DELAY: Duration = Duration::from_millis(50);
 
 impl Mesh {
     /// Fetches the current record of each live member. Afterwards the [`view`](Self::view) contains
@@ -131,8 +131,8 @@ impl Refresher {
                     self.refresh_one(node).await;
                 }
             };
-            let newcomers = stream::iter(self.newcomers(is_wanted));
-            newcomers.for_each_concurrent(MAX_CONCURRENT_ATTEMPTS, introduce).await;
+            let partially_known_nodes = stream::iter(self.partially_known_nodes(is_wanted));
+            partially_known_nodes.for_each_concurrent(MAX_CONCURRENT_ATTEMPTS, introduce).await;
         })
     }
 
@@ -150,7 +150,7 @@ impl Refresher {
     }
 
     /// The nodes whose record has arrived before their membership, or the reverse.
-    fn newcomers(&self, is_wanted: fn(&str) -> bool) -> Vec<(NodeId, SocketAddr)> {
+    fn partially_known_nodes(&self, is_wanted: fn(&str) -> bool) -> Vec<(NodeId, SocketAddr)> {
         let me = self.local.me().id;
         let state = self.cluster.state();
         let unrecorded = state.members().iter().filter(|(id, _)| state.replica().get(id).is_none());
@@ -215,7 +215,7 @@ impl Refresher {
                 return true;
             }
         }
-        sleep(LEAVE_TIME).await;
+        sleep(LEAVE_PROPAGATION_DELAY).await;
         !self.cluster.is_member(&node)
     }
 }
@@ -224,7 +224,7 @@ impl Refresher {
 pub(super) async fn answers_ping(channel: &Channel) -> bool {
     // A unique nonce for this ping.
     let nonce = rand::rng().random_range(1..=u64::MAX);
-    let ping = channel.link.pings.open(nonce);
+    let ping = channel.link.pings.register(nonce);
     loop {
         if channel.link.lane.push(&Message::Ping(nonce)).is_err() {
             return channel.is_done();

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Mesh;
 use super::cluster::Cluster;
 use super::local::LocalNode;
-use super::shared_key::{SharedKeyDetector, SharedKeyVerdict};
+use super::shared_key::{DuplicateKeyDetector, DuplicateKeyVerdict};
 use crate::directory::NodeRecord;
 use crate::incidents::{Incident, IncidentCause, IncidentKind, IncidentLog};
 use crate::reports::Refusal;
@@ -96,7 +96,7 @@ pub(super) struct Reporter {
     cluster: Arc<Cluster>,
     refusals: Mutex<VecDeque<(Instant, Refusal, IncidentCause)>>,
     incidents: Mutex<IncidentLog>,
-    shared_key: Mutex<SharedKeyDetector>,
+    duplicate_key: Mutex<DuplicateKeyDetector>,
     /// Rate-limits log lines about peers.
     log: Arc<PeerLogThrottle>,
 }
@@ -112,13 +112,13 @@ impl Reporter {
             cluster: cluster.clone(),
             refusals: Mutex::default(),
             incidents: Mutex::default(),
-            shared_key: Mutex::default(),
+            duplicate_key: Mutex::default(),
             log,
         })
     }
 
     pub(super) fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
-        self.incidents.lock().note((kind, subject, detail), None, 1, Instant::now());
+        self.incidents.lock().record((kind, subject, detail), None, 1, Instant::now());
     }
 
     pub(super) fn note_incident_with_cause(
@@ -128,7 +128,7 @@ impl Reporter {
         subject: &str,
         detail: &str,
     ) {
-        self.incidents.lock().note((kind, subject, detail), Some(cause), 1, Instant::now());
+        self.incidents.lock().record((kind, subject, detail), Some(cause), 1, Instant::now());
     }
 
     /// Records a peer that failed admission. `is_hidden_peer` marks a hidden node, such as the CLI, which
@@ -139,14 +139,14 @@ impl Reporter {
         error: &AdmissionError,
         is_hidden_peer: bool,
     ) {
-        use AdmissionError::{Certificate, IdMismatch, OtherRealm, OwnKey, Version, WrongCookie};
+        use AdmissionError::{Certificate, IdMismatch, OtherRealm, DuplicateKey, Version, WrongCookie};
         let reason = error.to_string();
         let cause = error.incident_cause();
         let note =
             |kind, subject: &str| self.note_incident_with_cause(kind, cause, subject, &reason);
         match error {
-            OwnKey(at) => {
-                self.report_shared_key(*at);
+            DuplicateKey(at) => {
+                self.report_duplicate_key(*at);
                 // Dial back, so that the peer reports the conflict too. A node that dials a seed
                 // does not, because it may have reached itself while its address was changing.
                 if NodeIdPrefix::from_addr(at).is_none() {
@@ -211,12 +211,12 @@ impl Reporter {
     }
 
     /// Logs and records that the node at this address has this node's identity key.
-    pub(super) fn report_shared_key(&self, addr: SocketAddr) {
+    pub(super) fn report_duplicate_key(&self, addr: SocketAddr) {
         let subject = match NodeIdPrefix::from_addr(&addr) {
             Some(_) => "an address behind a relay".to_owned(),
             None => addr.to_string(),
         };
-        let name = self.shared_key.lock().name_at(addr);
+        let name = self.duplicate_key.lock().name_at(addr);
         self.note_incident(IncidentKind::SameKey, &subject, name.as_deref().unwrap_or_default());
         // A line without the name must not suppress the first line with it.
         let log_subject =
@@ -236,9 +236,9 @@ impl Reporter {
     }
 
     /// Records that a method has shed this many calls.
-    pub(super) fn note_overloads(&self, method: &str, count: u64) {
+    pub(super) fn record_overloads(&self, method: &str, count: u64) {
         let overload = (IncidentKind::Overloaded, method, "");
-        self.incidents.lock().note(overload, None, count, Instant::now());
+        self.incidents.lock().record(overload, None, count, Instant::now());
     }
 
     /// Decides whether a newer record with this node's key is from an earlier run or a duplicate.
@@ -246,8 +246,8 @@ impl Reporter {
         &self,
         theirs: &NodeRecord,
         ours: &NodeRecord,
-    ) -> SharedKeyVerdict {
-        let mut detector = self.shared_key.lock();
+    ) -> DuplicateKeyVerdict {
+        let mut detector = self.duplicate_key.lock();
         if !theirs.needs_relay() && theirs.addr() != ours.addr() {
             detector.suspect = theirs.addr();
         }
@@ -257,11 +257,11 @@ impl Reporter {
 
     /// Remembers an address at which a node may have this node's key, unless one is pending.
     pub(super) fn suspect_duplicate(&self, addr: SocketAddr) {
-        self.shared_key.lock().suspect.get_or_insert(addr);
+        self.duplicate_key.lock().suspect.get_or_insert(addr);
     }
 
     pub(super) fn take_suspected_duplicate(&self) -> Option<SocketAddr> {
-        self.shared_key.lock().suspect.take()
+        self.duplicate_key.lock().suspect.take()
     }
 
     /// Rate-limits log lines about `log_subject`. Returns `Some` with the number of suppressed lines if a

@@ -23,7 +23,7 @@ const MAX_EARLIER_RUNS: u32 = 3;
 
 /// Counts newer records that are signed with this node's key.
 #[derive(Debug, Default)]
-pub(super) struct SharedKeyDetector {
+pub(super) struct DuplicateKeyDetector {
     /// The start of the counting period. `newer_records` counts the records since then.
     since: Option<Instant>,
     newer_records: u32,
@@ -37,33 +37,33 @@ pub(super) struct SharedKeyDetector {
 
 /// The verdict on a newer record signed with this node's key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum SharedKeyVerdict {
+pub(super) enum DuplicateKeyVerdict {
     /// The record comes from an earlier run. Continue with a higher incarnation.
     EarlierRun,
     /// Another node has the key. Reclaim it with a higher incarnation.
-    Claim,
+    Reclaim,
     /// Another node has the key. Do nothing for now.
     Yield,
 }
 
-impl SharedKeyDetector {
+impl DuplicateKeyDetector {
     /// Classifies a newer record signed with this node's key. `has_other_addr` means that the record
     /// contains a different address.
-    pub(super) fn classify(&mut self, has_other_addr: bool, now: Instant) -> SharedKeyVerdict {
+    pub(super) fn classify(&mut self, has_other_addr: bool, now: Instant) -> DuplicateKeyVerdict {
         let is_recent =
             self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);
-        let is_shared =
+        let is_duplicate =
             self.newer_records > 0 && (has_other_addr || self.newer_records >= MAX_EARLIER_RUNS);
         if !is_recent {
             self.since = Some(now);
         }
         self.newer_records = self.newer_records.saturating_add(1);
         let must_wait = is_recent && self.has_detected;
-        self.has_detected |= is_shared;
-        match (is_shared, must_wait) {
-            (false, _) => SharedKeyVerdict::EarlierRun,
-            (true, true) => SharedKeyVerdict::Yield,
-            (true, false) => SharedKeyVerdict::Claim,
+        self.has_detected |= is_duplicate;
+        match (is_duplicate, must_wait) {
+            (false, _) => DuplicateKeyVerdict::EarlierRun,
+            (true, true) => DuplicateKeyVerdict::Yield,
+            (true, false) => DuplicateKeyVerdict::Reclaim,
         }
     }
 
@@ -80,19 +80,19 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn repeated_newer_records_mean_that_another_node_has_the_same_key() {
-        let (mut key, now) = (SharedKeyDetector::default(), Instant::now());
+        let (mut key, now) = (DuplicateKeyDetector::default(), Instant::now());
         let second = Duration::from_secs(1);
-        assert_eq!(key.classify(true, now), SharedKeyVerdict::EarlierRun);
-        assert_eq!(key.classify(false, now + second), SharedKeyVerdict::EarlierRun);
-        assert_eq!(key.classify(true, now + second), SharedKeyVerdict::Claim);
-        assert_eq!(key.classify(true, now + second), SharedKeyVerdict::Yield);
-        assert_eq!(key.classify(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Claim);
-        assert_eq!(key.classify(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Yield);
+        assert_eq!(key.classify(true, now), DuplicateKeyVerdict::EarlierRun);
+        assert_eq!(key.classify(false, now + second), DuplicateKeyVerdict::EarlierRun);
+        assert_eq!(key.classify(true, now + second), DuplicateKeyVerdict::Reclaim);
+        assert_eq!(key.classify(true, now + second), DuplicateKeyVerdict::Yield);
+        assert_eq!(key.classify(true, now + RECLAIM_INTERVAL), DuplicateKeyVerdict::Reclaim);
+        assert_eq!(key.classify(true, now + RECLAIM_INTERVAL), DuplicateKeyVerdict::Yield);
         // Two containers may have the same address.
-        let mut key = SharedKeyDetector::default();
+        let mut key = DuplicateKeyDetector::default();
         let verdicts = [0, 1, 2, 3, 4].map(|n| key.classify(false, now + second * n));
-        assert_eq!(verdicts[..3], [SharedKeyVerdict::EarlierRun; 3]);
-        assert_eq!(verdicts[3..], [SharedKeyVerdict::Claim, SharedKeyVerdict::Yield]);
+        assert_eq!(verdicts[..3], [DuplicateKeyVerdict::EarlierRun; 3]);
+        assert_eq!(verdicts[3..], [DuplicateKeyVerdict::Reclaim, DuplicateKeyVerdict::Yield]);
     }
 
     #[test]
@@ -100,10 +100,10 @@ mod tests {
     fn both_nodes_detect_the_shared_key_before_one_yields() {
         let now = Instant::now();
         for has_other_addr in [true, false] {
-            let mut nodes = [SharedKeyDetector::default(), SharedKeyDetector::default()];
+            let mut nodes = [DuplicateKeyDetector::default(), DuplicateKeyDetector::default()];
             // Each verdict except `Yield` sends a newer record to the other node.
             let yields = (0..20).any(|turn| {
-                nodes[turn % 2].classify(has_other_addr, now) == SharedKeyVerdict::Yield
+                nodes[turn % 2].classify(has_other_addr, now) == DuplicateKeyVerdict::Yield
             });
             assert!(yields && nodes.iter().all(|node| node.has_detected), "{nodes:?}");
         }

@@ -160,7 +160,7 @@ impl Shutdown {
         let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.local.endpoint.drained()).await;
         let _ = tokio::time::timeout(max_wait, self.local.tasks.wait()).await;
         if let Some(thread) = self.local.tasks.io_thread() {
-            thread.end(max_wait).await;
+            thread.shutdown(max_wait).await;
         }
         *self.key_lock.lock() = None;
     }

@@ -48,7 +48,7 @@ pub(super) fn start(
     mut builder: MeshBuilder,
 ) -> BoxFuture<'static, Result<Arc<MeshInner>, StartError>> {
     Box::pin(async move {
-        if let Some(addr) = builder.advertise.filter(|addr| !can_be_reached(*addr)) {
+        if let Some(addr) = builder.advertise.filter(|addr| !is_valid_node_addr(*addr)) {
             return Err(StartError::Advertise { addr });
         }
         builder.limits = builder.limits.checked();
@@ -96,7 +96,7 @@ pub(super) fn start(
             bytes_per_second: builder.relay.map(|limits| limits.bytes_per_second),
         });
         // A hidden node is never dialled, so its address need not be known.
-        let is_dialled = builder.advertise.is_none() && !builder.hidden;
+        let infers_advertised_addr = builder.advertise.is_none() && !builder.hidden;
         let bind = |addr| {
             // The endpoint is driven by the runtime in which it is created.
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
@@ -122,8 +122,8 @@ pub(super) fn start(
         let mapped_port = builder.advertise.filter(|_| tunnels_at_own_port).map(|addr| addr.port());
         let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));
         let route_targets =
-            is_dialled.then(|| RouteTargets::new(bound, &seeds, builder.listen.is_some()));
-        let is_addr_guess = is_dialled && is_guess(bound, &seeds);
+            infers_advertised_addr.then(|| RouteTargets::new(bound, &seeds, builder.listen.is_some()));
+        let is_addr_guess = infers_advertised_addr && is_guess(bound, &seeds);
         let addr = builder
             .advertise
             .unwrap_or_else(|| default_advertise(bound, &seeds, builder.listen.is_some()));
@@ -147,7 +147,7 @@ pub(super) fn start(
             server: Arc::new(server),
             traffic: Default::default(),
         });
-        let may_need_relay = uses_relays && is_dialled && !builder.tcp_fallback;
+        let may_need_relay = uses_relays && infers_advertised_addr && !builder.tcp_fallback;
         let reach = Reachability::new(
             &local,
             route_targets,
@@ -179,7 +179,7 @@ pub(super) fn start(
         let address_files = Arc::<OwnAddressFiles>::default();
         let core = Core::new(local.clone(), reach, local_record, log);
         let inner = MeshInner::new(core, key, key_lock, sockets, address_files.clone());
-        launch(&inner, inputs);
+        spawn_tasks(&inner, inputs);
         inner.enforcer.start_trust_tasks(trust_files);
         if let Some(listener) = listener {
             local.tasks.spawn(inner.dialler.clone().accept_tunnels(listener));
@@ -207,7 +207,7 @@ pub(super) fn start(
 }
 
 /// Whether this is a valid node address, regardless of where the peers are.
-fn can_be_reached(addr: SocketAddr) -> bool {
+fn is_valid_node_addr(addr: SocketAddr) -> bool {
     let ip = addr.ip().to_canonical();
     addr.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST
 }
@@ -228,7 +228,7 @@ fn start_lan_discovery(local: &LocalNode, port: u16) -> Option<LanDiscovery> {
 }
 
 /// Spawns the tasks that run as long as the node.
-fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
+fn spawn_tasks(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     let Core { local, reach, cluster, .. } = &inner.core;
     // The node stops with the caller's runtime, as it would without the I/O thread.
     let node = Arc::downgrade(inner);
@@ -253,14 +253,14 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     } else {
         inner.publisher.announce();
         let acceptor =
-            Acceptor::new(&inner.core, &inner.upkeep, &inner.hidden_peers, &inner.dispatcher);
+            Acceptor::new(&inner.core, &inner.supervisor, &inner.hidden_peers, &inner.dispatcher);
         local.tasks.spawn(acceptor.accept_peers());
         local.tasks.spawn(inner.directory.clone().run_directory_sync());
         let monitor = IncidentMonitor::new(&inner.core, &inner.dialler, &inner.members);
         local.tasks.spawn(monitor.record_ongoing_incidents());
     }
     local.tasks.spawn(cluster.clone().publish_changes());
-    local.tasks.spawn(inner.upkeep.clone().watch_health());
+    local.tasks.spawn(inner.supervisor.clone().watch_health());
     if local.endpoint.tunnels.is_some() {
         local.tasks.spawn(inner.dialler.clone().report_proxy_failures());
     }
@@ -272,7 +272,7 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
         local.tasks.spawn(relay_keeper.clone().maintain_relays());
     }
     if reach.is_relay() {
-        local.tasks.spawn(relay_keeper.follow_relayed_nodes());
+        local.tasks.spawn(relay_keeper.track_nat_rebinding());
     }
 }
 

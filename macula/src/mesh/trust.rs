@@ -181,7 +181,7 @@ impl TrustEnforcer {
     pub(super) fn on_trust_message(&self, link: &Arc<PeerLink>, message: TrustMessage) {
         match message {
             TrustMessage::Proofs { credential, .. } if credential.len() > MAX_SIGNED_BYTES => {
-                link.close_violated();
+                link.close_for_violation();
             }
             // Only the next sweep verifies them, which limits what a peer can make this node spend.
             TrustMessage::Proofs { cookies, credential } => {
@@ -243,7 +243,7 @@ impl TrustEnforcer {
     pub(super) fn reject_record(self: &Arc<Self>, record: &NodeRecord, error: &CertificateError) {
         let has_earlier = self.cluster.mark_rejected(record);
         if !has_earlier {
-            self.expel(record.node, error);
+            self.declare_dead(record.node, error);
         }
         // The last records of nodes without certificates outlast a migration by half a minute.
         if record.status == NodeStatus::Serving
@@ -273,13 +273,13 @@ impl TrustEnforcer {
             });
         }
         for (record, error) in distrusted {
-            self.expel(record.node, &error);
+            self.declare_dead(record.node, &error);
             self.cluster.remove_uncertified(&record);
         }
     }
 
     /// Declares a member dead without waiting for the failure detector.
-    fn expel(self: &Arc<Self>, node: NodeId, error: &CertificateError) {
+    fn declare_dead(self: &Arc<Self>, node: NodeId, error: &CertificateError) {
         let Some(member) = self.cluster.member(&node) else { return };
         self.members.on_membership(MembershipOutput::Down(member));
         self.cluster.publish();

@@ -27,10 +27,10 @@ const ACTIVE_TICKS: u64 = 20;
 /// The number of ticks between two checks for unused buffers: 200 ms.
 const TRIM_TICKS: u64 = 4;
 /// Grace period for reading the last packets from a peer process that has exited.
-const LAST_PACKETS_TIME: Duration = Duration::from_millis(10);
+const EXIT_GRACE_PERIOD: Duration = Duration::from_millis(10);
 
 /// Follows each connection from its admission until it closes.
-pub(super) struct Upkeep {
+pub(super) struct ConnectionSupervisor {
     local: Arc<LocalNode>,
     reporter: Arc<Reporter>,
     connections: Arc<Connections>,
@@ -40,7 +40,7 @@ pub(super) struct Upkeep {
     enforcer: Arc<TrustEnforcer>,
 }
 
-impl Upkeep {
+impl ConnectionSupervisor {
     pub(super) fn new(
         core: &Core,
         dialler: &Arc<Dialler>,
@@ -105,7 +105,7 @@ impl Upkeep {
                 replaced.link.peer.generation < channel.link.peer.generation;
             self.connections.retire(replaced, is_earlier_generation);
         }
-        self.dialler.note_tcp_use(channel);
+        self.dialler.update_uses_tcp(channel);
         if channel.link.is_tunnelled && channel.link.dialled {
             self.dialler.return_to_udp(channel);
         }
@@ -116,7 +116,7 @@ impl Upkeep {
         self.connections.pool().remove(channel);
         self.unlink(&channel.link);
         self.enforcer.report_distrust(&channel.link);
-        self.dialler.note_tcp_use(channel);
+        self.dialler.update_uses_tcp(channel);
         tracing::debug!(
             target: "macula::mesh::connections::upkeep",
             peer = %channel.link.peer.id,
@@ -190,7 +190,7 @@ impl Upkeep {
         let this = self.clone();
         let channel = channel.clone();
         self.local.tasks.spawn(async move {
-            tokio::time::sleep(LAST_PACKETS_TIME).await;
+            tokio::time::sleep(EXIT_GRACE_PERIOD).await;
             channel.link.close();
             let member = this.connections.peer_identity(&channel);
             if this.local.is_hidden {

@@ -85,8 +85,8 @@ impl ClaimVerifier {
     async fn has_signed_generation(&self, claimed: &Member, from: Option<NodeId>) -> bool {
         let signed = || {
             let state = self.cluster.state();
-            let sealed = state.replica().get(&claimed.id);
-            sealed.is_some_and(|sealed| sealed.record().incarnation >= claimed.generation)
+            let signed_record = state.replica().get(&claimed.id);
+            signed_record.is_some_and(|signed_record| signed_record.record().incarnation >= claimed.generation)
         };
         let mut changed = self.cluster.watch_view();
         if signed() {
@@ -158,7 +158,7 @@ impl ClaimVerifier {
         let link = &channel.link;
         // A random number distinguishes this ping from all others.
         let nonce = rand::rng().random_range(1..=u64::MAX);
-        let ping = link.pings.open(nonce);
+        let ping = link.pings.register(nonce);
         let within = within.max(6 * link.round_trip());
         let mut waited = Duration::ZERO;
         let mut next_ping = Duration::ZERO;

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 pub use self::flow::{Flow, PRIORITY_HEADER, Priority};
 use self::hold_time::MeanHoldTime;
-use self::method_limits::{Limited, MethodLimits, Observation};
+use self::method_limits::{LimiterOutcome, MethodLimits, Observation};
 pub use self::permit::{Pass, Permit};
 use self::permit::{QueuedCall, ReservedSlot};
 use self::shedding::{QueueRequest, RETRY_MAX, RETRY_MIN};
@@ -217,8 +217,8 @@ impl Gate {
             }
         };
         match limits.arrive(flow, time_left) {
-            Limited::Decided(decision) => enter(decision),
-            Limited::Queued(call) => {
+            LimiterOutcome::Decided(decision) => enter(decision),
+            LimiterOutcome::Queued(call) => {
                 Admission::Queued(Box::pin(
                     async move { enter(call.decision().await).decided().await },
                 ))
@@ -227,19 +227,19 @@ impl Gate {
     }
 
     fn enter_slots(self: &Arc<Self>, call: &impl Fn() -> QueueRequest) -> Admission {
-        let waiting = match self.take_or_join(None, call) {
-            QueueOutcome::Free => return self.enter_outer(call),
-            QueueOutcome::Queued(number, grant) => {
-                QueuedCall { gate: Arc::clone(self), number, grant }
+        let waiting = match self.acquire_or_enqueue(None, call) {
+            QueueOutcome::Acquired => return self.enter_outer(call),
+            QueueOutcome::Queued(entry_id, grant) => {
+                QueuedCall { gate: Arc::clone(self), entry_id, grant }
             }
             QueueOutcome::Full => return Admission::Rejected(self.retry_after()),
         };
         Admission::Queued(Box::pin(async move {
             let slot = waiting.grant().await?;
             if let Some(outer) = &slot.gate.outer
-                && let QueueOutcome::Queued(number, grant) = outer.take_or_force_join()
+                && let QueueOutcome::Queued(entry_id, grant) = outer.acquire_or_force_enqueue()
             {
-                QueuedCall { gate: Arc::clone(outer), number, grant }.grant().await?.keep();
+                QueuedCall { gate: Arc::clone(outer), entry_id, grant }.grant().await?.disarm();
             }
             Ok(slot.permit())
         }))
@@ -291,14 +291,14 @@ impl Gate {
         };
         let joined = match self.max_queued {
             // Without a queue here, calls do not wait in the outer gate either.
-            0 if outer.slots.take() => QueueOutcome::Free,
+            0 if outer.slots.take() => QueueOutcome::Acquired,
             0 => QueueOutcome::Full,
-            _ => outer.take_or_join(Some(self), call),
+            _ => outer.acquire_or_enqueue(Some(self), call),
         };
         let waiting = match joined {
-            QueueOutcome::Free => return Admission::Admitted(Permit::new(Arc::clone(self))),
-            QueueOutcome::Queued(number, grant) => {
-                QueuedCall { gate: Arc::clone(outer), number, grant }
+            QueueOutcome::Acquired => return Admission::Admitted(Permit::new(Arc::clone(self))),
+            QueueOutcome::Queued(entry_id, grant) => {
+                QueuedCall { gate: Arc::clone(outer), entry_id, grant }
             }
             QueueOutcome::Full => {
                 self.release_slot();
@@ -307,14 +307,14 @@ impl Gate {
         };
         let slot = ReservedSlot::new(self);
         Admission::Queued(Box::pin(async move {
-            waiting.grant().await?.keep();
+            waiting.grant().await?.disarm();
             Ok(slot.permit())
         }))
     }
 
     #[inline]
     fn release_slot(self: &Arc<Self>) {
-        self.slots.release(|| ReservedSlot::new(self), ReservedSlot::keep);
+        self.slots.release(|| ReservedSlot::new(self), ReservedSlot::disarm);
     }
 
     /// The number of calls that hold a slot.

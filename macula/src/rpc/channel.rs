@@ -28,7 +28,7 @@ pub(crate) use self::silence::PeerHealthChange;
 use super::RpcError;
 use super::server::RpcServer;
 use super::server::task_pool::TaskPool;
-use crate::limits::{DIRECTORY_BODY, FRAME_OVERHEAD};
+use crate::limits::{MAX_DIRECTORY_BODY_BYTES, FRAME_OVERHEAD};
 use crate::rpc::Answer;
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
@@ -46,7 +46,7 @@ pub(crate) struct Channel {
     /// Incoming requests.
     pub(super) running: IncomingCalls,
     pub(super) tasks: Arc<TaskPool>,
-    silence: PeerHealth,
+    peer_health: PeerHealth,
     go_away: GracefulClose,
     usage: LastCallTime,
     load: PeerLoad,
@@ -66,7 +66,7 @@ impl Channel {
             deadlines: DeadlineTimer::new(link.since),
             running: IncomingCalls::default(),
             tasks: Arc::default(),
-            silence: PeerHealth::default(),
+            peer_health: PeerHealth::default(),
             go_away: GracefulClose::default(),
             usage: LastCallTime::default(),
             load: PeerLoad::default(),
@@ -128,7 +128,7 @@ impl Channel {
                 ProtocolViolation::NotReading
             );
         }
-        self.link.close_violated();
+        self.link.close_for_violation();
     }
 
     /// Rate-limits log lines of this kind about the peer. If a line may be logged now, returns how
@@ -175,7 +175,7 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
     }
 
     fn max_frame(&self) -> usize {
-        self.channel.server.limits.max_body.max(DIRECTORY_BODY) + FRAME_OVERHEAD
+        self.channel.server.limits.max_body.max(MAX_DIRECTORY_BODY_BYTES) + FRAME_OVERHEAD
     }
 
     /// Rejects a request that exceeds this node's size limit. For an oversized reply, fails the

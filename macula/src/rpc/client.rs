@@ -67,7 +67,7 @@ impl Channel {
         let (waker, pending_calls) = {
             let mut calls = self.calls();
             let to_completed = |call: PendingCall| CompletedCall {
-                response: Response { result, headers, load: Some(load), term: call.term },
+                response: Response { result, headers, load: Some(load), term: call.budget },
                 replied: Some(now),
             };
             (calls.complete(id, to_completed), calls.len())

@@ -105,7 +105,7 @@ impl ResponseFuture {
         match &self.0 {
             ResponseStage::Waiting(sent) => {
                 let calls = sent.channel.calls();
-                calls.peek(sent.id).map(|call| call.term.deadline())
+                calls.peek(sent.id).map(|call| call.budget.deadline())
             }
             _ => None,
         }
@@ -257,7 +257,7 @@ pub(super) fn register(
     if !channel.link.accepts_headers(&headers) {
         return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
-    let call = PendingCall { fails_if_unresponsive: leave_if_silent, term: budget, moved };
+    let call = PendingCall { fails_if_unresponsive: leave_if_silent, budget, extension: moved };
     let needs_stream = !channel.link.reserve_lane(length);
     let id = channel.calls().insert(call, needs_stream, waker.clone()).ok_or_else(connection_closed)?;
     channel.note_use();

@@ -237,7 +237,7 @@ impl Channel {
         if self.server.is_draining() && !self.outlasts_drain(method) {
             Some(ReplyStatus::Draining)
         } else {
-            self.going_away()
+            self.closing_status()
         }
     }
 

@@ -117,9 +117,9 @@ impl SentRequest {
         if let Poll::Ready(Ok(mut first)) = items.poll_first(stream, cx) {
             let mut budget = self.budget;
             if let Some(call) = self.channel.calls().find(id) {
-                call.term.lift();
+                call.budget.lift();
                 call.fails_if_unresponsive = false;
-                budget = call.term;
+                budget = call.budget;
             }
             let headers = std::mem::take(&mut first.headers);
             let response = Response { result: Ok(Bytes::new()), headers, load: None, term: budget };
@@ -183,7 +183,7 @@ impl CallInput {
     /// Removes the call's deadline, because the handler is reading the input.
     pub fn begin(&self) {
         if let Some(call) = self.channel.calls().find(self.call) {
-            call.term.lift();
+            call.budget.lift();
         }
     }
 
@@ -200,7 +200,7 @@ impl CallInput {
         }
         let deadline = deadline_after(timeout);
         if let Some(call) = self.channel.calls().find(self.call) {
-            call.term.set_fixed(deadline);
+            call.budget.set_fixed(deadline);
         }
         self.channel.schedule_expiry(deadline);
     }

@@ -37,7 +37,7 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
 pub(crate) struct AdmittedPeer {
     pub(crate) introduction: Introduction,
     /// The generation with which this node has introduced itself.
-    pub(crate) own_generation: u64,
+    pub(crate) local_generation: u64,
     /// The negotiated protocol version.
     pub(crate) version: u16,
     /// This node requested the member table of the peer.
@@ -120,12 +120,12 @@ async fn dialler_handshake(
         // The other side detects this as well, and closes the connection.
         write(connection, &mut send, &initial_bytes).await?;
         connection.closed().await;
-        return Err(AdmissionError::OwnKey(introduction.member.addr));
+        return Err(AdmissionError::DuplicateKey(introduction.member.addr));
     }
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
-        own_generation: local_introduction.member.generation,
+        local_generation: local_introduction.member.generation,
         version,
         requested_members: local_introduction.joining,
         initial_bytes,
@@ -166,12 +166,12 @@ async fn listener_handshake(
     write(connection, &mut send, &frames).await?;
     let introduction = read_introduction(connection, &mut recv, peer).await?;
     if peer == local_id {
-        return Err(AdmissionError::OwnKey(introduction.member.addr));
+        return Err(AdmissionError::DuplicateKey(introduction.member.addr));
     }
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
-        own_generation: local_introduction.member.generation,
+        local_generation: local_introduction.member.generation,
         version,
         requested_members: local_introduction.joining,
         initial_bytes: Vec::new(),
@@ -239,7 +239,7 @@ async fn read_introduction(
 /// Raises the limits of the connection to those of a member.
 fn raise_limits(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(limits::ADMITTED_WINDOW));
-    connection.set_max_concurrent_uni_streams(VarInt::from_u32(limits::FIRST_BODY_STREAMS));
+    connection.set_max_concurrent_uni_streams(VarInt::from_u32(limits::INITIAL_BODY_STREAMS));
 }
 
 fn session(

@@ -85,7 +85,7 @@ impl Controller for BoundedCubic {
     }
 
     fn window(&self) -> u64 {
-        self.inner.window().min(self.min_rtt.bytes())
+        self.inner.window().min(self.min_rtt.bandwidth_delay_product())
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -132,7 +132,7 @@ impl MinRtt {
     }
 
     /// The bandwidth-delay product of a fast network at the minimum RTT, in bytes.
-    fn bytes(&self) -> u64 {
+    fn bandwidth_delay_product(&self) -> u64 {
         let current = self.current.map(|(_, min_rtt)| min_rtt);
         let Some(min_rtt) = self.previous.into_iter().chain(current).min() else { return u64::MAX };
         let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
@@ -150,18 +150,18 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn min_rtt_follows_the_shortest_recent_round_trip() {
         let (start, mut min_rtt) = (Instant::now(), MinRtt::default());
-        assert_eq!(min_rtt.bytes(), u64::MAX);
+        assert_eq!(min_rtt.bandwidth_delay_product(), u64::MAX);
         min_rtt.add_sample(start, MS / 10);
-        assert_eq!(min_rtt.bytes(), MIN_WINDOW);
+        assert_eq!(min_rtt.bandwidth_delay_product(), MIN_WINDOW);
         min_rtt.add_sample(start + MIN_RTT_PERIOD - MS, 50 * MS);
-        assert_eq!(min_rtt.bytes(), MIN_WINDOW);
+        assert_eq!(min_rtt.bandwidth_delay_product(), MIN_WINDOW);
         // The path has changed.
         min_rtt.add_sample(start + MIN_RTT_PERIOD, 50 * MS);
-        assert_eq!(min_rtt.bytes(), MIN_WINDOW);
+        assert_eq!(min_rtt.bandwidth_delay_product(), MIN_WINDOW);
         min_rtt.add_sample(start + 2 * MIN_RTT_PERIOD, 50 * MS);
-        assert_eq!(min_rtt.bytes(), 50_000 * BYTES_PER_MICRO);
+        assert_eq!(min_rtt.bandwidth_delay_product(), 50_000 * BYTES_PER_MICRO);
         min_rtt.add_sample(start + 2 * MIN_RTT_PERIOD, 2 * MS);
-        assert_eq!(min_rtt.bytes(), 2000 * BYTES_PER_MICRO);
+        assert_eq!(min_rtt.bandwidth_delay_product(), 2000 * BYTES_PER_MICRO);
     }
 
     #[test]

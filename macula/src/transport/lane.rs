@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::bulk::BulkQueue;
-pub(super) use self::bulk::Taken;
+pub(super) use self::bulk::DequeueSignal;
 pub(super) use self::stream::LaneWriter;
 use crate::limits;
 use crate::sync::{Mutex, MutexGuard};
@@ -370,7 +370,7 @@ impl LaneSender {
         }
         std::mem::swap(&mut buffer.bytes, batch);
         buffer.longest_batch = buffer.longest_batch.max(batch.len());
-        self.on_taken(buffer, batch.len());
+        self.release_backpressure(buffer, batch.len());
         true
     }
 
@@ -379,17 +379,17 @@ impl LaneSender {
         let mut buffer = self.buffer.lock();
         buffer.close_chunk();
         out.append(&mut buffer.chunks);
-        let taken = std::mem::take(&mut buffer.chunk_bytes);
+        let dequeued = std::mem::take(&mut buffer.chunk_bytes);
         if let Some(bulk) = &mut buffer.bulk {
             bulk.take(out);
         }
         let has_more = buffer.has_chunks();
-        self.on_taken(buffer, taken);
+        self.release_backpressure(buffer, dequeued);
         has_more
     }
 
     /// Releases the backpressure if a batch of `bytes` bytes had caused it.
-    fn on_taken(&self, buffer: MutexGuard<'_, LaneBuffer>, bytes: usize) {
+    fn release_backpressure(&self, buffer: MutexGuard<'_, LaneBuffer>, bytes: usize) {
         if bytes >= limits::LANE_HIGH_WATER && !buffer.closed {
             self.is_backpressured.store(false, Ordering::Relaxed);
             drop(buffer);

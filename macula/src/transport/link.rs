@@ -61,7 +61,7 @@ const MAX_TRANSFERS: usize = 32;
 pub(crate) struct PeerLink {
     pub(crate) peer: Member,
     /// The generation with which this node has introduced itself.
-    pub(crate) own_generation: u64,
+    pub(crate) local_generation: u64,
     /// Whether this node initiated the connection.
     pub(crate) dialled: bool,
     /// A token that is equal at both ends and unique per connection. It is the tie-breaker between
@@ -158,7 +158,7 @@ impl PeerLink {
             is_udp && is_own_port(&admitted.introduction.member, connection.remote_address());
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
-            own_generation: admitted.own_generation,
+            local_generation: admitted.local_generation,
             dialled,
             token,
             since: Instant::now(),
@@ -288,10 +288,10 @@ impl PeerLink {
     }
 
     /// Derives a secret that only the two ends of this connection know.
-    pub(super) fn export(&self, label: &[u8], number: u64) -> io::Result<blake3::Hash> {
+    pub(super) fn export(&self, label: &[u8], socket_id: u64) -> io::Result<blake3::Hash> {
         let mut secret = [0; 32];
         let exported =
-            self.connection.export_keying_material(&mut secret, label, &number.to_le_bytes());
+            self.connection.export_keying_material(&mut secret, label, &socket_id.to_le_bytes());
         exported.map_err(|_| io::Error::other("cannot export keying material"))?;
         Ok(secret.into())
     }
@@ -365,7 +365,7 @@ impl PeerLink {
     }
 
     /// Closes the connection because the peer violated the protocol.
-    pub(crate) fn close_violated(&self) {
+    pub(crate) fn close_for_violation(&self) {
         self.connection.close(CLOSE_VIOLATION, b"");
     }
 
@@ -394,7 +394,7 @@ impl PeerLink {
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         match message {
-            Message::Ping(number) => self.answer(&Message::Pong(number)),
+            Message::Ping(nonce) => self.answer(&Message::Pong(nonce)),
             Message::Credit { id, bytes } => {
                 self.items.add_credit(id, bytes);
                 Ok(())
@@ -407,8 +407,8 @@ impl PeerLink {
             // The response to a liveness ping. Any message proves liveness, so there is nothing to
             // do.
             Message::Pong(0) => Ok(()),
-            Message::Pong(number) => {
-                self.pings.answer(number);
+            Message::Pong(nonce) => {
+                self.pings.answer(nonce);
                 Ok(())
             }
             Message::Link(_) => Err(ProtocolViolation::Unexpected("link message outside the lane")),
@@ -422,7 +422,7 @@ impl PeerLink {
             if datagram.is_empty() {
                 continue;
             }
-            self.note_received();
+            self.mark_received();
             handler.datagram(datagram);
         }
         std::future::pending().await

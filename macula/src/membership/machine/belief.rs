@@ -49,9 +49,9 @@ impl MembershipMachine {
             return None;
         }
         self.forget_unconfirmed_generation(&read.from);
-        self.note_acknowledgement(&read);
-        let accused = read.accused == Some(me);
-        if accused && !self.claims.may_renew(now) {
+        self.record_ack(&read);
+        let declared_dead = read.declared_dead == Some(me);
+        if declared_dead && !self.claims.may_renew(now) {
             return None;
         }
         let count = read.claims.len();
@@ -99,7 +99,7 @@ impl MembershipMachine {
                 return None;
             }
         };
-        self.deferred.push(MembershipOutput::Introduced);
+        self.deferred.push(MembershipOutput::MemberTableReceived);
         table.truncate(self.max_members);
         table.retain(|claim| self.accepts(claim, ClaimSource::Table(sender), now));
         Some(table)
@@ -131,7 +131,7 @@ impl MembershipMachine {
         match self.claims.evaluate(claim, from, me, (known, nodes), now) {
             ClaimVerdict::Accept => {
                 drop(members);
-                self.note_left(claim);
+                self.record_if_departed(claim);
                 true
             }
             ClaimVerdict::Drop => false,
@@ -153,14 +153,14 @@ impl MembershipMachine {
     }
 
     /// Records a departure if the accepted claim says that its node has left.
-    fn note_left(&mut self, claim: &MemberClaim) {
+    fn record_if_departed(&mut self, claim: &MemberClaim) {
         if claim.state() == foca::State::Down && claim.incarnation() == LEFT_INCARNATION {
-            self.note_departure(claim.id());
+            self.record_departure(claim.id());
         }
     }
 
     /// Records that a node has left.
-    pub(super) fn note_departure(&mut self, member: &Member) {
+    pub(super) fn record_departure(&mut self, member: &Member) {
         if self.departed.len() < self.max_members || self.departed.contains_key(&member.id) {
             let generation = self.departed.entry(member.id).or_insert(member.generation);
             *generation = member.generation.max(*generation);
@@ -209,7 +209,7 @@ impl MembershipMachine {
 
     /// Applies the result of a verification: whether the claim or the suspicion about this
     /// generation of a node was true. A claim about another generation is verified separately.
-    pub(super) fn settle(
+    pub(super) fn complete_verification(
         &mut self,
         claimed: &Member,
         is_true: bool,
@@ -232,9 +232,9 @@ impl MembershipMachine {
                 self.forward_timer(timer);
             }
         }
-        let claim = self.claims.settle(claimed, is_true);
+        let claim = self.claims.complete_verification(claimed, is_true);
         if let Some(claim) = &claim {
-            self.note_left(claim);
+            self.record_if_departed(claim);
         }
         self.foca.apply_many(claim.into_iter(), true, &mut self.outputs)
     }

@@ -46,7 +46,7 @@ impl MembershipMachine {
             _ => self.foca.num_members().min(MAX_SKIPPED_MEMBERS),
         };
         for skipped in 0..=max_skipped {
-            let mut probe = HeldProbe::new(&mut self.outputs);
+            let mut probe = BufferedProbe::new(&mut self.outputs);
             // foca selects the member. If the previous member was skipped, foca reports an
             // incomplete probe and continues.
             if let Err(error) = self.foca.handle_timer(Timer::ProbeRandomMember(token), &mut probe)
@@ -81,7 +81,7 @@ impl MembershipMachine {
         }
     }
 
-    pub(super) fn note_acknowledgement(&mut self, packet: &Packet<'_>) {
+    pub(super) fn record_ack(&mut self, packet: &Packet<'_>) {
         self.pending_probe.take_if(|probe| {
             probe.target == packet.from && packet.message == Message::Ack(probe.number)
         });
@@ -112,14 +112,14 @@ impl MembershipMachine {
 }
 
 /// Buffers a probe that foca has started: its ping and the timers for its next steps.
-struct HeldProbe<'o> {
+struct BufferedProbe<'o> {
     outputs: &'o mut AccumulatingRuntime<Member>,
     ping: Option<(Member, Bytes)>,
     timers: Vec<(Timer<Member>, Duration)>,
     has_previous_failed: bool,
 }
 
-impl<'o> HeldProbe<'o> {
+impl<'o> BufferedProbe<'o> {
     fn new(outputs: &'o mut AccumulatingRuntime<Member>) -> Self {
         Self { outputs, ping: None, timers: Vec::new(), has_previous_failed: false }
     }
@@ -135,7 +135,7 @@ impl<'o> HeldProbe<'o> {
     }
 }
 
-impl Runtime<Member> for HeldProbe<'_> {
+impl Runtime<Member> for BufferedProbe<'_> {
     fn notify(&mut self, notification: Notification<'_, Member>) {
         self.outputs.notify(notification);
     }

@@ -19,7 +19,7 @@ use crate::membership::claims::MemberClaim;
 use crate::membership::{Member, MembershipOutput, config_for};
 
 /// The size of the first sample, and the factor by which samples grow.
-const GROWTH: usize = 4;
+const SAMPLE_GROWTH_FACTOR: usize = 4;
 const MAX_SAMPLE_SIZE: usize = 256;
 /// With this many answers, a node has pinged as many times its share of the members, and can leave
 /// the rest to the other survivors.
@@ -40,7 +40,7 @@ pub(super) struct Sweep {
 impl Sweep {
     pub(super) fn start(&mut self, now: Instant) {
         if self.not_before.is_none_or(|at| at <= now) {
-            self.sample_size.get_or_insert(GROWTH);
+            self.sample_size.get_or_insert(SAMPLE_GROWTH_FACTOR);
         }
     }
 
@@ -82,7 +82,7 @@ impl MembershipMachine {
         sample.shuffle(&mut self.rng);
         sample.sort_by_cached_key(|member| !is_preferred(&member.id));
         sample.truncate(size);
-        sweep.sample_size = Some((size * GROWTH).min(MAX_SAMPLE_SIZE));
+        sweep.sample_size = Some((size * SAMPLE_GROWTH_FACTOR).min(MAX_SAMPLE_SIZE));
         sweep.in_flight.extend(sample.iter().map(|member| member.id));
         sweep.sampled.extend(&sweep.in_flight);
         self.deferred.extend(sample.into_iter().map(MembershipOutput::Ping));

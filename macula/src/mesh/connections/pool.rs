@@ -272,7 +272,7 @@ impl ConnectionPool {
         let path_cost =
             |link: &PeerLink| 2 * u8::from(link.is_relayed) + u8::from(link.is_tunnelled);
         // Both ends compare both generations, or each would keep another connection.
-        let generations = |link: &PeerLink| (link.peer.generation, link.own_generation);
+        let generations = |link: &PeerLink| (link.peer.generation, link.local_generation);
         let outranks = |old: &Channel| {
             let is_open = old.is_open();
             let is_unresponsive = old.is_unresponsive();

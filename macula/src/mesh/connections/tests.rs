@@ -193,7 +193,7 @@ async fn connection_with_an_unanswered_call_closes_without_the_done_message() {
     }
     let channel = server.0.core.connections.channel(&client.id()).unwrap();
     let theirs = client.0.core.connections.channel(&server.id()).unwrap();
-    channel.leave_unanswered(Instant::now() + 60_000 * MS);
+    channel.record_unanswered(Instant::now() + 60_000 * MS);
     channel.go_away(false);
     channel.finish();
     theirs.link.closed.cancelled().await;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Dialler;
 use crate::identity::NodeId;
-use crate::mesh::reach::source_towards;
+use crate::mesh::reach::source_ip_for;
 use crate::rpc::channel::Channel;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
@@ -112,7 +112,7 @@ impl Dialler {
         };
         // Most addresses in other private networks have no route, and `quinn` would log a warning for each.
         let has_route =
-            |addr: &&SocketAddr| !self.local.endpoint.is_udp || source_towards(**addr).is_some();
+            |addr: &&SocketAddr| !self.local.endpoint.is_udp || source_ip_for(**addr).is_some();
         for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_real).filter(has_route) {
             socket.probe(channel.link.token, *addr);
         }

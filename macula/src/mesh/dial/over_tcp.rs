@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::{Dialler, await_dial};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
-use crate::mesh::reach::{needs_relay, source_towards};
+use crate::mesh::reach::{needs_relay, source_ip_for};
 use crate::mesh::tasks::LAST_PACKETS_TIMEOUT;
 use crate::rpc::channel::Channel;
 use crate::text::Safe;
@@ -199,7 +199,7 @@ impl Dialler {
     /// Sends a small datagram to a relay. Resolves if the relay responds.
     fn probe_udp(&self, addr: SocketAddr) -> impl Future<Output = ()> + use<> {
         // `quinn` would log a warning for a datagram without a route.
-        let has_route = !self.local.endpoint.is_udp || source_towards(addr).is_some();
+        let has_route = !self.local.endpoint.is_udp || source_ip_for(addr).is_some();
         let socket = self.local.endpoint.relays.as_ref().filter(|_| has_route);
         let answer = socket.map(|socket| socket.request_addr(addr));
         async move {
@@ -319,7 +319,7 @@ impl Dialler {
     }
 
     /// Updates whether this node uses TCP, after a connection has opened or closed.
-    pub(in crate::mesh) fn note_tcp_use(&self, changed: &Channel) {
+    pub(in crate::mesh) fn update_uses_tcp(&self, changed: &Channel) {
         if self.dialling_socket().is_none() || !changed.link.is_tunnelled && !self.reach.uses_tcp()
         {
             return;

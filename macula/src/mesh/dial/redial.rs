@@ -26,7 +26,7 @@ const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an old connection has to answer once a new one works, on top of two round trips.
 const RECOVERY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of dials after which an advertised address counts as unreachable.
-const MOVE_ATTEMPTS: usize = 3;
+const ADVERTISED_ADDR_DIAL_ATTEMPTS: usize = 3;
 
 impl Dialler {
     /// Redials a peer that is unresponsive on its connection. Does nothing if that was
@@ -118,7 +118,7 @@ impl Dialler {
         let this = Arc::clone(self);
         let channel = Arc::clone(channel);
         self.local.tasks.spawn(async move {
-            for attempt in 1..=MOVE_ATTEMPTS {
+            for attempt in 1..=ADVERTISED_ADDR_DIAL_ATTEMPTS {
                 // An earlier connection could lose the tie-break against the old one.
                 sleep(SIMULTANEOUS_DIAL_WINDOW).await;
                 if !this.connections.pool().is_current(&channel) {
@@ -126,7 +126,7 @@ impl Dialler {
                 }
                 match this.dial_directly(peer.id, peer.addr).await {
                     Ok(_) => return,
-                    Err(error) if attempt == MOVE_ATTEMPTS => {
+                    Err(error) if attempt == ADVERTISED_ADDR_DIAL_ATTEMPTS => {
                         this.report_unreachable_addr(&peer, seed, &error)
                     }
                     Err(_) => {}
@@ -154,7 +154,7 @@ impl Dialler {
 
     /// Announces a change of the machine's address, and then redials the connected peers, because
     /// only the dialling end of a QUIC connection can migrate. Must be called periodically.
-    pub(in crate::mesh) async fn follow_own_addr(self: &Arc<Self>) {
+    pub(in crate::mesh) async fn handle_local_addr_change(self: &Arc<Self>) {
         let own_ip = self.local.me().addr.ip();
         let members: Vec<_> = {
             let state = self.cluster.state();
@@ -162,7 +162,7 @@ impl Dialler {
                 state.members().values().filter(|it| !needs_relay(it) && it.addr.ip() != own_ip);
             remote.map(|member| member.addr).take(MAX_ROUTE_LOOKUPS).collect()
         };
-        if self.reach.follow_routes(&members).await {
+        if self.reach.update_addr_from_routes(&members).await {
             for channel in self.connections.channels() {
                 let peer = self.connections.peer_identity(&channel);
                 self.begin_dial(&mut self.connections.pool(), peer.id, peer.addr);
@@ -179,7 +179,7 @@ pub(super) async fn has_recovered(channel: &Channel, round_trip: Duration) -> bo
 /// Whether the peer answers a new ping in time.
 pub(super) async fn answers_within(channel: &Channel, time: Duration) -> bool {
     let nonce = rand::random_range(1..=u64::MAX);
-    let ping = channel.link.pings.open(nonce);
+    let ping = channel.link.pings.register(nonce);
     channel.link.lane.push(&Message::Ping(nonce)).is_ok()
         && timeout(time, ping.answered()).await.is_ok()
 }

@@ -71,14 +71,14 @@ impl DirectorySync {
         let all =
             self.cluster.state().broadcasts_mut().batch(MAX_POLLED_BYTES, now, &mut rand::rng());
         let mut bytes = 0;
-        let fits = |entry: &LoadReportBatchEntry, next: &LoadReportBatchEntry| {
+        let fits_in_datagram = |entry: &LoadReportBatchEntry, next: &LoadReportBatchEntry| {
             bytes += entry.encoded_len();
             // One byte each for the kind and the number of entries.
-            let fits = 2 + bytes + next.encoded_len() <= limits::DATAGRAM;
-            bytes = if fits { bytes } else { 0 };
-            fits
+            let fits_in_datagram = 2 + bytes + next.encoded_len() <= limits::MAX_DATAGRAM_BYTES;
+            bytes = if fits_in_datagram { bytes } else { 0 };
+            fits_in_datagram
         };
-        all.chunk_by(fits).for_each(|batch| self.send_broadcast(link, datagram(batch)));
+        all.chunk_by(fits_in_datagram).for_each(|batch| self.send_broadcast(link, datagram(batch)));
     }
 
     fn send_broadcast(&self, link: &PeerLink, datagram: Bytes) {
@@ -91,7 +91,7 @@ impl DirectorySync {
         let (members, mut batch) = {
             let mut state = self.cluster.state();
             state.broadcasts_mut().set_local(fact, now)?;
-            let batch = state.broadcasts_mut().batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+            let batch = state.broadcasts_mut().batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
             (Vec::from_iter(state.members().values().copied()), batch)
         };
         let reaches_all =

@@ -32,7 +32,7 @@ pub(super) struct StallTracker(Option<(Stall, Instant)>);
 
 impl StallTracker {
     /// Records one period of the timer: its `delay`, and the longest handler poll with its method.
-    pub(super) fn note(
+    pub(super) fn record(
         &mut self,
         delay: Duration,
         longest_poll: Option<(Duration, String)>,
@@ -70,7 +70,7 @@ mod tests {
     fn handler_is_blamed_only_if_its_poll_explains_the_stall() {
         let cause = |delay, poll_time| {
             let mut stalls = StallTracker::default();
-            stalls.note(delay, Some((poll_time, "Users.find".to_owned())), Instant::now());
+            stalls.record(delay, Some((poll_time, "Users.find".to_owned())), Instant::now());
             stalls.take_cause()
         };
         let blamed = Stall { duration: 8 * SECOND, method: Some("Users.find".to_owned()) };
@@ -83,13 +83,13 @@ mod tests {
     #[test]
     fn longest_stall_is_blamed_once_and_only_while_it_is_recent() {
         let (mut stalls, start) = (StallTracker::default(), Instant::now());
-        stalls.note(7 * SECOND, None, start);
-        stalls.note(2 * SECOND, None, start + 3 * SECOND);
+        stalls.record(7 * SECOND, None, start);
+        stalls.record(2 * SECOND, None, start + 3 * SECOND);
         assert_eq!(stalls.take_cause().map(|stall| stall.duration), Some(7 * SECOND));
         assert_eq!(stalls.take_cause(), None);
 
-        stalls.note(7 * SECOND, None, start);
-        stalls.note(Duration::ZERO, None, start + ATTRIBUTION_WINDOW + SECOND);
+        stalls.record(7 * SECOND, None, start);
+        stalls.record(Duration::ZERO, None, start + ATTRIBUTION_WINDOW + SECOND);
         assert_eq!(stalls.take_cause(), None);
     }
 }

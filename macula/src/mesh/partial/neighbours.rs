@@ -48,14 +48,14 @@ pub(super) enum Action {
 pub(crate) struct Neighbours {
     required: BTreeSet<NodeId>,
     optional: BTreeSet<NodeId>,
-    monitored: BTreeMap<NodeId, Monitored>,
+    monitored: BTreeMap<NodeId, MonitoredNeighbour>,
     lost: BTreeMap<NodeId, Redial>,
     /// Optional neighbours that have never responded.
-    tried: BTreeMap<NodeId, Redial>,
+    optional_redials: BTreeMap<NodeId, Redial>,
 }
 
 #[derive(Debug)]
-struct Monitored {
+struct MonitoredNeighbour {
     member: Member,
     missed_rounds: u32,
     has_responded: bool,
@@ -87,7 +87,7 @@ impl Neighbours {
         now: Instant,
     ) -> Vec<Action> {
         let mut before = std::mem::take(&mut self.monitored);
-        let mut tried = std::mem::take(&mut self.tried);
+        let mut optional_redials = std::mem::take(&mut self.optional_redials);
         let mut actions = Vec::new();
         for &(member, connection_state) in members {
             let known = before.remove(&member.id);
@@ -98,17 +98,17 @@ impl Neighbours {
                 let known = known.filter(|known| known.member == member);
                 actions.extend(self.monitor(member, connection_state, known));
             } else if self.optional.contains(&member.id) {
-                let known = tried.remove(&member.id).filter(|known| known.member == member);
+                let known = optional_redials.remove(&member.id).filter(|known| known.member == member);
                 let mut redial = known.unwrap_or(Redial { member, since: now, next: now });
                 if redial.next <= now {
                     let backoff = 4 * (now - redial.since);
                     redial.next = now + backoff.clamp(OPTIONAL_BACKOFF.0, OPTIONAL_BACKOFF.1);
                     actions.push(Action::TryDial(member));
                 }
-                self.tried.insert(member.id, redial);
+                self.optional_redials.insert(member.id, redial);
             }
         }
-        for (node, Monitored { member, .. }) in before {
+        for (node, MonitoredNeighbour { member, .. }) in before {
             self.lost.insert(node, Redial { member, since: now, next: now });
         }
         self.evict_lost(has_left, now);
@@ -123,10 +123,10 @@ impl Neighbours {
         &mut self,
         member: Member,
         connection_state: ConnectionState,
-        known: Option<Monitored>,
+        known: Option<MonitoredNeighbour>,
     ) -> Option<Action> {
         let mut state =
-            known.unwrap_or(Monitored { member, missed_rounds: 0, has_responded: false });
+            known.unwrap_or(MonitoredNeighbour { member, missed_rounds: 0, has_responded: false });
         state.has_responded |=
             matches!(connection_state, ConnectionState::Responsive | ConnectionState::Unresponsive);
         state.missed_rounds = if connection_state == ConnectionState::Responsive {

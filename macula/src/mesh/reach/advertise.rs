@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{ObservedAddr, Reachability, is_global, needs_relay, source_towards};
+use super::{ObservedAddr, Reachability, is_global, needs_relay, source_ip_for};
 use crate::membership::MembershipInput;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
@@ -35,7 +35,7 @@ impl Reachability {
         if is_settled || !is_seed && !known.ip().is_loopback() {
             return;
         }
-        let Some(ip) = source_towards(peer).filter(|ip| is_global(*ip)) else { return };
+        let Some(ip) = source_ip_for(peer).filter(|ip| is_global(*ip)) else { return };
         let addr = SocketAddr::new(ip, known.port());
         if addr != known {
             self.change_addr(addr).await;
@@ -54,14 +54,14 @@ impl Reachability {
 
     /// Updates the advertised address if the machine's address has changed, and returns whether it
     /// has. `members` are the addresses of some members on other machines.
-    pub(in crate::mesh) async fn follow_routes(&self, members: &[SocketAddr]) -> bool {
+    pub(in crate::mesh) async fn update_addr_from_routes(&self, members: &[SocketAddr]) -> bool {
         let targets = self.route_targets.lock().await;
         let me = self.local.me();
         let Some(targets) = targets.as_ref().filter(|_| !needs_relay(&me)) else { return false };
         let Ok(mut addr) = self.local.endpoint.local_addr() else { return false };
         if addr.ip().is_unspecified() {
             addr.set_ip(
-                targets.replacement(me.addr.ip(), members, source_towards).unwrap_or(me.addr.ip()),
+                targets.replacement(me.addr.ip(), members, source_ip_for).unwrap_or(me.addr.ip()),
             );
         }
         if addr == me.addr {
@@ -119,7 +119,7 @@ impl Reachability {
         if !self.local.endpoint.is_udp || !bound.ip().is_unspecified() {
             return Some(bound);
         }
-        Some(SocketAddr::new(source_towards(self.local.endpoint.origin(other))?, bound.port()))
+        Some(SocketAddr::new(source_ip_for(self.local.endpoint.origin(other))?, bound.port()))
     }
 
     /// Updates the advertised address if this node has started or stopped needing relays. `seen` is

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{INTERNET, is_global};
+use super::{DEFAULT_ROUTE_TARGETS, is_global};
 use crate::join::Seed;
 
 /// Maximum number of seeds, and of members, whose routes are looked up.
@@ -44,21 +44,21 @@ impl RouteTargets {
 
     /// Returns a new address if no route to a seed or a member starts at `current` any longer, so
     /// an additional network changes nothing. The default route stands in for missing seeds.
-    /// `source_towards` looks up a route, and is usually called once.
+    /// `source_ip_for` looks up a route, and is usually called once.
     pub(super) fn replacement(
         &self,
         current: IpAddr,
         members: &[SocketAddr],
-        source_towards: impl Fn(SocketAddr) -> Option<IpAddr>,
+        source_ip_for: impl Fn(SocketAddr) -> Option<IpAddr>,
     ) -> Option<IpAddr> {
         if current.is_loopback() && self.allows_loopback {
             return None;
         }
         let source = |target: &SocketAddr| {
-            source_towards(*target).filter(|ip| is_global(*ip) && (self.has_ipv6 || ip.is_ipv4()))
+            source_ip_for(*target).filter(|ip| is_global(*ip) && (self.has_ipv6 || ip.is_ipv4()))
         };
         let mut to_seeds = self.seeds.iter().filter_map(source).peekable();
-        let internet = if to_seeds.peek().is_none() { &INTERNET[..] } else { &[] };
+        let internet = if to_seeds.peek().is_none() { &DEFAULT_ROUTE_TARGETS[..] } else { &[] };
         // The peers may lack the other IP version.
         let internet =
             internet.iter().filter(|it| current.is_loopback() || it.is_ipv4() == current.is_ipv4());
@@ -78,7 +78,7 @@ mod tests {
         const NEW: &str = "10.0.0.3";
         let seed = Seed::parse("10.1.0.1:9", "").unwrap();
         let member = "10.2.0.1:9".parse().unwrap();
-        let destinations = [seed.literal().unwrap(), member, INTERNET[0], INTERNET[1]];
+        let destinations = [seed.literal().unwrap(), member, DEFAULT_ROUTE_TARGETS[0], DEFAULT_ROUTE_TARGETS[1]];
         let targets = RouteTargets::new("[::]:9".parse().unwrap(), &[seed], true);
         for (case, current, sources, expected) in [
             ("new lease", OLD, [NEW, NEW, NEW, ""], NEW),

@@ -37,22 +37,22 @@ impl<T> FairQueue<T> {
 
     /// Appends an entry and returns its number. An entry without a flow is never a victim.
     pub(super) fn push(&mut self, flow: Option<Flow>, value: T) -> u64 {
-        let number = self.next;
+        let entry_id = self.next;
         self.next += 1;
-        self.entries.insert(number, (flow, value));
+        self.entries.insert(entry_id, (flow, value));
         if let Some(flow) = flow {
-            self.flows.entry(flow).or_default().insert(number);
+            self.flows.entry(flow).or_default().insert(entry_id);
         }
-        number
+        entry_id
     }
 
-    pub(super) fn remove(&mut self, number: u64) -> Option<T> {
-        let (flow, value) = self.entries.remove(&number)?;
+    pub(super) fn remove(&mut self, entry_id: u64) -> Option<T> {
+        let (flow, value) = self.entries.remove(&entry_id)?;
         if let Some(flow) = flow
-            && let Some(numbers) = self.flows.get_mut(&flow)
+            && let Some(entry_ids) = self.flows.get_mut(&flow)
         {
-            numbers.remove(&number);
-            if numbers.is_empty() {
+            entry_ids.remove(&entry_id);
+            if entry_ids.is_empty() {
                 self.flows.remove(&flow);
             }
         }
@@ -73,8 +73,8 @@ impl<T> FairQueue<T> {
         self.remove(*self.entries.first_key_value()?.0)
     }
 
-    pub(super) fn get(&self, number: u64) -> Option<&T> {
-        self.entries.get(&number).map(|(_, value)| value)
+    pub(super) fn get(&self, entry_id: u64) -> Option<&T> {
+        self.entries.get(&entry_id).map(|(_, value)| value)
     }
 
     pub(super) fn newest(&self) -> Option<&T> {
@@ -92,8 +92,8 @@ impl<T> FairQueue<T> {
 
     /// Removes the newest entry of the lightest flow of the highest priority.
     pub(super) fn pop_fair(&mut self) -> Option<T> {
-        let ranked = self.flows.iter().filter_map(|(flow, numbers)| {
-            Some((flow.priority, Reverse(numbers.len()), *numbers.last()?))
+        let ranked = self.flows.iter().filter_map(|(flow, entry_ids)| {
+            Some((flow.priority, Reverse(entry_ids.len()), *entry_ids.last()?))
         });
         self.remove(ranked.max()?.2)
     }
@@ -117,9 +117,9 @@ impl<T> FairQueue<T> {
         // Fast path for the common case of a single flow: reject without allocating.
         rivals.clone().find(|(other, _)| **other != flow)?;
         let mut rivals: BTreeMap<_, _> =
-            rivals.map(|(other, numbers)| (*other, numbers.iter())).collect();
+            rivals.map(|(other, entry_ids)| (*other, entry_ids.iter())).collect();
         let mut evict = || {
-            let shares = rivals.iter().map(|(other, numbers)| (*other, numbers.len()));
+            let shares = rivals.iter().map(|(other, entry_ids)| (*other, entry_ids.len()));
             let victim = heaviest_rival(flow, &Vec::from_iter(shares))?;
             rivals.get_mut(&victim)?.next_back().copied()
         };

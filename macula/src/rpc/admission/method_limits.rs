@@ -32,9 +32,9 @@ pub(super) struct MethodLimits {
 }
 
 /// The decision of a method's limiter for one call.
-pub(super) enum Limited {
+pub(super) enum LimiterOutcome {
     Decided(Decision),
-    Queued(LimitedCall),
+    Queued(LimiterQueueEntry),
 }
 
 impl MethodLimits {
@@ -80,16 +80,16 @@ impl MethodLimits {
         self.observation(method, ticket)
     }
 
-    pub(super) fn arrive(self: &Arc<Self>, flow: Flow, time_left: Duration) -> Limited {
+    pub(super) fn arrive(self: &Arc<Self>, flow: Flow, time_left: Duration) -> LimiterOutcome {
         let (sender, decision) = oneshot::channel();
         let method = flow.method;
         // If the call is gone, dropping its observation frees the slot.
         let waiter = || Box::new(move |decision| drop(sender.send(decision))) as Waiter;
         match self.update(method, |limiter, now| limiter.arrive(now, flow, time_left, waiter)) {
-            Arrival::Start(ticket) => Limited::Decided(Ok(self.observation(method, ticket))),
-            Arrival::Rejected { retry_after } => Limited::Decided(Err(retry_after)),
-            Arrival::Queued(number) => {
-                Limited::Queued(LimitedCall { limits: Arc::clone(self), method, number, decision })
+            Arrival::Start(ticket) => LimiterOutcome::Decided(Ok(self.observation(method, ticket))),
+            Arrival::Rejected { retry_after } => LimiterOutcome::Decided(Err(retry_after)),
+            Arrival::Queued(entry_id) => {
+                LimiterOutcome::Queued(LimiterQueueEntry { limits: Arc::clone(self), method, entry_id, decision })
             }
         }
     }
@@ -165,19 +165,19 @@ impl Drop for Observation {
 }
 
 /// An entry in a limiter's queue, removed when dropped.
-pub(super) struct LimitedCall {
+pub(super) struct LimiterQueueEntry {
     limits: Arc<MethodLimits>,
     method: u64,
-    number: u64,
+    entry_id: u64,
     decision: oneshot::Receiver<Decision>,
 }
 
-impl LimitedCall {
+impl LimiterQueueEntry {
     pub(super) async fn decision(mut self) -> Decision {
         loop {
             // The limiter has no task, so queued calls keep its time while all handlers are parked.
             let tick =
-                self.limits.update(self.method, |limiter, now| limiter.next_tick(now, self.number));
+                self.limits.update(self.method, |limiter, now| limiter.next_tick(now, self.entry_id));
             if let Ok(decision) = timeout_at(self.limits.origin + tick, &mut self.decision).await {
                 // The sender is dropped only after it has sent, or together with this future.
                 return decision.unwrap_or(Err(Duration::ZERO));
@@ -186,8 +186,8 @@ impl LimitedCall {
     }
 }
 
-impl Drop for LimitedCall {
+impl Drop for LimiterQueueEntry {
     fn drop(&mut self) {
-        self.limits.update(self.method, |limiter, _| limiter.leave(self.number));
+        self.limits.update(self.method, |limiter, _| limiter.leave(self.entry_id));
     }
 }

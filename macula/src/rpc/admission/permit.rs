@@ -114,7 +114,7 @@ impl fmt::Debug for Pass<'_> {
 /// An entry in the queue, removed when dropped.
 pub(super) struct QueuedCall {
     pub(super) gate: Arc<Gate>,
-    pub(super) number: u64,
+    pub(super) entry_id: u64,
     pub(super) grant: oneshot::Receiver<ReservedSlot>,
 }
 
@@ -127,7 +127,7 @@ impl QueuedCall {
 
 impl Drop for QueuedCall {
     fn drop(&mut self) {
-        self.gate.slots.leave(self.number);
+        self.gate.slots.leave(self.entry_id);
     }
 }
 
@@ -145,12 +145,12 @@ impl ReservedSlot {
     /// Converts this slot, and an already acquired slot in the outer gate, into a permit.
     pub(super) fn permit(self) -> Permit {
         let permit = Permit::new(Arc::clone(&self.gate));
-        self.keep();
+        self.disarm();
         permit
     }
 
     /// Consumes the guard without releasing the slot.
-    pub(super) fn keep(mut self) {
+    pub(super) fn disarm(mut self) {
         self.is_disarmed = true;
     }
 }

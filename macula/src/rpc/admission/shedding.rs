@@ -73,12 +73,12 @@ impl Gate {
     /// Takes a slot if one is free, or joins the queue if the call can meet its deadline. `inner`
     /// is the gate that the call came from, if any.
     #[inline]
-    pub(super) fn take_or_join(
+    pub(super) fn acquire_or_enqueue(
         &self,
         inner: Option<&Self>,
         call: &impl Fn() -> QueueRequest,
     ) -> QueueOutcome<ReservedSlot> {
-        if self.slots.take() { QueueOutcome::Free } else { self.join(inner, call()) }
+        if self.slots.take() { QueueOutcome::Acquired } else { self.join(inner, call()) }
     }
 
     fn join(&self, inner: Option<&Self>, call: QueueRequest) -> QueueOutcome<ReservedSlot> {
@@ -96,25 +96,25 @@ impl Gate {
         }
     }
 
-    /// Like `take_or_join`, but never rejects. For a call that has already queued once.
-    pub(super) fn take_or_force_join(self: &Arc<Self>) -> QueueOutcome<ReservedSlot> {
-        if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX, None) }
+    /// Like `acquire_or_enqueue`, but never rejects. For a call that has already queued once.
+    pub(super) fn acquire_or_force_enqueue(self: &Arc<Self>) -> QueueOutcome<ReservedSlot> {
+        if self.slots.take() { QueueOutcome::Acquired } else { self.slots.join(usize::MAX, None) }
     }
 
     /// Evicts just enough calls of lower-priority or heavier flows for a call of `flow` to meet its
     /// deadline. If that is not possible, evicts nothing. The order of the remaining calls does not
     /// change.
     fn evict_for(&self, inner: Option<&Self>, flow: Flow, time_left: Duration) -> bool {
-        let rivals =
-            if self.note_shedding() { EvictionScope::Any } else { EvictionScope::LowerPriority };
-        self.slots.evict_for(flow, rivals, |queued| {
+        let scope =
+            if self.record_rejection() { EvictionScope::Any } else { EvictionScope::LowerPriority };
+        self.slots.evict_for(flow, scope, |queued| {
             let mut ahead = (0..=queued.min(self.max_queued.checked_sub(1)?)).rev();
-            ahead.find(|ahead| self.fits_behind(*ahead, inner, time_left) != Some(false))
+            ahead.find(|ahead| self.meets_deadline_behind(*ahead, inner, time_left) != Some(false))
         })
     }
 
     /// Records that some call is rejected. Returns whether the overload is sustained.
-    fn note_shedding(&self) -> bool {
+    fn record_rejection(&self) -> bool {
         let mut shedding = self.shedding.lock();
         let now = Instant::now();
         let ongoing = shedding.filter(|(_, last)| now - *last < OVERLOAD_RESET_TIME);
@@ -129,7 +129,7 @@ impl Gate {
         if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.acquisitions()) {
             self.hold_time.expire();
         }
-        let in_time = self.fits_behind(self.queued_here(), inner, time_left);
+        let in_time = self.meets_deadline_behind(self.queued_here(), inner, time_left);
         if in_time != Some(true) {
             // The estimate rejects a call, or is not reliable enough to do so: take more samples.
             inner
@@ -141,7 +141,7 @@ impl Gate {
     }
 
     /// Whether a call would finish in time behind `ahead` queued calls. `None` without an estimate.
-    fn fits_behind(&self, ahead: usize, inner: Option<&Self>, time_left: Duration) -> Option<bool> {
+    fn meets_deadline_behind(&self, ahead: usize, inner: Option<&Self>, time_left: Duration) -> Option<bool> {
         let hold_time = self.hold_time.reliable_mean()?;
         // A call that has a slot here keeps it while it waits for the outer gate.
         let outer_wait = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());

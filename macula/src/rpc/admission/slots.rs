@@ -94,7 +94,7 @@ impl<T> CallSlots<T> {
             }
             let next = if free { after_taking(counts) } else { counts + ONE_WAITING };
             match self.counts.compare_exchange(counts, next, SeqCst, SeqCst) {
-                Ok(_) if free => return QueueOutcome::Free,
+                Ok(_) if free => return QueueOutcome::Acquired,
                 Ok(_) => break,
                 Err(changed) => counts = changed,
             }
@@ -109,17 +109,17 @@ impl<T> CallSlots<T> {
     pub(super) fn evict_for(
         &self,
         flow: Flow,
-        rivals: EvictionScope,
+        scope: EvictionScope,
         allowed: impl FnOnce(usize) -> Option<usize>,
     ) -> bool {
         let mut queue = self.queue.lock();
         // Look for a single victim first: most rejected calls belong to the heaviest flow, so there
         // is none.
-        let victims = queue.victims(flow, 1, rivals).and_then(|_| {
-            queue.victims(flow, queue.len().saturating_sub(allowed(queue.len())?), rivals)
+        let victims = queue.victims(flow, 1, scope).and_then(|_| {
+            queue.victims(flow, queue.len().saturating_sub(allowed(queue.len())?), scope)
         });
         let Some(victims) = victims else { return false };
-        let evicted = Vec::from_iter(victims.into_iter().filter_map(|number| queue.remove(number)));
+        let evicted = Vec::from_iter(victims.into_iter().filter_map(|entry_id| queue.remove(entry_id)));
         self.counts.fetch_sub(evicted.len() as u64 * ONE_WAITING, SeqCst);
         // Dropping the senders wakes the evicted calls, so the lock is released first.
         drop(queue);
@@ -127,9 +127,9 @@ impl<T> CallSlots<T> {
     }
 
     /// Leaves the queue, unless the call has already been granted a slot.
-    pub(super) fn leave(&self, number: u64) {
+    pub(super) fn leave(&self, entry_id: u64) {
         let mut queue = self.queue.lock();
-        if queue.remove(number).is_some() {
+        if queue.remove(entry_id).is_some() {
             self.counts.fetch_sub(ONE_WAITING, SeqCst);
         }
     }
@@ -196,7 +196,7 @@ impl<T> CallSlots<T> {
 /// The result of joining the queue.
 pub(super) enum QueueOutcome<T> {
     /// A slot has become free and is taken.
-    Free,
+    Acquired,
     /// The call is queued under this ticket number.
     Queued(u64, oneshot::Receiver<T>),
     Full,

@@ -28,7 +28,7 @@ pub(super) struct GracefulClose {
     /// New incoming requests are rejected.
     is_closing: AtomicBool,
     /// The connection is closing because this node considered the peer dead.
-    held_for_dead: AtomicBool,
+    is_peer_declared_dead: AtomicBool,
     /// The latest time until which the caller of an unanswered request may still be waiting, in
     /// milliseconds since the link was created; zero if there is no such request.
     unanswered: AtomicU64,
@@ -38,32 +38,32 @@ pub(super) struct GracefulClose {
 
 impl Channel {
     /// Starts rejecting incoming requests, because another connection has replaced this one or the
-    /// peer is considered dead (`held_for_dead`).
-    pub(crate) fn go_away(&self, held_for_dead: bool) {
-        self.go_away.held_for_dead.store(held_for_dead, Ordering::SeqCst);
+    /// peer is considered dead (`is_peer_declared_dead`).
+    pub(crate) fn go_away(&self, is_peer_declared_dead: bool) {
+        self.go_away.is_peer_declared_dead.store(is_peer_declared_dead, Ordering::SeqCst);
         self.go_away.is_closing.store(true, Ordering::SeqCst);
     }
 
     /// The rejection status for new requests, if the channel is closing. Call this after counting
     /// the request, so that [`finish`](Self::finish) cannot miss the request.
-    pub(in crate::rpc) fn going_away(&self) -> Option<ReplyStatus> {
-        let held_for_dead = || self.go_away.held_for_dead.load(Ordering::SeqCst);
+    pub(in crate::rpc) fn closing_status(&self) -> Option<ReplyStatus> {
+        let is_peer_declared_dead = || self.go_away.is_peer_declared_dead.load(Ordering::SeqCst);
         self.go_away
             .is_closing
             .load(Ordering::SeqCst)
-            .then(|| if held_for_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced })
+            .then(|| if is_peer_declared_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced })
     }
 
     /// Records that a started request finished without a reply: its `deadline` passed, or the peer
     /// did not read the whole reply. The caller may wait until `deadline`.
-    pub(crate) fn leave_unanswered(&self, deadline: Instant) {
+    pub(crate) fn record_unanswered(&self, deadline: Instant) {
         let until = self.link.age_at(deadline + DEADLINE_TOLERANCE);
         self.go_away.unanswered.fetch_max(until, Ordering::SeqCst);
     }
 
     /// Forgets unanswered requests once no caller can still be waiting for them. Until then, a
     /// waiting caller would take a graceful close to mean that its call has not run.
-    pub(crate) fn forget_unanswered(&self) {
+    pub(crate) fn expire_unanswered(&self) {
         let until = self.go_away.unanswered.load(Ordering::SeqCst);
         if until < self.link.age_ms() {
             // The compare-exchange fails if another request was concurrently left unanswered.
@@ -73,8 +73,8 @@ impl Channel {
     }
 
     /// Closes the connection gracefully: rejects new requests and waits for in-flight calls first.
-    pub(crate) async fn end(&self, held_for_dead: bool) {
-        self.go_away(held_for_dead);
+    pub(crate) async fn end(&self, is_peer_declared_dead: bool) {
+        self.go_away(is_peer_declared_dead);
         while !self.is_idle() {
             tokio::select! {
                 () = sleep(IDLE_CHECK_INTERVAL) => {}
@@ -89,7 +89,7 @@ impl Channel {
     /// once the peer has received everything.
     pub(crate) fn finish(&self) {
         let unanswered = self.go_away.unanswered.load(Ordering::SeqCst) != 0;
-        if self.going_away().is_some() && self.is_idle() && !unanswered {
+        if self.closing_status().is_some() && self.is_idle() && !unanswered {
             // Sending fails if the lane is already closed.
             let _ = self.link.lane.push(&Message::Done);
         }

@@ -25,9 +25,9 @@ use crate::wire::Message;
 pub(crate) struct PendingCall {
     /// The call may be retried on another node, so it fails when the peer becomes unresponsive.
     pub(crate) fails_if_unresponsive: bool,
-    pub(crate) term: DeadlineBudget,
+    pub(crate) budget: DeadlineBudget,
     /// Tracks the deadline extension.
-    pub(crate) moved: Option<DeadlineExtension>,
+    pub(crate) extension: Option<DeadlineExtension>,
 }
 
 /// The result of a request, until its caller polls it.
@@ -41,15 +41,15 @@ pub(crate) struct CompletedCall {
 impl PendingCall {
     /// Completes the request locally, without a reply from the peer.
     pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> CompletedCall {
-        let response = Response { result, headers: Headers::new(), load: None, term: self.term };
+        let response = Response { result, headers: Headers::new(), load: None, term: self.budget };
         CompletedCall { response, replied: None }
     }
 
     /// Applies the peer's deadline extension, capped by the local budget.
     pub(crate) fn extend(&mut self, by: Duration, now: Instant) -> Result<(), NotExtended> {
-        let granted = self.term.extend(by, now)?;
-        if let Some(moved) = &self.moved {
-            moved.add(granted);
+        let granted = self.budget.extend(by, now)?;
+        if let Some(extension) = &self.extension {
+            extension.add(granted);
         }
         Ok(())
     }
@@ -123,10 +123,10 @@ impl Channel {
         let (expired, next) = {
             let mut calls = self.calls();
             let expired = calls.complete_if(
-                |call| call.term.deadline() <= now,
+                |call| call.budget.deadline() <= now,
                 |call| call.end(Err(RpcError::Deadline { phase: Phase::Run })),
             );
-            (expired, calls.pending().map(|call| call.term.deadline()).min())
+            (expired, calls.pending().map(|call| call.budget.deadline()).min())
         };
         if let Some(next) = next {
             self.deadlines.add(next);

@@ -27,13 +27,13 @@ pub(super) enum PortEvidence {
     Testing(u32),
     /// The first probe was refused this many ticks ago. Either the process has exited, or a
     /// middlebox refused the probe.
-    Doubtful(u32),
+    Inconclusive(u32),
     /// The port's refusals are trusted.
     Reliable,
     /// A reliable port refused a probe this many ticks ago, and the peer has sent nothing since.
     Refusing(u32),
     /// The port refuses probes although the peer is alive.
-    Misleading,
+    Unreliable,
 }
 
 /// The state of the connection in one tick.
@@ -56,10 +56,10 @@ impl PortEvidence {
             Self::Unknown => true,
             Self::Local => signals.busy || signals.unanswered || signals.is_unresponsive,
             Self::Reliable => signals.unanswered || signals.is_unresponsive,
-            Self::Doubtful(ticks) | Self::Refusing(ticks) => {
+            Self::Inconclusive(ticks) | Self::Refusing(ticks) => {
                 ticks >= CONFIRMATION_TICKS && signals.is_unresponsive
             }
-            Self::TestingLocal | Self::Testing(_) | Self::Misleading => false,
+            Self::TestingLocal | Self::Testing(_) | Self::Unreliable => false,
         }
     }
 
@@ -80,20 +80,20 @@ impl PortEvidence {
     pub(super) fn tick(&mut self, refused: bool, signals: LivenessSignals) -> bool {
         match self {
             Self::Local => return refused,
-            Self::TestingLocal | Self::Testing(_) if refused => *self = Self::Doubtful(0),
+            Self::TestingLocal | Self::Testing(_) if refused => *self = Self::Inconclusive(0),
             Self::TestingLocal => *self = Self::Local,
             Self::Testing(ticks) if *ticks < TEST_TICKS => *ticks += 1,
             Self::Testing(_) if signals.has_received => *self = Self::Reliable,
             // A message that arrives just after the refusal may have been sent before it.
-            Self::Doubtful(1..) if signals.has_received => *self = Self::Misleading,
+            Self::Inconclusive(1..) if signals.has_received => *self = Self::Unreliable,
             Self::Refusing(_) if signals.has_received => *self = Self::Reliable,
-            Self::Doubtful(ticks) | Self::Refusing(ticks) => {
+            Self::Inconclusive(ticks) | Self::Refusing(ticks) => {
                 *ticks = ticks.saturating_add(1);
                 return refused && *ticks > CONFIRMATION_TICKS;
             }
-            Self::Reliable if refused && signals.has_received => *self = Self::Misleading,
+            Self::Reliable if refused && signals.has_received => *self = Self::Unreliable,
             Self::Reliable if refused => *self = Self::Refusing(0),
-            Self::Reliable | Self::Unknown | Self::Testing(_) | Self::Misleading => {}
+            Self::Reliable | Self::Unknown | Self::Testing(_) | Self::Unreliable => {}
         }
         false
     }
@@ -165,14 +165,14 @@ mod tests {
             let mut port = PortEvidence::default();
             port.sent(is_local);
             assert!(!port.tick(true, HEARD) && !port.tick(false, HEARD));
-            assert_eq!(port, PortEvidence::Doubtful(1), "the message may predate the refusal");
+            assert_eq!(port, PortEvidence::Inconclusive(1), "the message may predate the refusal");
             assert!(!port.tick(false, HEARD));
-            assert_eq!(port, PortEvidence::Misleading);
+            assert_eq!(port, PortEvidence::Unreliable);
             assert!(!port.tick(true, SILENT) && !port.wants_probe(SILENT));
         }
         let mut port = tested(HEARD);
         assert!(!port.tick(true, HEARD));
-        assert_eq!(port, PortEvidence::Misleading);
+        assert_eq!(port, PortEvidence::Unreliable);
     }
 
     #[test]

@@ -49,18 +49,18 @@ pub(crate) enum PeerHealthChange {
 impl Channel {
     /// Whether the peer is unresponsive.
     pub(crate) fn is_unresponsive(&self) -> bool {
-        self.silence.is_unresponsive.load(Ordering::Relaxed)
+        self.peer_health.is_unresponsive.load(Ordering::Relaxed)
     }
 
     /// Whether anything on this connection measures time in ticks.
     pub(crate) fn needs_ticks(&self) -> bool {
-        !self.is_idle() || !self.silence.health.lock().is_idle() || self.link.socket.needs_ticks()
+        !self.is_idle() || !self.peer_health.health.lock().is_idle() || self.link.socket.needs_ticks()
     }
 
     /// Forgets what was received while the ticks were suspended, because it is too old to show that
     /// the peer is alive. The answer to a pending ping is kept.
     pub(crate) fn resume_ticks(&self) {
-        let health = self.silence.health.lock();
+        let health = self.peer_health.health.lock();
         if health.is_idle() {
             self.link.clear_received_flag();
         }
@@ -76,7 +76,7 @@ impl Channel {
         let rtt =
             if has_received || busy { self.link.round_trip() } else { self.link.last_round_trip() };
         let (event, unanswered) = {
-            let mut health = self.silence.health.lock();
+            let mut health = self.peer_health.health.lock();
             (health.tick(busy, has_received, rtt), health.awaits_answer())
         };
         match event {
@@ -89,11 +89,11 @@ impl Channel {
                 }
             }
             LivenessEvent::BecameUnresponsive => {
-                self.silence.is_unresponsive.store(true, Ordering::Relaxed);
+                self.peer_health.is_unresponsive.store(true, Ordering::Relaxed);
                 self.fail_retryable();
             }
             LivenessEvent::Recovered => {
-                self.silence.is_unresponsive.store(false, Ordering::Relaxed);
+                self.peer_health.is_unresponsive.store(false, Ordering::Relaxed);
                 // The message may be old, and the peer may since have closed the connection.
                 self.check_peer();
             }
@@ -107,7 +107,7 @@ impl Channel {
         match event {
             _ if self.has_exited(signals, rtt) => {
                 // Unresponsive peers are chosen last.
-                self.silence.is_unresponsive.store(true, Ordering::Relaxed);
+                self.peer_health.is_unresponsive.store(true, Ordering::Relaxed);
                 PeerHealthChange::Exited
             }
             LivenessEvent::BecameUnresponsive => PeerHealthChange::BecameUnresponsive,
@@ -128,7 +128,7 @@ impl Channel {
         if !self.link.accepts_port_probes() {
             return false;
         }
-        let mut port = self.silence.port.lock();
+        let mut port = self.peer_health.port.lock();
         let mut refused = port.probe.as_ref().is_some_and(PortProbe::is_refused);
         let now = Instant::now();
         if !refused
@@ -150,7 +150,7 @@ impl Channel {
             port.probe = None;
         }
         if refused && port.evidence == PortEvidence::Reliable && !signals.has_received {
-            self.silence.health.lock().expire();
+            self.peer_health.health.lock().expire();
         }
         port.evidence.tick(refused, signals)
     }
@@ -160,14 +160,14 @@ impl Channel {
         self.check_peer();
         self.link.clear_received_flag();
         // In this order, a concurrent tick cannot leave the flag set after a recovery.
-        self.silence.is_unresponsive.store(true, Ordering::Relaxed);
-        self.silence.health.lock().mark_unresponsive();
+        self.peer_health.is_unresponsive.store(true, Ordering::Relaxed);
+        self.peer_health.health.lock().mark_unresponsive();
     }
 
     /// Pings the peer, unless a ping is pending. Called when a call times out, or when other peers
     /// become unresponsive.
     pub(crate) fn check_peer(&self) {
-        if self.silence.health.lock().needs_ping() {
+        if self.peer_health.health.lock().needs_ping() {
             // Messages that arrived before the ping do not answer it.
             self.link.clear_received_flag();
             self.ping();

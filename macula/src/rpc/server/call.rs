@@ -236,7 +236,7 @@ impl IncomingCall {
             }
             HandlerOutcome::Expired => {
                 control.cancel();
-                self.channel.leave_unanswered(control.deadline());
+                self.channel.record_unanswered(control.deadline());
                 self.finish_without_reply();
                 ReplyStatus::Overran
             }

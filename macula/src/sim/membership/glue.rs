@@ -88,7 +88,7 @@ impl Cluster {
             MembershipOutput::Ping(member) => {
                 self.ping(index, member, PingTimeouts::PROBE, MembershipInput::Pinged);
             }
-            MembershipOutput::Introduced => self.nodes[index].introduced = true,
+            MembershipOutput::MemberTableReceived => self.nodes[index].introduced = true,
             MembershipOutput::Hint { hint, from } => self.on_hint(index, &hint, from),
             MembershipOutput::Idle => {}
         }

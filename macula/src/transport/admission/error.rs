@@ -36,13 +36,13 @@ pub(crate) enum AdmissionError {
     )]
     ClosedByPeer,
     #[error("peer is not accepting connections: it is shutting down or has too many")]
-    Leaving,
+    PeerNotAccepting,
     #[error("this node is shutting down")]
-    Ending,
+    ShuttingDown,
     #[error("peer timed out waiting for this node to authenticate: one of the two is overloaded")]
     PeerTimedOut,
     #[error("peer expected a node with another key, which may have had this address before")]
-    WantsOtherKey,
+    PeerExpectedOtherKey,
     #[error("another node answers at the address")]
     OtherNode,
     #[error("peer presented no identity key")]
@@ -51,7 +51,7 @@ pub(crate) enum AdmissionError {
         "node at {0} has the same identity key as this node; give each node its own \
          identity file or key"
     )]
-    OwnKey(SocketAddr),
+    DuplicateKey(SocketAddr),
     #[error("peer does not accept hidden nodes: its release predates them, or it is not a node")]
     NoHiddenNodes,
     #[error("peer belongs to another realm")]
@@ -147,7 +147,7 @@ impl From<ConnectionError> for AdmissionError {
     fn from(error: ConnectionError) -> Self {
         match error {
             ConnectionError::ApplicationClosed(close) => match close.error_code {
-                CLOSE_DONE => Self::Leaving,
+                CLOSE_DONE => Self::PeerNotAccepting,
                 CLOSE_DIAL_TIMEOUT => Self::PeerTimedOut,
                 CLOSE_DISTRUSTED => Self::Distrusted(reason_phrase(&close.reason)),
                 _ => Self::ClosedByPeer,
@@ -157,7 +157,7 @@ impl From<ConnectionError> for AdmissionError {
             ConnectionError::ConnectionClosed(close)
                 if [APPLICATION_ERROR, CONNECTION_REFUSED].contains(&close.error_code) =>
             {
-                Self::Leaving
+                Self::PeerNotAccepting
             }
             ConnectionError::ConnectionClosed(close)
                 if close.error_code == TransportErrorCode::crypto(NO_PROTOCOL) =>
@@ -167,9 +167,9 @@ impl From<ConnectionError> for AdmissionError {
             ConnectionError::ConnectionClosed(close)
                 if close.error_code == TransportErrorCode::crypto(BAD_CERTIFICATE) =>
             {
-                Self::WantsOtherKey
+                Self::PeerExpectedOtherKey
             }
-            ConnectionError::LocallyClosed => Self::Ending,
+            ConnectionError::LocallyClosed => Self::ShuttingDown,
             error => Self::Connection(error),
         }
     }

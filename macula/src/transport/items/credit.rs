@@ -160,7 +160,7 @@ impl ReceiveWindow {
     }
 
     /// The part of the window that was taken from the budget.
-    pub(super) fn extra(&self) -> u64 {
+    pub(super) fn borrowed_bytes(&self) -> u64 {
         self.size - ITEM_WINDOW
     }
 }
@@ -184,7 +184,7 @@ mod tests {
         assert!(window.size >= ITEM_WINDOW_BUDGET / 5 && window.size <= MAX_ITEM_WINDOW);
         let remaining = budget.0.load(SeqCst);
         assert!(remaining >= ITEM_WINDOW_BUDGET / 4);
-        budget.release(window.extra());
+        budget.release(window.borrowed_bytes());
         assert_eq!(budget.0.load(SeqCst), ITEM_WINDOW_BUDGET);
         let credit = window.granted - window.read;
         assert_eq!(

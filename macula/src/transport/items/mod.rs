@@ -58,14 +58,14 @@ pub(crate) struct FirstItems {
 
 /// A stream that the peer has opened, with the data read so far.
 #[derive(Debug)]
-pub(crate) struct ArrivedStream {
+pub(crate) struct IncomingStream {
     pub(super) stream: RecvStream,
     pub(super) frames: FrameDecoder,
 }
 
 /// Where the next items of a stream are.
 enum ItemSource {
-    Stream(Box<ArrivedStream>),
+    Stream(Box<IncomingStream>),
     Lane,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct ItemStreams {
     /// Maximum accepted item size in bytes.
     limit: AtomicUsize,
     /// The number of concurrent streams that the peer may open.
-    allowed: Mutex<u32>,
+    stream_limit: Mutex<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -103,7 +103,7 @@ struct ExpectedItems {
     first: Option<FirstItems>,
     has_started: bool,
     /// The stream with the items, until it is taken.
-    stream: Option<Box<ArrivedStream>>,
+    stream: Option<Box<IncomingStream>>,
     fragments: Option<Box<ItemFragments>>,
     /// The stream was aborted, and will never be opened.
     is_aborted: bool,
@@ -137,10 +137,10 @@ impl ItemStreams {
         let expected = expected.min(2 * (STREAMING_CALLS + RESERVED_STREAMING_CALLS));
         // QUIC announces freed stream slots only once they reach an eighth of the limit.
         let needed = expected * 8 / 7 + 2;
-        let mut allowed = self.allowed.lock();
-        if needed > *allowed {
-            *allowed = needed.next_power_of_two().max(MIN_STREAMS_ALLOWED);
-            allow(*allowed);
+        let mut stream_limit = self.stream_limit.lock();
+        if needed > *stream_limit {
+            *stream_limit = needed.next_power_of_two().max(MIN_STREAMS_ALLOWED);
+            allow(*stream_limit);
         }
     }
 
@@ -271,7 +271,7 @@ impl ItemStreams {
     }
 
     /// Handles a stream opened by the peer. Returns `false` if the stream is unexpected.
-    pub(super) fn open(&self, id: ItemStreamId, stream: ArrivedStream) -> bool {
+    pub(super) fn open(&self, id: ItemStreamId, stream: IncomingStream) -> bool {
         self.deliver(id, |expected| expected.stream = Some(Box::new(stream)))
     }
 

@@ -16,7 +16,7 @@ use crate::transport::link::PeerLink;
 use crate::wire::{FrameDecoder, ITEMS_MOVED, ItemStreamId, Message, WireError};
 
 /// The number of packets taken from a stream per read.
-const CHUNKS: usize = 32;
+const CHUNKS_PER_READ: usize = 32;
 
 /// Receives the items of a call sequentially. The reader reads only when polled, so a stalled
 /// reader applies backpressure to the sender.
@@ -43,7 +43,7 @@ impl ItemReader {
     ) -> Result<Self, ItemsError> {
         let id = ItemStreamId { call, is_input: false };
         let mut reader = Self::new(link, id, ITEM_WINDOW);
-        reader.count(first.items.len())?;
+        reader.record_read(first.items.len())?;
         reader.frames.push(first.items);
         Ok(reader)
     }
@@ -103,7 +103,7 @@ impl ItemReader {
             if self.is_on_lane {
                 let starts_item = self.frames.len() == 0;
                 let bytes = ready!(self.link.items.poll_fragments(self.id, starts_item, cx))?;
-                self.count(bytes.len())?;
+                self.record_read(bytes.len())?;
                 self.frames.push(bytes);
                 continue;
             }
@@ -115,7 +115,7 @@ impl ItemReader {
             let mut frames = arrived.frames;
             // Data that arrived with the stream's first message counts against the window, too.
             let buffered = frames.take_rest();
-            self.count(buffered.len())?;
+            self.record_read(buffered.len())?;
             self.frames.push(buffered);
             self.stream = Some(arrived.stream);
         }
@@ -123,7 +123,7 @@ impl ItemReader {
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ItemsError>> {
         let Some(stream) = &mut self.stream else { return Poll::Ready(Err(ItemsError::Lost)) };
-        let mut chunks: [Bytes; CHUNKS] = std::array::from_fn(|_| Bytes::new());
+        let mut chunks: [Bytes; CHUNKS_PER_READ] = std::array::from_fn(|_| Bytes::new());
         // `read_chunks` is cancel-safe, and the waker stays registered with the stream.
         let read = match ready!(pin!(stream.read_chunks(&mut chunks)).poll(cx)) {
             Ok(Some(read)) => read,
@@ -131,14 +131,14 @@ impl ItemReader {
         };
         self.chunks.extend(chunks.into_iter().take(read));
         let bytes: usize = self.chunks.iter().map(Bytes::len).sum();
-        self.link.note_received();
-        Poll::Ready(self.count(bytes))
+        self.link.mark_received();
+        Poll::Ready(self.record_read(bytes))
     }
 
     /// Counts bytes that were read. A peer that exceeds its credit violates the protocol.
-    fn count(&mut self, bytes: usize) -> Result<(), ItemsError> {
-        self.link.socket.note_load(bytes);
-        self.window.read(bytes as u64).inspect_err(|_| self.link.close_violated())
+    fn record_read(&mut self, bytes: usize) -> Result<(), ItemsError> {
+        self.link.socket.record_load(bytes);
+        self.window.read(bytes as u64).inspect_err(|_| self.link.close_for_violation())
     }
 
     /// Stops reading. For an input stream, notifies the caller, which then starts its reply
@@ -162,7 +162,7 @@ impl ItemReader {
 impl Drop for ItemReader {
     fn drop(&mut self) {
         self.end();
-        self.link.items.budget.release(self.window.extra());
+        self.link.items.budget.release(self.window.borrowed_bytes());
         self.link.items.forget(self.id);
     }
 }

@@ -9,15 +9,15 @@ use quinn::SendStream;
 
 use super::credit::SendCredit;
 use super::{ItemBuffer, ItemsError};
-use crate::limits::{FRAGMENT, ITEM_WINDOW};
-use crate::transport::lane::Taken;
+use crate::limits::{MAX_FRAGMENT_BYTES, ITEM_WINDOW};
+use crate::transport::lane::DequeueSignal;
 use crate::transport::link::PeerLink;
 use crate::wire::{
     Headers, ITEMS_MOVED, ItemStreamId, LinkMessage, Message, StreamReplyState, put_frame,
 };
 
 /// The number of chunks per write.
-const CHUNKS: usize = 8;
+const CHUNKS_PER_WRITE: usize = 8;
 
 /// Sends the items of a call to a peer sequentially, within the credit that the reader has granted.
 ///
@@ -33,7 +33,7 @@ pub struct ItemWriter {
     /// All items so far are written completely.
     is_flushed: bool,
     /// The QUIC stream has ended with [`ITEMS_MOVED`].
-    has_moved: bool,
+    has_migrated_to_lane: bool,
     state: ItemWriterState,
 }
 
@@ -47,7 +47,7 @@ enum ItemWriterState {
     /// The stream is blocked, and a write is pending.
     Writing(BoxFuture<'static, Result<SendStream, ItemsError>>),
     /// The items are sent as fragments, after the lane has taken an earlier one if it is full.
-    OnLane(Option<Taken>),
+    OnLane(Option<DequeueSignal>),
     Finished,
     Failed(ItemsError),
 }
@@ -68,7 +68,7 @@ impl ItemWriter {
 
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64, state: ItemWriterState) -> Self {
         let credit = link.items.send(id, credit);
-        Self { link, id, credit, sent: 0, is_flushed: false, has_moved: false, state }
+        Self { link, id, credit, sent: 0, is_flushed: false, has_migrated_to_lane: false, state }
     }
 
     /// Resolves when the reader has granted the first credit.
@@ -103,7 +103,7 @@ impl ItemWriter {
                 ItemWriterState::Opening(pending_write)
                 | ItemWriterState::Writing(pending_write) => {
                     self.state = match ready!(pending_write.poll_unpin(cx)) {
-                        Ok(_) if self.has_moved => ItemWriterState::OnLane(None),
+                        Ok(_) if self.has_migrated_to_lane => ItemWriterState::OnLane(None),
                         Ok(stream) => ItemWriterState::Open(stream),
                         Err(error) => ItemWriterState::Failed(error),
                     };
@@ -125,8 +125,8 @@ impl ItemWriter {
                 }
                 ItemWriterState::OnLane(None) => {
                     let credit = ready!(self.credit.poll(self.sent, cx))?;
-                    let mut chunks: [Bytes; CHUNKS] = Default::default();
-                    let taken = items.take(credit.min(FRAGMENT as u64) as usize, &mut chunks);
+                    let mut chunks: [Bytes; CHUNKS_PER_WRITE] = Default::default();
+                    let taken = items.take(credit.min(MAX_FRAGMENT_BYTES as u64) as usize, &mut chunks);
                     self.push_fragment(chunks.get(..taken).unwrap_or_default());
                 }
                 ItemWriterState::Unopened => {
@@ -184,8 +184,8 @@ impl ItemWriter {
 
     /// Sends the response's opening message, with the first items inline if they are small.
     fn announce(&mut self, headers: Headers, items: &mut ItemBuffer) {
-        let fits = items.len() as u64 <= ITEM_WINDOW;
-        let first = if fits { items.take_all() } else { Bytes::new() };
+        let can_inline = items.len() as u64 <= ITEM_WINDOW;
+        let first = if can_inline { items.take_all() } else { Bytes::new() };
         self.sent += first.len() as u64;
         self.state = if self.reply(StreamReplyState::Open, headers, first) {
             ItemWriterState::Unopened
@@ -208,7 +208,7 @@ impl ItemWriter {
         };
         let marker = Bytes::copy_from_slice(&ITEMS_MOVED.to_le_bytes());
         self.sent += marker.len() as u64;
-        self.has_moved = true;
+        self.has_migrated_to_lane = true;
         self.state =
             ItemWriterState::Writing(write(Arc::clone(&self.link), stream, marker).boxed());
     }
@@ -217,11 +217,11 @@ impl ItemWriter {
     fn push_fragment(&mut self, chunks: &[Bytes]) {
         let length = chunks.iter().map(Bytes::len).sum();
         let id = self.id;
-        let follows_stream = self.has_moved;
+        let follows_stream = self.has_migrated_to_lane;
         let head = LinkMessage::ItemFragment { id, follows_stream, bytes: Bytes::new() };
         let frame = std::iter::once(head.frame(length)).chain(chunks.iter().cloned()).collect();
         self.sent += length as u64;
-        self.link.socket.note_load(length);
+        self.link.socket.record_load(length);
         self.state = match self.link.lane.with_bulk(|bulk| bulk.push_items(frame)) {
             Ok(taken) => ItemWriterState::OnLane(taken),
             Err(_) => ItemWriterState::Failed(ItemsError::Lost),
@@ -234,12 +234,12 @@ impl ItemWriter {
         let ItemWriterState::Open(mut stream) = std::mem::replace(&mut self.state, lost) else {
             return;
         };
-        let mut chunks: [Bytes; CHUNKS] = Default::default();
+        let mut chunks: [Bytes; CHUNKS_PER_WRITE] = Default::default();
         let taken = items.take(max_bytes, &mut chunks);
         let bytes = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
         let chunks = chunks.get_mut(..taken).unwrap_or_default();
         let before = bytes(chunks);
-        self.link.socket.note_load(before);
+        self.link.socket.record_load(before);
         // The stream removes the written bytes from `chunks`. Usually it accepts everything without
         // waiting.
         let written = stream.write_chunks(chunks).now_or_never();

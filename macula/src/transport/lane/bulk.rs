@@ -8,16 +8,16 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::limits::{BODY_SLOTS, FRAGMENT};
+use crate::limits::{BODY_SLOTS, MAX_FRAGMENT_BYTES};
 use crate::wire::LinkMessage;
 
 /// The bytes of large frames, and those of items, after which a batch is complete.
-const BATCH_BYTES: usize = 2 * FRAGMENT;
+const BATCH_BYTES: usize = 2 * MAX_FRAGMENT_BYTES;
 /// Senders of items wait while more than this many bytes of items are queued.
 const ITEMS_HIGH_WATER: usize = 512 << 10;
 
 /// Resolves when the writer has taken the data, and fails if the lane closes first.
-pub(crate) type Taken = oneshot::Receiver<()>;
+pub(crate) type DequeueSignal = oneshot::Receiver<()>;
 
 #[derive(Debug, Default)]
 pub(crate) struct BulkQueue {
@@ -35,14 +35,14 @@ struct LargeFrame {
     /// What is not taken yet.
     chunks: VecDeque<Bytes>,
     has_started: bool,
-    taken: oneshot::Sender<()>,
+    dequeued: oneshot::Sender<()>,
 }
 
 impl LargeFrame {
     /// Appends the next fragment to `out`, and returns the number of the frame's bytes in it.
     fn take(&mut self, fragment: &LinkMessage, out: &mut VecDeque<Bytes>) -> usize {
         let start = out.len();
-        let mut remaining = FRAGMENT;
+        let mut remaining = MAX_FRAGMENT_BYTES;
         while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= remaining) {
             remaining -= chunk.len();
             out.push_back(chunk);
@@ -50,9 +50,9 @@ impl LargeFrame {
         if let Some(chunk) = self.chunks.front_mut().filter(|_| remaining > 0) {
             out.push_back(chunk.split_to(std::mem::take(&mut remaining)));
         }
-        out.insert(start, fragment.frame(FRAGMENT - remaining));
+        out.insert(start, fragment.frame(MAX_FRAGMENT_BYTES - remaining));
         self.has_started = true;
-        FRAGMENT - remaining
+        MAX_FRAGMENT_BYTES - remaining
     }
 }
 
@@ -62,22 +62,22 @@ impl BulkQueue {
     }
 
     /// Queues a large frame. Dropping the result abandons the frame.
-    pub(crate) fn push_frame(&mut self, chunks: Vec<Bytes>) -> Taken {
+    pub(crate) fn push_frame(&mut self, chunks: Vec<Bytes>) -> DequeueSignal {
         if self.waiting.len() == self.waiting.capacity() {
             // While the writer is blocked, abandoned frames must not accumulate.
-            self.waiting.retain(|frame| !frame.taken.is_closed());
+            self.waiting.retain(|frame| !frame.dequeued.is_closed());
         }
-        let (taken, receiver) = oneshot::channel();
-        self.waiting.push_back(LargeFrame { chunks: chunks.into(), has_started: false, taken });
+        let (dequeued, receiver) = oneshot::channel();
+        self.waiting.push_back(LargeFrame { chunks: chunks.into(), has_started: false, dequeued });
         receiver
     }
 
     /// Queues an encoded frame behind all items. If the queue is full, the sender must await the
     /// result before it queues more.
-    pub(crate) fn push_items(&mut self, frame: Vec<Bytes>) -> Option<Taken> {
+    pub(crate) fn push_items(&mut self, frame: Vec<Bytes>) -> Option<DequeueSignal> {
         self.item_bytes += frame.iter().map(Bytes::len).sum::<usize>();
-        let (taken, receiver) = (self.item_bytes > ITEMS_HIGH_WATER).then(oneshot::channel).unzip();
-        self.items.push_back((frame, taken));
+        let (dequeued, receiver) = (self.item_bytes > ITEMS_HIGH_WATER).then(oneshot::channel).unzip();
+        self.items.push_back((frame, dequeued));
         receiver
     }
 
@@ -85,25 +85,25 @@ impl BulkQueue {
     pub(super) fn take(&mut self, out: &mut VecDeque<Bytes>) {
         let rest = self.item_bytes.saturating_sub(BATCH_BYTES);
         while self.item_bytes > rest
-            && let Some((frame, taken)) = self.items.pop_front()
+            && let Some((frame, dequeued)) = self.items.pop_front()
         {
             self.item_bytes -= frame.iter().map(Bytes::len).sum::<usize>();
             out.extend(frame);
             // The sender may have stopped waiting.
-            let _ = taken.map(|taken| taken.send(()));
+            let _ = dequeued.map(|dequeued| dequeued.send(()));
         }
         let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some((slot, mut frame)) = self.next_frame()
         {
             let fragment = LinkMessage::BodyFragment { slot, bytes: Bytes::new() };
-            if frame.taken.is_closed() {
+            if frame.dequeued.is_closed() {
                 out.extend(frame.has_started.then(|| fragment.frame(0)));
                 continue;
             }
             bytes += frame.take(&fragment, out);
             if frame.chunks.is_empty() {
-                let _ = frame.taken.send(());
+                let _ = frame.dequeued.send(());
             } else {
                 self.active.push_back((slot, frame));
             }
@@ -143,9 +143,9 @@ mod tests {
     fn large_frames_take_turns_and_an_abandoned_frame_frees_its_slot() {
         let mut queue = BulkQueue::default();
         let mut push = |length| queue.push_frame(vec!["h".into(), vec![0; length].into()]);
-        let (long, mut short, unsent) = (push(9 * FRAGMENT), push(FRAGMENT + 5), push(FRAGMENT));
+        let (long, mut short, unsent) = (push(9 * MAX_FRAGMENT_BYTES), push(MAX_FRAGMENT_BYTES + 5), push(MAX_FRAGMENT_BYTES));
         drop(unsent);
-        assert_eq!(take(&mut queue), [(0, FRAGMENT), (1, FRAGMENT)]);
+        assert_eq!(take(&mut queue), [(0, MAX_FRAGMENT_BYTES), (1, MAX_FRAGMENT_BYTES)]);
         assert!(short.try_recv().is_err());
         drop(long);
         assert_eq!(take(&mut queue), [(0, 0), (1, 6)]);
@@ -157,10 +157,10 @@ mod tests {
         let mut queue = BulkQueue::default();
         let frame = || vec![Bytes::from(vec![0; ITEMS_HIGH_WATER])];
         assert!(queue.push_items(frame()).is_none());
-        let mut taken = queue.push_items(frame()).unwrap();
+        let mut dequeued = queue.push_items(frame()).unwrap();
         queue.take(&mut VecDeque::new());
-        assert!(taken.try_recv().is_err());
+        assert!(dequeued.try_recv().is_err());
         queue.take(&mut VecDeque::new());
-        assert!(taken.try_recv().is_ok());
+        assert!(dequeued.try_recv().is_ok());
     }
 }

@@ -44,11 +44,11 @@ impl PartialFrames {
     /// Takes over the socket's incomplete frame if it is a fragment that fits its buffer.
     pub(super) fn begin_direct_read(&mut self, socket: &mut SocketReader) {
         let Some((slot, length)) = socket.incomplete_fragment() else { return };
-        let fits = |frame: &PartialFrame| {
+        let has_capacity = |frame: &PartialFrame| {
             let spare = frame.content.as_ref().map_or(0, |it| it.capacity() - it.len());
-            frame.slot == slot && length <= spare.min(frame.missing)
+            frame.slot == slot && length <= spare.min(frame.remaining_bytes)
         };
-        let Some(at) = self.frames.iter().position(fits) else { return };
+        let Some(at) = self.frames.iter().position(has_capacity) else { return };
         let mut frame = self.frames.swap_remove(at);
         let mut content = frame.content.take().unwrap_or_default();
         let range = content.len()..content.len() + length;
@@ -81,7 +81,7 @@ impl PartialFrames {
 #[derive(Debug)]
 struct PartialFrame {
     slot: u8,
-    missing: usize,
+    remaining_bytes: usize,
     /// `None` if the message was rejected, so that its fragments are discarded.
     content: Option<Vec<u8>>,
 }
@@ -104,19 +104,19 @@ impl PartialFrame {
         if length > limit && !is_rejected {
             return Err(WireError::FrameTooLong { length, limit }.into());
         }
-        Ok(Self { slot, missing: length, content: (!is_rejected).then(Vec::new) })
+        Ok(Self { slot, remaining_bytes: length, content: (!is_rejected).then(Vec::new) })
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), WireError> {
-        let missing = self.missing.checked_sub(bytes.len()).ok_or(WireError::Trailing)?;
+        let remaining_bytes = self.remaining_bytes.checked_sub(bytes.len()).ok_or(WireError::Trailing)?;
         if let Some(content) = &mut self.content {
             if content.capacity() - content.len() < bytes.len() {
                 let max_reserve = (content.len() + bytes.len()).saturating_mul(MAX_RESERVE_FACTOR);
-                content.reserve_exact(self.missing.min(max_reserve));
+                content.reserve_exact(self.remaining_bytes.min(max_reserve));
             }
             content.extend_from_slice(bytes);
         }
-        self.missing = missing;
+        self.remaining_bytes = remaining_bytes;
         Ok(())
     }
 }
@@ -142,10 +142,10 @@ impl PeerLink {
     /// Returns whether the peer has received all item fragments that were queued, and all messages
     /// that the writer has taken.
     pub(crate) async fn confirm_fragments(&self) -> bool {
-        let number = rand::rng().random_range(1..=u64::MAX);
-        let ping = self.pings.open(number);
+        let nonce = rand::rng().random_range(1..=u64::MAX);
+        let ping = self.pings.register(nonce);
         let mut frame = Vec::new();
-        put_frame(&mut frame, |out| Message::Ping(number).encode(out));
+        put_frame(&mut frame, |out| Message::Ping(nonce).encode(out));
         self.lane.with_bulk(|bulk| bulk.push_items(vec![frame.into()])).is_ok()
             && tokio::select! {
                 biased;
@@ -166,7 +166,7 @@ impl PeerLink {
         let Message::Link(message) = message else { return self.dispatch(message, handler, now) };
         match message {
             LinkMessage::BodyFragment { slot, bytes } => {
-                self.socket.note_load(bytes.len());
+                self.socket.record_load(bytes.len());
                 self.on_fragment(slot, bytes, partial, handler)
             }
             LinkMessage::ItemFragment { id, follows_stream, bytes } => {
@@ -201,7 +201,7 @@ impl PeerLink {
         };
         frame.append(&bytes)?;
         if is_abandoned {
-            frame.missing = 0;
+            frame.remaining_bytes = 0;
             frame.content = None;
         }
         self.keep_or_dispatch(frame, partial, handler)
@@ -219,9 +219,9 @@ impl PeerLink {
         let Some(read) = partial.direct.take_if(is_complete) else { return Ok(()) };
         let DirectRead { frame, content, range } = *read;
         socket.count_fragment(range.len());
-        self.socket.note_load(range.len());
-        let missing = frame.missing - range.len();
-        let frame = PartialFrame { missing, content: Some(content), ..frame };
+        self.socket.record_load(range.len());
+        let remaining_bytes = frame.remaining_bytes - range.len();
+        let frame = PartialFrame { remaining_bytes, content: Some(content), ..frame };
         self.keep_or_dispatch(frame, partial, handler)
     }
 
@@ -231,7 +231,7 @@ impl PeerLink {
         partial: &mut PartialFrames,
         handler: &R,
     ) -> Result<(), ProtocolViolation> {
-        if frame.missing > 0 {
+        if frame.remaining_bytes > 0 {
             partial.frames.push(frame);
             return Ok(());
         }

@@ -24,13 +24,13 @@ pub(super) struct LaneBudget {
 impl LaneBudget {
     /// Accepts a body of `length` bytes if it fits the budget. `sent` is the connection's
     /// sent-bytes counter, and `window` is its congestion window, in bytes per `round_trip`.
-    pub(super) fn take(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
+    pub(super) fn try_reserve(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
         let budget = window as f64
             * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));
         let take = |sent_after: u64| {
             let waiting = sent_after.saturating_sub(sent) + length as u64;
-            let fits = waiting as f64 <= budget;
-            fits.then_some(sent + waiting)
+            let is_within_budget = waiting as f64 <= budget;
+            is_within_budget.then_some(sent + waiting)
         };
         self.sent_after.fetch_update(Relaxed, Relaxed, take).is_ok()
     }
@@ -44,7 +44,7 @@ mod tests {
 
     /// The number of consecutive bodies that are accepted.
     fn taken(budget: &LaneBudget, sent: u64, window: u64, round_trip: Duration) -> usize {
-        (0..100).take_while(|_| budget.take(BODY, sent, window, round_trip)).count()
+        (0..100).take_while(|_| budget.try_reserve(BODY, sent, window, round_trip)).count()
     }
 
     #[test]

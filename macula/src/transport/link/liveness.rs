@@ -13,7 +13,7 @@ use crate::sync::Mutex;
 
 impl PeerLink {
     /// Records that data was received from the peer. Reads the clock only once per health check.
-    pub(crate) fn note_received(&self) {
+    pub(crate) fn mark_received(&self) {
         if !self.has_received.load(Ordering::Relaxed) {
             self.has_received.store(true, Ordering::Relaxed);
             self.last_received_ms.store(self.age_ms(), Ordering::Relaxed);
@@ -56,29 +56,29 @@ impl PeerLink {
     }
 }
 
-/// Outstanding pings, by number. Several may be outstanding, and their pongs may arrive together.
+/// Outstanding pings, by nonce. Several may be outstanding, and their pongs may arrive together.
 /// Ping zero is not tracked here, because any message counts as its response.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPings {
-    open: Mutex<BTreeSet<u64>>,
+    outstanding: Mutex<BTreeSet<u64>>,
     answered: Notify,
 }
 
 impl PendingPings {
-    /// Registers a ping, whose `number` must be unique and unpredictable.
-    pub(crate) fn open(&self, number: u64) -> PendingPing<'_> {
-        self.open.lock().insert(number);
-        PendingPing { number, pings: self }
+    /// Registers a ping, whose `nonce` must be unique and unpredictable.
+    pub(crate) fn register(&self, nonce: u64) -> PendingPing<'_> {
+        self.outstanding.lock().insert(nonce);
+        PendingPing { nonce, pings: self }
     }
 
     /// Whether no ping is outstanding.
     pub(crate) fn is_empty(&self) -> bool {
-        self.open.lock().is_empty()
+        self.outstanding.lock().is_empty()
     }
 
     /// Marks this ping as answered, if it is outstanding.
-    pub(super) fn answer(&self, number: u64) {
-        if self.open.lock().remove(&number) {
+    pub(super) fn answer(&self, nonce: u64) {
+        if self.outstanding.lock().remove(&nonce) {
             self.answered.notify_waiters();
         }
     }
@@ -86,13 +86,13 @@ impl PendingPings {
 
 /// An outstanding ping, unregistered on drop.
 pub(crate) struct PendingPing<'p> {
-    number: u64,
+    nonce: u64,
     pings: &'p PendingPings,
 }
 
 impl PendingPing<'_> {
     pub(crate) fn is_answered(&self) -> bool {
-        !self.pings.open.lock().contains(&self.number)
+        !self.pings.outstanding.lock().contains(&self.nonce)
     }
 
     /// Waits for the answer.
@@ -110,6 +110,6 @@ impl PendingPing<'_> {
 
 impl Drop for PendingPing<'_> {
     fn drop(&mut self) {
-        self.pings.answer(self.number);
+        self.pings.answer(self.nonce);
     }
 }

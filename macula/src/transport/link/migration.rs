@@ -28,9 +28,9 @@ const MESSAGES_PER_CLOCK_READ: u32 = 16;
 const MESSAGES_PER_YIELD: u32 = 256;
 /// After this many messages from a socket, replies are written before reading continues. The peer
 /// then works on them while this node handles the next messages.
-const MESSAGES_PER_TURN: u32 = 32;
+const MESSAGES_PER_HANDOFF: u32 = 32;
 /// The number of turns after which the task yields to the runtime.
-const TURNS_PER_YIELD: u32 = 8;
+const HANDOFFS_PER_YIELD: u32 = 8;
 /// Maximum number of reads from the socket after the QUIC stream has ended.
 const MAX_FINAL_READS: usize = 64;
 
@@ -103,7 +103,7 @@ impl PeerLink {
         let mut read = pin!(self.read_lane(recv, handler, &handoff));
         let mut write = pin!(self.write_lane(send, handler, &handoff));
         poll_fn(|cx| {
-            for _ in 0..TURNS_PER_YIELD {
+            for _ in 0..HANDOFFS_PER_YIELD {
                 // The reader does not wake the writer, so the writer must be polled after it.
                 if let Poll::Ready(read) = read.as_mut().poll(cx) {
                     return Poll::Ready(read);
@@ -132,7 +132,7 @@ impl PeerLink {
         let expects_more = || handler.is_busy();
         while self.lane.drive(&mut stream, expects_more).await? == LaneStop::Interrupted {
             let Some(mut writer) = self.socket.take_writer() else { continue };
-            let socket = writer.number();
+            let socket = writer.socket_id();
             // Boxed, so that a connection without a socket has no memory for it.
             let on_socket = Box::pin(async {
                 let switch = LinkMessage::Switch { socket }.frame(0);
@@ -152,7 +152,7 @@ impl PeerLink {
         handler: &R,
         handoff: &ReadWriteHandoff,
     ) -> Result<(), ProtocolViolation> {
-        let mut frames = FrameDecoder::new(limits::LANE_FRAME);
+        let mut frames = FrameDecoder::new(limits::MAX_LANE_FRAME_BYTES);
         let mut lane = IncomingLane::default();
         let mut since_yield = 0;
         let mut quic = WakeFilter::default();
@@ -198,17 +198,17 @@ impl PeerLink {
     }
 
     fn begin_read(&self) {
-        self.note_received();
+        self.mark_received();
         // This task also writes the lane, so pushes need not wake the writer.
         self.lane.clear_writer_waker();
     }
 
     /// Resolves when bytes have arrived on the socket to which the peer has switched.
     fn poll_socket(&self, lane: &mut IncomingLane, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(number) = lane.switched else { return Poll::Pending };
+        let Some(socket_id) = lane.switched else { return Poll::Pending };
         let socket = match &mut lane.socket {
             Some(socket) => socket,
-            none => none.insert(ready!(self.socket.poll_reader(number, cx))),
+            none => none.insert(ready!(self.socket.poll_reader(socket_id, cx))),
         };
         lane.partial.poll_read(socket, cx)
     }
@@ -232,7 +232,7 @@ impl PeerLink {
                     self.dispatch_lane(message, &mut lane.partial, handler, clock.next())?;
                 }
             }
-            if clock.messages == MESSAGES_PER_TURN {
+            if clock.messages == MESSAGES_PER_HANDOFF {
                 return Ok(true);
             }
         }

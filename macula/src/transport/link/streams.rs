@@ -15,7 +15,7 @@ use tokio_util::task::TaskTracker;
 use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits;
 use crate::transport::CLOSE_DONE;
-use crate::transport::items::ArrivedStream;
+use crate::transport::items::IncomingStream;
 use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, ItemStreamId, Message};
 
@@ -30,13 +30,13 @@ impl PeerLink {
     /// the caller must push that message next.
     #[inline]
     pub(crate) fn reserve_lane(&self, length: usize) -> bool {
-        self.socket.note_load(length);
+        self.socket.record_load(length);
         length <= limits::LANE_THRESHOLD
-            || (length <= limits::LANE_BODY
+            || (length <= limits::MAX_LANE_BODY_BYTES
                 && self.lane.has_capacity()
                 && (self.socket.is_open() || {
                     let stats = self.connection.stats();
-                    self.lane_budget.take(
+                    self.lane_budget.try_reserve(
                         length,
                         stats.udp_tx.bytes,
                         stats.path.cwnd,
@@ -87,7 +87,7 @@ impl PeerLink {
     ) -> ProtocolViolation {
         // A channel would also work, but costs two kilobytes per peer.
         let first = Arc::new(SetOnce::new());
-        let mut higher_limit = Some(VarInt::from_u32(limits::BODY_STREAMS));
+        let mut higher_limit = Some(VarInt::from_u32(limits::MAX_BODY_STREAMS));
         loop {
             tokio::select! {
                 violation = first.wait() => return *violation,
@@ -125,7 +125,7 @@ impl PeerLink {
             let Ok(Ok(Some(chunk))) = tokio::time::timeout(limits::BODY_TIMEOUT, read).await else {
                 return Ok(());
             };
-            self.note_received();
+            self.mark_received();
             frames.push(chunk.bytes);
             if frames.len() < HEAD_BYTES {
                 continue;
@@ -136,7 +136,7 @@ impl PeerLink {
                 return Ok(());
             }
             if let Some(frame) = frames.next_frame()? {
-                self.socket.note_load(frame.len());
+                self.socket.record_load(frame.len());
                 return self.dispatch(self.decode(frame)?, handler, &mut Instant::now());
             }
         }
@@ -208,10 +208,10 @@ impl PeerLink {
                 Err(_) => return false,
             }
             let Ok(Some(chunk)) = stream.read_chunk(usize::MAX, true).await else { return false };
-            self.note_received();
+            self.mark_received();
             frames.push(chunk.bytes);
         };
         let Ok(Message::Items(id)) = Message::decode(first) else { return false };
-        self.items.open(id, ArrivedStream { stream, frames })
+        self.items.open(id, IncomingStream { stream, frames })
     }
 }

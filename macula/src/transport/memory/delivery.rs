@@ -32,7 +32,7 @@ pub(super) struct SocketInbox {
 pub(super) struct DatagramQueue {
     /// Ordered by due time, then by send order. A time of `None` means due immediately.
     datagrams: BTreeMap<(Option<Instant>, u64), Datagram>,
-    sent: u64,
+    next_sequence: u64,
     /// Delivery is suspended, even for overdue datagrams.
     paused: bool,
     timer: Option<Pin<Box<Sleep>>>,
@@ -57,9 +57,9 @@ impl SocketInbox {
                 due => due,
             },
         };
-        let number = queue.sent;
-        queue.sent += 1;
-        queue.datagrams.insert((due, number), datagram);
+        let sequence = queue.next_sequence;
+        queue.next_sequence += 1;
+        queue.datagrams.insert((due, sequence), datagram);
         Self::wake(queue);
     }
 

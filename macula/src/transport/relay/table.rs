@@ -23,7 +23,7 @@ const MAX_UNCONNECTED: usize = 64;
 pub(crate) struct RelayTable {
     links: BTreeMap<LinkToken, DirectLink>,
     nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
-    moved: BTreeSet<LinkToken>,
+    rebound_links: BTreeSet<LinkToken>,
     /// Nodes that this relay has received packets for, but is not connected to.
     unconnected: BTreeSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
@@ -70,7 +70,7 @@ struct RelayRoute {
     last_use: u64,
     /// Notified if the relay has no connection to the node. Closed when the dial that chose the
     /// relay has finished.
-    refused: Option<oneshot::Sender<()>>,
+    no_route: Option<oneshot::Sender<()>>,
 }
 
 /// A relay's forwarding decision.
@@ -101,13 +101,13 @@ impl RelayTable {
     /// Flags a connection whose frame came from a new address, and returns whether it was newly
     /// flagged. Only QUIC can confirm that the peer has migrated.
     pub(super) fn note_addr(&mut self, link: LinkToken, addr: SocketAddr) -> bool {
-        let has_moved = self.links.get(&link).is_some_and(|link| link.addr.remote != addr);
-        has_moved && self.moved.insert(link)
+        let has_rebound = self.links.get(&link).is_some_and(|link| link.addr.remote != addr);
+        has_rebound && self.rebound_links.insert(link)
     }
 
     /// Takes the connections flagged since the last call.
-    pub(crate) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
-        std::mem::take(&mut self.moved)
+    pub(crate) fn take_rebound_links(&mut self) -> BTreeSet<LinkToken> {
+        std::mem::take(&mut self.rebound_links)
     }
 
     /// The nodes to which there was [no route](Forwarding::NoRoute) since the last call.
@@ -153,8 +153,8 @@ impl RelayTable {
         node: NodeIdPrefix,
         relay: NodeIdPrefix,
     ) -> oneshot::Receiver<()> {
-        let (refused, receiver) = oneshot::channel();
-        self.insert_route(node, RelayRoute { relay, last_use: 0, refused: Some(refused) });
+        let (no_route, receiver) = oneshot::channel();
+        self.insert_route(node, RelayRoute { relay, last_use: 0, no_route: Some(no_route) });
         receiver
     }
 
@@ -170,12 +170,12 @@ impl RelayTable {
         let Some(relay) = relay.map(|relay| relay.node) else { return false };
         match self.routes.get_mut(&node) {
             Some(route) => {
-                let is_dialling = route.refused.as_ref().is_some_and(|dial| !dial.is_closed());
+                let is_dialling = route.no_route.as_ref().is_some_and(|dial| !dial.is_closed());
                 if !is_dialling {
                     route.relay = relay;
                 }
             }
-            None => self.insert_route(node, RelayRoute { relay, last_use: 0, refused: None }),
+            None => self.insert_route(node, RelayRoute { relay, last_use: 0, no_route: None }),
         }
         true
     }
@@ -184,10 +184,10 @@ impl RelayTable {
     pub(super) fn on_no_route(&mut self, link: LinkToken, node: NodeIdPrefix) {
         let relay = self.links.get(&link).map(|link| link.node);
         if let Some(route) = self.routes.get_mut(&node).filter(|route| Some(route.relay) == relay)
-            && let Some(refused) = route.refused.take()
+            && let Some(no_route) = route.no_route.take()
         {
             // The dial may have finished already.
-            let _ = refused.send(());
+            let _ = no_route.send(());
         }
     }
 
@@ -422,13 +422,13 @@ mod tests {
         let mut table = RelayTable::default();
         table.add_link([1; 8], node(1), addr(1).into());
         table.add_link([2; 8], node(2), addr(2).into());
-        let mut refused = table.set_route(node(7), node(1));
+        let mut no_route = table.set_route(node(7), node(1));
         assert!(table.learn_return_route([2; 8], addr(2), node(7)), "a late packet");
         assert_eq!(table.relay_for(node(7)), Some((addr(1).into(), [1; 8])));
         table.on_no_route([2; 8], node(7));
-        assert!(refused.try_recv().is_err(), "another relay has no route");
+        assert!(no_route.try_recv().is_err(), "another relay has no route");
         table.on_no_route([1; 8], node(7));
-        assert!(refused.try_recv().is_ok());
+        assert!(no_route.try_recv().is_ok());
     }
 
     #[test]

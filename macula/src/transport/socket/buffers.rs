@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-use crate::limits::{LANE_FRAME, MAX_ITEM_WINDOW};
+use crate::limits::{MAX_LANE_FRAME_BYTES, MAX_ITEM_WINDOW};
 
 /// The capacity of a buffer, in bytes.
-const CAPACITY: usize = 2 * LANE_FRAME;
+const CAPACITY: usize = 2 * MAX_LANE_FRAME_BYTES;
 /// Maximum number of pooled buffers: enough for the window of one item stream.
 const MAX_POOLED: usize = MAX_ITEM_WINDOW as usize / CAPACITY * 3 / 2;
 /// The number of refills after which the buffers that none of them needed are freed.

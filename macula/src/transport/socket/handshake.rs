@@ -220,12 +220,12 @@ fn buffered(stream: TcpStream) -> io::Result<Stream> {
 /// Exchanges the proofs. The listener sends nothing before it has verified the dialler's.
 async fn authenticate(
     link: &PeerLink,
-    number: u64,
+    socket_id: u64,
     transport: Transport,
     mut stream: Stream,
 ) -> io::Result<Socket> {
-    let dialler = link.export(DIALLER_LABEL, number)?;
-    let listener = link.export(LISTENER_LABEL, number)?;
+    let dialler = link.export(DIALLER_LABEL, socket_id)?;
+    let listener = link.export(LISTENER_LABEL, socket_id)?;
     for (proof, is_local) in [(dialler, link.dialled), (listener, !link.dialled)] {
         if is_local {
             stream.write_all(proof.as_bytes()).await?;
@@ -239,5 +239,5 @@ async fn authenticate(
             return Err(io::Error::new(ErrorKind::PermissionDenied, "peer sent a wrong proof"));
         }
     }
-    Ok(Socket { number, transport, stream })
+    Ok(Socket { socket_id, transport, stream })
 }

@@ -67,7 +67,7 @@ impl fmt::Display for Transport {
 
 /// A socket whose peer has proved that it is the other end of the QUIC connection.
 pub(crate) struct Socket {
-    pub(crate) number: u64,
+    pub(crate) socket_id: u64,
     pub(crate) transport: Transport,
     stream: Box<dyn ByteStream>,
 }
@@ -75,7 +75,7 @@ pub(crate) struct Socket {
 /// What the reader and the writer of one socket share. Both run in the link's task.
 #[derive(Debug)]
 pub(super) struct SocketProgress {
-    number: u64,
+    socket_id: u64,
     transport: Transport,
     /// The bytes of the peer's lane that this node has handled.
     received: AtomicU64,
@@ -128,7 +128,7 @@ impl SocketSlot {
 
     /// Counts a message of a call, or a batch of items, with this many bytes.
     #[inline]
-    pub(crate) fn note_load(&self, bytes: usize) {
+    pub(crate) fn record_load(&self, bytes: usize) {
         self.load.fetch_add(policy::MESSAGE_LOAD + bytes as u64, Relaxed);
     }
 
@@ -183,9 +183,9 @@ impl SocketSlot {
         let mut state = self.state.lock();
         state.is_negotiating = false;
         state.offer.1 = None;
-        let Some(Socket { number, transport, stream }) = socket else { return };
+        let Some(Socket { socket_id, transport, stream }) = socket else { return };
         let (received, acked, end) = Default::default();
-        let progress = Arc::new(SocketProgress { number, transport, received, acked, end });
+        let progress = Arc::new(SocketProgress { socket_id, transport, received, acked, end });
         let (reader, writer) = tokio::io::split(stream);
         state.reader = Some(Box::new(SocketReader::new(reader, Arc::clone(&progress))));
         state.writer = Some(Box::new(SocketWriter::new(writer, Arc::clone(&progress))));
@@ -201,9 +201,9 @@ impl SocketSlot {
     }
 
     /// Resolves when the handshake of this socket has finished here too, which may be never.
-    pub(super) fn poll_reader(&self, number: u64, cx: &Context<'_>) -> Poll<Box<SocketReader>> {
+    pub(super) fn poll_reader(&self, socket_id: u64, cx: &Context<'_>) -> Poll<Box<SocketReader>> {
         let mut state = self.state.lock();
-        if let Some(reader) = state.reader.take_if(|reader| reader.progress.number == number) {
+        if let Some(reader) = state.reader.take_if(|reader| reader.progress.socket_id == socket_id) {
             return Poll::Ready(reader);
         }
         state.waiting_reader = Some(cx.waker().clone());
@@ -211,16 +211,16 @@ impl SocketSlot {
     }
 
     /// Makes the writer leave this socket, because the peer has.
-    pub(super) fn on_resume(&self, number: u64) {
-        if let Some(current) = self.state.lock().current.as_ref().filter(|it| it.number == number) {
+    pub(super) fn on_resume(&self, socket_id: u64) {
+        if let Some(current) = self.state.lock().current.as_ref().filter(|it| it.socket_id == socket_id) {
             current.end(SocketCloseReason::PeerLeft);
         }
     }
 
     /// Records that the writer has left this socket.
-    pub(super) fn on_left(&self, number: u64, reason: SocketCloseReason) {
+    pub(super) fn on_left(&self, socket_id: u64, reason: SocketCloseReason) {
         let mut state = self.state.lock();
-        if state.current.take_if(|current| current.number == number).is_some() {
+        if state.current.take_if(|current| current.socket_id == socket_id).is_some() {
             state.reader = None;
             state.close_reason = Some(reason);
             self.is_open.store(false, Relaxed);

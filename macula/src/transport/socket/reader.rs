@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, ReadHalf};
 
 use super::buffers::BufferPool;
 use super::{SocketCloseReason, SocketProgress};
-use crate::limits::LANE_FRAME;
+use crate::limits::MAX_LANE_FRAME_BYTES;
 use crate::transport::tunnel::ByteStream;
 use crate::wire::{LinkMessage, WireError};
 
@@ -45,7 +45,7 @@ impl SocketReader {
 
     /// Reads what has arrived. A failed socket stays pending, and makes the writer return to QUIC.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let frame = self.next_length().map_or(4, |length| length.min(LANE_FRAME) + 4);
+        let frame = self.next_length().map_or(4, |length| length.min(MAX_LANE_FRAME_BYTES) + 4);
         let is_large = self.follows_large_frame || frame >= MIN_SHARED_FRAME;
         let ahead = if is_large { SHORT_READ_AHEAD } else { READ_AHEAD };
         let end = frame.max(self.buffer.len()) + ahead;
@@ -94,8 +94,8 @@ impl SocketReader {
     /// Takes the next complete frame.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
         let Some(length) = self.next_length() else { return Ok(None) };
-        if length > LANE_FRAME {
-            return Err(WireError::FrameTooLong { length, limit: LANE_FRAME });
+        if length > MAX_LANE_FRAME_BYTES {
+            return Err(WireError::FrameTooLong { length, limit: MAX_LANE_FRAME_BYTES });
         }
         let Some(content) = self.buffer.get(4..4 + length) else { return Ok(None) };
         self.follows_large_frame = length >= MIN_SHARED_FRAME;

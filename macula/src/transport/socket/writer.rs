@@ -25,22 +25,22 @@ use crate::wire::LinkMessage;
 /// and the bulk data in the kernel ahead of a small message.
 const WINDOW: u64 = 2 << 20;
 /// Received bytes after which an `Ack` is added to a batch, and after which it is sent alone.
-const ACK_WITH_BATCH: u64 = 32 << 10;
-const ACK_ALONE: u64 = WINDOW / 4;
+const PIGGYBACK_ACK_BYTES: u64 = 32 << 10;
+const STANDALONE_ACK_BYTES: u64 = WINDOW / 4;
 /// The interval of `Ack`s while bytes are unacknowledged in either direction. They double as tail
 /// loss probes, without which TCP retransmits a lost last segment only after 200 ms.
-const TICK: Duration = Duration::from_millis(10);
+const ACK_INTERVAL: Duration = Duration::from_millis(10);
 /// Ticks without an acknowledgement after which the socket is stalled: 120 ms. That is less than
 /// TCP's minimum retransmission timeout, so a path that keeps causing such timeouts stays on QUIC.
 /// A frozen process misses its ticks.
 const STALL_TICKS: u32 = 12;
 /// The interval of the empty datagrams that keep the QUIC connection alive.
-const HEARTBEAT: Duration = Duration::from_millis(200);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Heartbeats without any QUIC packet after which the lane returns to QUIC, where the failure
 /// detector sees the outage and looks for another path.
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Maximum number of chunks per write.
-const CHUNKS: usize = 64;
+const CHUNKS_PER_WRITE: usize = 64;
 
 /// Why a lane returned to QUIC.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -83,7 +83,7 @@ pub(crate) struct SocketWriter {
     acked: u64,
     sent: u64,
     /// The offset in the last `Ack` to the peer.
-    reported: u64,
+    last_ack_offset: u64,
     is_ack_due: bool,
     timer: Pin<Box<Sleep>>,
     /// The timer is set for the next tick rather than the next heartbeat.
@@ -104,9 +104,9 @@ impl SocketWriter {
             retained: VecDeque::new(),
             acked: 0,
             sent: 0,
-            reported: 0,
+            last_ack_offset: 0,
             is_ack_due: false,
-            timer: Box::pin(sleep(HEARTBEAT)),
+            timer: Box::pin(sleep(HEARTBEAT_INTERVAL)),
             is_ticking: false,
             stalled_ticks: 0,
             next_heartbeat: Instant::now(),
@@ -115,8 +115,8 @@ impl SocketWriter {
         }
     }
 
-    pub(crate) fn number(&self) -> u64 {
-        self.progress.number
+    pub(crate) fn socket_id(&self) -> u64 {
+        self.progress.socket_id
     }
 
     /// Writes the lane until it must return to QUIC. `expects_more` returns whether other tasks are
@@ -138,7 +138,7 @@ impl SocketWriter {
             let has_more = lane.take_chunks(&mut self.unwritten);
             self.sent += self.unwritten.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
             self.retained.extend(self.unwritten.iter().cloned());
-            if self.unreported() >= ACK_WITH_BATCH {
+            if self.bytes_to_ack() >= PIGGYBACK_ACK_BYTES {
                 self.push_ack();
             }
             if has_more {
@@ -167,7 +167,7 @@ impl SocketWriter {
         self.poll_timer(quic, cx)?;
         let has_data = lane.poll_open(cx).map_err(|_| SocketCloseReason::Closing)?.is_ready();
         ready!(self.poll_write(cx))?;
-        if self.is_ack_due || self.unreported() >= ACK_ALONE {
+        if self.is_ack_due || self.bytes_to_ack() >= STANDALONE_ACK_BYTES {
             self.push_ack();
             ready!(self.poll_write(cx))?;
         }
@@ -178,14 +178,14 @@ impl SocketWriter {
         Poll::Pending
     }
 
-    fn unreported(&self) -> u64 {
-        self.progress.received.load(Relaxed) - self.reported
+    fn bytes_to_ack(&self) -> u64 {
+        self.progress.received.load(Relaxed) - self.last_ack_offset
     }
 
     fn push_ack(&mut self) {
-        self.reported = self.progress.received.load(Relaxed);
+        self.last_ack_offset = self.progress.received.load(Relaxed);
         self.is_ack_due = false;
-        self.unwritten.push_back(LinkMessage::Ack { offset: self.reported }.frame(0));
+        self.unwritten.push_back(LinkMessage::Ack { offset: self.last_ack_offset }.frame(0));
     }
 
     /// Drops the retained bytes that the peer has acknowledged.
@@ -205,11 +205,11 @@ impl SocketWriter {
             let written = if self.unwritten.len() == 1 {
                 half.poll_write(cx, first)
             } else {
-                let mut slices = [IoSlice::new(&[]); CHUNKS];
+                let mut slices = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
                 for (slice, chunk) in slices.iter_mut().zip(&self.unwritten) {
                     *slice = IoSlice::new(chunk);
                 }
-                half.poll_write_vectored(cx, &slices[..self.unwritten.len().min(CHUNKS)])
+                half.poll_write_vectored(cx, &slices[..self.unwritten.len().min(CHUNKS_PER_WRITE)])
             };
             match ready!(written).map_err(failed)? {
                 0 => return Poll::Ready(Err(SocketCloseReason::Failed(ErrorKind::WriteZero))),
@@ -230,10 +230,10 @@ impl SocketWriter {
         quic: &Connection,
         cx: &mut Context<'_>,
     ) -> Result<(), SocketCloseReason> {
-        let is_active = self.sent > self.acked || self.unreported() > 0;
+        let is_active = self.sent > self.acked || self.bytes_to_ack() > 0;
         if is_active && !self.is_ticking {
             self.is_ticking = true;
-            self.timer.as_mut().reset(Instant::now() + TICK);
+            self.timer.as_mut().reset(Instant::now() + ACK_INTERVAL);
         }
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
@@ -242,12 +242,12 @@ impl SocketWriter {
                 return Err(SocketCloseReason::Stalled);
             }
             if now >= self.next_heartbeat {
-                self.next_heartbeat = now + HEARTBEAT;
+                self.next_heartbeat = now + HEARTBEAT_INTERVAL;
                 self.heartbeat(quic)?;
             }
             self.is_ack_due = is_active;
             self.is_ticking = is_active;
-            let next = if is_active { now + TICK } else { self.next_heartbeat };
+            let next = if is_active { now + ACK_INTERVAL } else { self.next_heartbeat };
             self.timer.as_mut().reset(next);
         }
         Ok(())

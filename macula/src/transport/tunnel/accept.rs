@@ -20,7 +20,7 @@ use super::stream::{ByteStream, for_datagrams};
 use super::{http, websocket};
 use crate::error::StartError;
 use crate::identity::tunnel_tls;
-use crate::limits::TUNNELS;
+use crate::limits::MAX_TUNNELS;
 use crate::transport::memory::MemoryListener;
 
 /// Size of the accept backlog.
@@ -61,7 +61,7 @@ impl TunnelListener {
         let (port, listener) = bind().map_err(|source| StartError::BindTcp { addr, source })?;
         let tls = tunnel_tls::server();
         let tls = tls.map_err(|error| StartError::Crypto { reason: error.to_string() })?.into();
-        let permits = Arc::new(Semaphore::new(TUNNELS));
+        let permits = Arc::new(Semaphore::new(MAX_TUNNELS));
         Ok(Self { socket: Arc::clone(socket), listener, tls, permits, port })
     }
 
@@ -77,7 +77,7 @@ impl TunnelListener {
         let (stream, peer) = accepted?;
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit =
-            permit.map_err(|_| io::Error::other(format!("limit of {TUNNELS} tunnels reached")))?;
+            permit.map_err(|_| io::Error::other(format!("limit of {MAX_TUNNELS} tunnels reached")))?;
         let socket = Arc::clone(&self.socket);
         let tls = self.tls.clone();
         let serve = async move {
@@ -163,7 +163,7 @@ async fn upgrade(
     if http::is_websocket(&head) {
         stream = websocket::accept(stream, head).await?;
     } else {
-        stream.write_all(http::SWITCHING.as_bytes()).await?;
+        stream.write_all(http::SWITCHING_PROTOCOLS.as_bytes()).await?;
         stream.flush().await?;
     }
     Ok((open, stream))

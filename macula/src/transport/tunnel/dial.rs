@@ -80,10 +80,10 @@ struct Handshake {
 }
 
 /// A stream, and the remote address of its TCP connection.
-type Opened = (Box<dyn ByteStream>, SocketAddr);
+type StreamWithPeerAddr = (Box<dyn ByteStream>, SocketAddr);
 
 /// A stream that is ready for datagrams.
-struct Connected {
+struct UpgradedStream {
     stream: Box<dyn ByteStream>,
     peer: SocketAddr,
     handshake: Handshake,
@@ -134,7 +134,7 @@ impl TunnelSocket {
         &'a self,
         target: &'a TunnelTarget,
         previous: Option<Handshake>,
-    ) -> BoxFuture<'a, io::Result<Connected>> {
+    ) -> BoxFuture<'a, io::Result<UpgradedStream>> {
         Box::pin(async move {
             let time = self.limits.dial_timeout;
             let deadline = Instant::now() + time;
@@ -181,7 +181,7 @@ impl TunnelSocket {
         target: &TunnelTarget,
         route: Route<'_>,
         previous: Option<Handshake>,
-    ) -> io::Result<Connected> {
+    ) -> io::Result<UpgradedStream> {
         let opened = self.connect_tls(target, route).await?;
         if let Some(handshake) = previous {
             return handshake.perform(opened, target).await;
@@ -197,7 +197,7 @@ impl TunnelSocket {
         }
     }
 
-    async fn connect_tls(&self, target: &TunnelTarget, route: Route<'_>) -> io::Result<Opened> {
+    async fn connect_tls(&self, target: &TunnelTarget, route: Route<'_>) -> io::Result<StreamWithPeerAddr> {
         let (stream, peer) = match route {
             Route::Direct => self.connect_directly(target).await?,
             Route::Proxy(proxy, is_usable) => through_proxy(proxy, target, is_usable).await?,
@@ -207,7 +207,7 @@ impl TunnelSocket {
         Ok((Box::new(tls.connect(name, stream).await?), peer))
     }
 
-    async fn connect_directly(&self, target: &TunnelTarget) -> io::Result<Opened> {
+    async fn connect_directly(&self, target: &TunnelTarget) -> io::Result<StreamWithPeerAddr> {
         let ip = target.ip.ok_or_else(|| io::Error::other("cannot resolve the host name"))?;
         let addr = SocketAddr::new(ip, target.port);
         let stream = match &self.memory {
@@ -224,9 +224,9 @@ impl TunnelSocket {
 impl Handshake {
     async fn perform(
         self,
-        (mut stream, peer): Opened,
+        (mut stream, peer): StreamWithPeerAddr,
         target: &TunnelTarget,
-    ) -> io::Result<Connected> {
+    ) -> io::Result<UpgradedStream> {
         let authority = target.to_string();
         if self.is_websocket {
             stream = websocket::connect(stream, &authority, self.id).await?;
@@ -237,7 +237,7 @@ impl Handshake {
                 status => return Err(http::upgrade_error(status)),
             }
         }
-        Ok(Connected { stream, peer, handshake: self })
+        Ok(UpgradedStream { stream, peer, handshake: self })
     }
 }
 
@@ -245,7 +245,7 @@ async fn through_proxy(
     proxy: &Proxy,
     target: &TunnelTarget,
     is_usable: &AtomicBool,
-) -> io::Result<Opened> {
+) -> io::Result<StreamWithPeerAddr> {
     let mut stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await?;
     // A proxy responds only once it has connected to the target, so a delay is not its fault.
     is_usable.store(true, Relaxed);
@@ -272,7 +272,7 @@ async fn send_request(stream: &mut dyn ByteStream, request: &str) -> io::Result<
 impl OpenTunnel {
     /// Reconnects, because proxies close long-lived connections. The tunnel's address is stable, so
     /// QUIC continues if reconnection is fast enough.
-    async fn keep_connected(&self, first: Connected, target: &TunnelTarget) {
+    async fn keep_connected(&self, first: UpgradedStream, target: &TunnelTarget) {
         let handshake = first.handshake;
         let mut connected = Ok(first);
         let mut backoff = RECONNECT_BACKOFF;

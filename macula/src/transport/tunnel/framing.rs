@@ -2,11 +2,11 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use crate::limits::TUNNEL_DATAGRAM;
+use crate::limits::MAX_TUNNEL_DATAGRAM_BYTES;
 
 /// Appends a length-prefixed datagram. An empty or oversized datagram is dropped.
 pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
-    if let Ok(len @ 1..=TUNNEL_DATAGRAM) = u16::try_from(datagram.len()) {
+    if let Ok(len @ 1..=MAX_TUNNEL_DATAGRAM_BYTES) = u16::try_from(datagram.len()) {
         out.extend_from_slice(&len.to_le_bytes());
         out.extend_from_slice(datagram);
     }
@@ -22,7 +22,7 @@ pub(crate) fn first_datagram(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 pub(crate) fn complete_len(bytes: &[u8]) -> Option<usize> {
     let mut remaining = bytes;
     while let Some(len) = remaining.first_chunk() {
-        if !(1..=TUNNEL_DATAGRAM).contains(&u16::from_le_bytes(*len)) {
+        if !(1..=MAX_TUNNEL_DATAGRAM_BYTES).contains(&u16::from_le_bytes(*len)) {
             return None;
         }
         let Some((_, rest)) = first_datagram(remaining) else { break };
@@ -40,7 +40,7 @@ mod tests {
         assert_eq!(complete_len(&[1, 0, 9, 2, 0, 9]), Some(3));
         assert_eq!(complete_len(&[1, 0, 9, 2]), Some(3));
         assert_eq!(complete_len(&[1, 0, 9, 0, 0]), None);
-        assert_eq!(complete_len(&TUNNEL_DATAGRAM.to_le_bytes()), Some(0));
-        assert_eq!(complete_len(&(TUNNEL_DATAGRAM + 1).to_le_bytes()), None);
+        assert_eq!(complete_len(&MAX_TUNNEL_DATAGRAM_BYTES.to_le_bytes()), Some(0));
+        assert_eq!(complete_len(&(MAX_TUNNEL_DATAGRAM_BYTES + 1).to_le_bytes()), None);
     }
 }

@@ -10,13 +10,13 @@ use tokio::io::AsyncReadExt;
 
 use super::TunnelId;
 use super::stream::ByteStream;
-use crate::limits::TUNNEL_HEAD;
+use crate::limits::MAX_HTTP_HEAD_BYTES;
 
 const PROTOCOL: &str = "macula/1";
 pub(super) const PATH: &str = "/macula";
 pub(super) const ID_HEADER: &str = "Macula-Tunnel";
 
-pub(super) const SWITCHING: &str =
+pub(super) const SWITCHING_PROTOCOLS: &str =
     "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: macula/1\r\n\r\n";
 /// The response to any other request, such as a manual test with `curl`.
 pub(super) const UPGRADE_REQUIRED: &str = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade, close\r\n\
@@ -85,7 +85,7 @@ pub(crate) fn status(head: &str) -> Option<u16> {
 pub(super) async fn read_head(stream: &mut dyn ByteStream) -> io::Result<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
-        if head.len() == TUNNEL_HEAD {
+        if head.len() == MAX_HTTP_HEAD_BYTES {
             return Err(io::Error::other("HTTP headers are too long"));
         }
         head.push(stream.read_u8().await?);
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn status_is_read_when_it_has_a_reason_or_none() {
-        assert_eq!(status(SWITCHING), Some(101));
+        assert_eq!(status(SWITCHING_PROTOCOLS), Some(101));
         assert_eq!(status("HTTP/1.0 200\n\n"), Some(200));
         assert_eq!(status("SSH-2.0 200\r\n\r\n"), None);
         let (head, body) = UPGRADE_REQUIRED.split_once("\r\n\r\n").unwrap();
@@ -149,11 +149,11 @@ mod tests {
 
     #[tokio::test]
     async fn head_is_read_to_its_end_and_rejected_when_unterminated() {
-        let mut stream = io::Cursor::new(format!("{SWITCHING}rest").into_bytes());
-        assert_eq!(read_head(&mut stream).await.unwrap(), SWITCHING);
-        assert_eq!(stream.position(), SWITCHING.len() as u64);
-        let mut endless = io::Cursor::new(vec![b'a'; 2 * TUNNEL_HEAD]);
+        let mut stream = io::Cursor::new(format!("{SWITCHING_PROTOCOLS}rest").into_bytes());
+        assert_eq!(read_head(&mut stream).await.unwrap(), SWITCHING_PROTOCOLS);
+        assert_eq!(stream.position(), SWITCHING_PROTOCOLS.len() as u64);
+        let mut endless = io::Cursor::new(vec![b'a'; 2 * MAX_HTTP_HEAD_BYTES]);
         assert!(read_head(&mut endless).await.is_err());
-        assert_eq!(endless.position(), TUNNEL_HEAD as u64);
+        assert_eq!(endless.position(), MAX_HTTP_HEAD_BYTES as u64);
     }
 }

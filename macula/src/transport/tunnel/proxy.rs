@@ -60,7 +60,7 @@ impl Proxy {
         };
         let Some((name, url)) = first(&PROXY_VARIABLES) else { return Ok(None) };
         let exceptions = first(&NO_PROXY_VARIABLES).map(|(_, list)| list).unwrap_or_default();
-        if exceptions.split([',', ' ']).any(|exception| covers(exception, host)) {
+        if exceptions.split([',', ' ']).any(|exception| matches_no_proxy(exception, host)) {
             return Ok(None);
         }
         Self::parse(url.trim()).map(Some).ok_or(ProxyUrlError(name))
@@ -90,7 +90,7 @@ impl Proxy {
 
 /// Whether an entry of `no_proxy` applies: `*`, a domain with its subdomains, an address, or a
 /// network.
-fn covers(exception: &str, host: &str) -> bool {
+fn matches_no_proxy(exception: &str, host: &str) -> bool {
     let exception = exception.trim_matches(['.', '[', ']']);
     if exception == "*" {
         return true;

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::framing::{first_datagram, put_datagram};
 use super::{ProxyFailure, TunnelId, is_tunnel};
-use crate::limits::{Limits, SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE, TUNNEL_READS};
+use crate::limits::{Limits, SHORT_TUNNEL_QUEUE_BYTES, TUNNEL_QUEUE_BYTES, MAX_QUEUED_TUNNEL_READS};
 use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
 
@@ -28,7 +28,7 @@ use crate::transport::MemoryNetwork;
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 /// A tunnel's address, and complete length-prefixed datagrams received through it.
-type Arrival = (SocketAddr, Bytes);
+type ReceivedBatch = (SocketAddr, Bytes);
 
 /// A UDP socket that also sends and receives through tunnels.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct TunnelSocket {
     pub(super) memory: Option<MemoryNetwork>,
     pub(super) limits: Limits,
     tunnels: Mutex<BTreeMap<SocketAddr, Arc<Tunnel>>>,
-    pub(super) to_inbox: mpsc::Sender<Arrival>,
+    pub(super) inbox_sender: mpsc::Sender<ReceivedBatch>,
     inbox: Mutex<Inbox>,
     /// The latest failure of a proxy.
     pub(crate) proxy_failure: watch::Sender<Option<ProxyFailure>>,
@@ -46,9 +46,9 @@ pub(crate) struct TunnelSocket {
 
 #[derive(Debug)]
 struct Inbox {
-    arrivals: mpsc::Receiver<Arrival>,
+    arrivals: mpsc::Receiver<ReceivedBatch>,
     /// The unread remainder of the last received batch.
-    rest: Option<Arrival>,
+    rest: Option<ReceivedBatch>,
     /// Set after a read from tunnels, so that the next read polls UDP first for fairness.
     polls_udp_first: bool,
 }
@@ -85,10 +85,10 @@ impl TunnelSocket {
         memory: Option<MemoryNetwork>,
         limits: Limits,
     ) -> Self {
-        let (to_inbox, arrivals) = mpsc::channel(TUNNEL_READS);
+        let (inbox_sender, arrivals) = mpsc::channel(MAX_QUEUED_TUNNEL_READS);
         let inbox = Mutex::new(Inbox { arrivals, rest: None, polls_udp_first: false });
         let proxy_failure = watch::Sender::new(None);
-        Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox, proxy_failure }
+        Self { udp, memory, limits, tunnels: Mutex::default(), inbox_sender, inbox, proxy_failure }
     }
 
     /// Adds a tunnel. If a tunnel with the same id exists, the new one replaces it and inherits its
@@ -146,7 +146,7 @@ impl Tunnel {
     fn send(&self, transmit: &Transmit<'_>) {
         let is_congested = self.is_congested.load(Relaxed);
         let capacity =
-            if self.is_admitted() && !is_congested { TUNNEL_QUEUE } else { SHORT_TUNNEL_QUEUE };
+            if self.is_admitted() && !is_congested { TUNNEL_QUEUE_BYTES } else { SHORT_TUNNEL_QUEUE_BYTES };
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut unsent = self.unsent.lock();
         for datagram in transmit.contents.chunks(size) {
@@ -170,12 +170,12 @@ impl Tunnel {
 }
 
 impl OpenTunnel {
-    /// Resolves when no peer was admitted within `time_to_admit`, or the tunnel was closed or
+    /// Resolves when no peer was admitted within `admission_timeout`, or the tunnel was closed or
     /// replaced.
-    pub(super) async fn until_unneeded(&self, time_to_admit: Duration) {
+    pub(super) async fn until_unneeded(&self, admission_timeout: Duration) {
         let tunnel = &self.tunnel;
         let unneeded = async {
-            let has_ended = timeout(time_to_admit, tunnel.ended.cancelled()).await.is_ok();
+            let has_ended = timeout(admission_timeout, tunnel.ended.cancelled()).await.is_ok();
             if has_ended || tunnel.is_admitted() {
                 tunnel.ended.cancelled().await;
                 sleep(CLOSE_GRACE_PERIOD).await;

@@ -88,7 +88,7 @@ impl OpenTunnel {
             if complete > 0 {
                 let rest = received.split_off(complete);
                 let arrival = (self.tunnel.addr, std::mem::replace(&mut received, rest).into());
-                self.socket.to_inbox.send(arrival).await.or(Err(ErrorKind::BrokenPipe))?;
+                self.socket.inbox_sender.send(arrival).await.or(Err(ErrorKind::BrokenPipe))?;
             }
         }
     }

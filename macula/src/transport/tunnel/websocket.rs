@@ -17,7 +17,7 @@ use tokio_tungstenite::{WebSocketStream, accept_async_with_config, client_async_
 
 use super::stream::ByteStream;
 use super::{TunnelId, http};
-use crate::limits::TUNNEL_MESSAGE;
+use crate::limits::MAX_WEBSOCKET_MESSAGE_BYTES;
 
 /// Maximum size of a sent message, so that it fits into one TLS record with its header.
 const MAX_SENT_BYTES: usize = 16_000;
@@ -25,8 +25,8 @@ const MAX_SENT_BYTES: usize = 16_000;
 fn config() -> Option<WebSocketConfig> {
     let config = WebSocketConfig::default().read_buffer_size(4 << 10).write_buffer_size(0);
     // The write limit bounds the pongs for a peer that pings without reading.
-    let config = config.max_write_buffer_size(TUNNEL_MESSAGE);
-    Some(config.max_message_size(Some(TUNNEL_MESSAGE)).max_frame_size(Some(TUNNEL_MESSAGE)))
+    let config = config.max_write_buffer_size(MAX_WEBSOCKET_MESSAGE_BYTES);
+    Some(config.max_message_size(Some(MAX_WEBSOCKET_MESSAGE_BYTES)).max_frame_size(Some(MAX_WEBSOCKET_MESSAGE_BYTES)))
 }
 
 /// Performs the client's handshake.
@@ -146,8 +146,8 @@ mod tests {
 
     #[tokio::test]
     async fn pings_are_skipped_and_text_and_oversized_messages_are_rejected() {
-        for bad in [Message::text("hello"), Message::binary(vec![1; TUNNEL_MESSAGE + 1])] {
-            let (near, far) = duplex(2 * TUNNEL_MESSAGE);
+        for bad in [Message::text("hello"), Message::binary(vec![1; MAX_WEBSOCKET_MESSAGE_BYTES + 1])] {
+            let (near, far) = duplex(2 * MAX_WEBSOCKET_MESSAGE_BYTES);
             let client = client_async("ws://relay/macula", near);
             let (client, mut server) = tokio::join!(client, serve(Box::new(far)));
             let (mut client, _) = client.unwrap();

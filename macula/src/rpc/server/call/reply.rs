@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use super::IncomingCall;
-use crate::limits::UNSENT_REPLIES;
+use crate::limits::MAX_UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
 use crate::rpc::server::error_reply::{forwarded_error_reply, handler_error_reply};
 use crate::rpc::{Answer, HandlerError, HeaderError, Method, REASON_HEADER, StopReason};
@@ -80,7 +80,7 @@ impl IncomingCall {
         if self.control.has_no_deadline() {
             self.reply(ReplyStatus::Aborted, Answer::default());
         } else {
-            self.channel.leave_unanswered(self.control.deadline());
+            self.channel.record_unanswered(self.control.deadline());
             self.finish_without_reply();
         }
         ReplyStatus::OutcomeUnknown
@@ -109,7 +109,7 @@ impl IncomingCall {
         self.channel.running.keep(self.id, self.control.clone());
         self.unsent_bytes = length;
         let unsent_bytes = self.channel.running.add_unsent(self.unsent_bytes);
-        if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
+        if unsent_bytes > self.channel.server.limits.max_body.saturating_mul(MAX_UNSENT_REPLIES) {
             return self.channel.close_unread();
         }
         let message = answer.reply(self.id, self.load_without_self(), status);
@@ -140,7 +140,7 @@ impl IncomingCall {
             if !arrived {
                 // The peer has stopped reading the reply. It may still wait until the deadline, if
                 // there is one, and the handler did run.
-                channel.leave_unanswered(if control.has_no_deadline() {
+                channel.record_unanswered(if control.has_no_deadline() {
                     Instant::now()
                 } else {
                     control.deadline()
@@ -151,7 +151,7 @@ impl IncomingCall {
             biased;
             () = sent => {}
             () = control.cancelled().cancelled() => {}
-            () = control.expired() => channel.leave_unanswered(control.deadline()),
+            () = control.expired() => channel.record_unanswered(control.deadline()),
         }
     }
 

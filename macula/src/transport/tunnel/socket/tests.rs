@@ -82,8 +82,8 @@ async fn busy_tunnel_does_not_starve_udp() {
 async fn datagrams_are_lost_when_the_queue_is_full() {
     let (relay, node) = pair(&MemoryNetwork::new(1));
     let addr = dial(&node).await.unwrap();
-    for room in [SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE] {
-        send(&relay, addr, &vec![1; 2 * TUNNEL_QUEUE], 1022);
+    for room in [SHORT_TUNNEL_QUEUE_BYTES, TUNNEL_QUEUE_BYTES] {
+        send(&relay, addr, &vec![1; 2 * TUNNEL_QUEUE_BYTES], 1022);
         assert_eq!(receive(&node).await.len(), room / 1024);
         relay.admit(addr);
     }
@@ -114,7 +114,7 @@ async fn relay_rejects_connections_above_its_limit_until_idle_ones_close() {
     let network = MemoryNetwork::new(1);
     let (_relay, node) = pair(&network);
     let mut silent = Vec::new();
-    for _ in 0..crate::limits::TUNNELS {
+    for _ in 0..crate::limits::MAX_TUNNELS {
         let (from, to) = (node.local_addr().unwrap(), (RELAY.0, PORT).into());
         silent.push(network.connect_stream(from, to).await.unwrap());
     }
