@@ -94,7 +94,7 @@ pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
 /// As for [`encode`], or if the value's `Deserialize` cannot read what was written.
 pub fn encode_checked<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
     let bytes = encode(value, format)?;
-    check(value, &bytes, format)?;
+    check_round_trip(value, &bytes, format)?;
     Ok(bytes)
 }
 
@@ -134,10 +134,10 @@ pub fn encode_into<T: Wire>(
 }
 
 /// Checks that `bytes`, the encoding of `value`, can be decoded.
-fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
-    let unreadable = |error| format!("cannot decode the encoded value: {error}");
+fn check_round_trip<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
+    let decode_error = |error| format!("cannot decode the encoded value: {error}");
     if format == Format::Cbor {
-        return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::new(unreadable(it)));
+        return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::new(decode_error(it)));
     }
     let by_position = round_trips::<T>(bytes, format);
     if by_position == Ok(true) {
@@ -152,9 +152,9 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
         }
         // The type does not round-trip exactly in either format.
         (Ok(_), _) => return Ok(()),
-        (Err(error), Ok(_)) => (unreadable(error), true),
+        (Err(error), Ok(_)) => (decode_error(error), true),
         // Prefer the CBOR error, which names the field.
-        (Err(_), Err(error)) => (unreadable(error), false),
+        (Err(_), Err(error)) => (decode_error(error), false),
     };
     Err(CodecError { reason, needs_names, is_too_deep: false })
 }
@@ -164,10 +164,10 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
 fn round_trips<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
     let mut reencoded = Vec::with_capacity(bytes.len());
     encode_into(&decode::<T>(bytes, format)?, format, &mut reencoded)?;
-    Ok(reencoded == bytes || count_bytes(&reencoded) == count_bytes(bytes))
+    Ok(reencoded == bytes || byte_histogram(&reencoded) == byte_histogram(bytes))
 }
 
-fn count_bytes(bytes: &[u8]) -> [usize; 256] {
+fn byte_histogram(bytes: &[u8]) -> [usize; 256] {
     let mut counts = [0; 256];
     bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
     counts

@@ -43,7 +43,7 @@ pub struct Context {
     control: OnceLock<CallControl>,
     /// Whether this clone was made on a thread that does not run the handler. It then has a
     /// separate control, which does not affect the call.
-    off_thread: bool,
+    is_detached_clone: bool,
     /// Whether a plugin may drop the handler and reply instead, while the call continues.
     is_preemptible: bool,
     headers: Headers,
@@ -78,7 +78,7 @@ impl Context {
             caller,
             time_budget,
             control,
-            off_thread: false,
+            is_detached_clone: false,
             is_preemptible: false,
             headers,
             extras: None,
@@ -177,7 +177,7 @@ impl Context {
     /// extension.
     pub fn extend(&self, more: Duration) -> Result<Duration, ExtendError> {
         match self.shared_control() {
-            Some(control) if !self.off_thread => Ok(control.extend(more)?),
+            Some(control) if !self.is_detached_clone => Ok(control.extend(more)?),
             _ => Err(ExtendError::Elsewhere),
         }
     }
@@ -216,7 +216,7 @@ impl Context {
     /// not run the handler, unless the control already exists.
     fn shared_control(&self) -> Option<&CallControl> {
         if self.control.get().is_none() {
-            let control = with_ambient(|ambient| ambient.control().clone())?;
+            let control = with_call_state(|state| state.control().clone())?;
             // If another thread has set it first, that control is used.
             let _ = self.control.set(control);
         }
@@ -227,12 +227,12 @@ impl Context {
     /// Unlike `clone`, it does not allocate a control: both contexts get the scope's control
     /// lazily.
     pub(crate) fn local_clone(&self) -> Self {
-        let &Self { time_budget, off_thread, is_preemptible, .. } = self;
+        let &Self { time_budget, is_detached_clone, is_preemptible, .. } = self;
         let caller = self.caller.clone();
         let control = self.control.clone();
         let headers = self.headers.clone();
         let extras = self.extras.clone();
-        Self { caller, time_budget, control, off_thread, is_preemptible, headers, extras }
+        Self { caller, time_budget, control, is_detached_clone, is_preemptible, headers, extras }
     }
 
     /// The state that calls made inside the handler inherit.
@@ -246,7 +246,7 @@ impl TraceContext {
     /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in
     /// calls without a trace.
     pub fn current() -> Option<Self> {
-        OuterCall::now().and_then(|outer| trace::parent_span(&outer.inherited_headers))
+        OuterCall::current().and_then(|parent_call| trace::parent_span(&parent_call.inherited_headers))
     }
 }
 
@@ -258,7 +258,7 @@ impl Clone for Context {
     /// not cancelled with the call, and cannot extend it.
     fn clone(&self) -> Self {
         // The clone may move to another thread, where the control cannot be created.
-        let off_thread = self.off_thread || self.shared_control().is_none();
+        let is_detached_clone = self.is_detached_clone || self.shared_control().is_none();
         let control = OnceLock::from(self.control());
         let &Self { time_budget, is_preemptible, .. } = self;
         let headers = self.headers.clone();
@@ -267,7 +267,7 @@ impl Clone for Context {
             caller: self.caller.clone(),
             time_budget,
             control,
-            off_thread,
+            is_detached_clone,
             is_preemptible,
             headers,
             extras,
@@ -285,7 +285,7 @@ impl fmt::Debug for Context {
 }
 
 /// The content of the thread-local cell while a handler is polled.
-struct AmbientCall {
+struct CurrentCall {
     time_budget: DeadlineBudget,
     control: Option<CallControl>,
     /// Whether the handler was dropped before it had a control. A control that destructors or hooks
@@ -298,7 +298,7 @@ struct AmbientCall {
     service: Option<&'static ServiceInfo>,
 }
 
-impl AmbientCall {
+impl CurrentCall {
     fn control(&mut self) -> &CallControl {
         self.control.get_or_insert_with(|| {
             let control = CallControl::new(self.time_budget);
@@ -315,32 +315,32 @@ impl AmbientCall {
 }
 
 thread_local! {
-    static AMBIENT: RefCell<Option<AmbientCall>> = const { RefCell::new(None) };
+    static CURRENT_CALL: RefCell<Option<CurrentCall>> = const { RefCell::new(None) };
 }
 
 /// Accesses the state of the handler that is polled on this thread; `None` outside of handlers.
 // Inlined because benchmarks count the instructions of starting a call.
 #[inline(always)]
-fn with_ambient<R>(access: impl FnOnce(&mut AmbientCall) -> R) -> Option<R> {
-    AMBIENT.try_with(|cell| cell.borrow_mut().as_mut().map(access)).ok().flatten()
+fn with_call_state<R>(access: impl FnOnce(&mut CurrentCall) -> R) -> Option<R> {
+    CURRENT_CALL.try_with(|cell| cell.borrow_mut().as_mut().map(access)).ok().flatten()
 }
 
 /// Lets the handler that is polled on this thread make calls after its own call is cancelled.
 #[inline]
 pub(crate) fn outlive_caller() {
-    with_ambient(|ambient| ambient.outlives_caller = true);
+    with_call_state(|state| state.outlives_caller = true);
 }
 
 /// The name of the service whose handler is polled on this thread.
 pub(crate) fn current_service() -> Option<&'static str> {
-    with_ambient(|ambient| ambient.service).flatten().map(ServiceInfo::service_name)
+    with_call_state(|state| state.service).flatten().map(ServiceInfo::service_name)
 }
 
 /// Reads the service and the inherited headers of the handler that is polled on this thread.
 pub(crate) fn with_current_call<R>(
     access: impl FnOnce(Option<&ServiceInfo>, &Headers) -> R,
 ) -> Option<R> {
-    with_ambient(|ambient| access(ambient.service, &ambient.inherited_headers))
+    with_call_state(|state| access(state.service, &state.inherited_headers))
 }
 
 /// A snapshot of the state that a new call inherits from the handler running on this thread.
@@ -357,24 +357,24 @@ pub(crate) struct OuterCall {
 impl OuterCall {
     /// Reads only the deadline.
     pub(crate) fn deadline() -> Option<Instant> {
-        with_ambient(|ambient| ambient.deadline())
+        with_call_state(|state| state.deadline())
     }
 
     /// Reads the state of this thread; `None` outside of handlers.
     #[inline]
-    pub(crate) fn now() -> Option<Self> {
-        with_ambient(|ambient| Self {
-            deadline: ambient.deadline(),
-            cancelled: !ambient.outlives_caller
-                && (ambient.is_dropped
-                    || ambient.control.as_ref().is_some_and(CallControl::is_cancelled)),
-            inherited_headers: ambient.inherited_headers.clone(),
+    pub(crate) fn current() -> Option<Self> {
+        with_call_state(|state| Self {
+            deadline: state.deadline(),
+            cancelled: !state.outlives_caller
+                && (state.is_dropped
+                    || state.control.as_ref().is_some_and(CallControl::is_cancelled)),
+            inherited_headers: state.inherited_headers.clone(),
         })
     }
 }
 
 /// The state that the calls of one handler inherit. It is entered for each poll of the handler.
-pub(crate) struct HandlerScope(Option<AmbientCall>);
+pub(crate) struct HandlerScope(Option<CurrentCall>);
 
 impl HandlerScope {
     /// The scope of the handler of a call. Calls made inside it inherit these trace headers.
@@ -384,7 +384,7 @@ impl HandlerScope {
         control: Option<CallControl>,
         inherited_headers: Headers,
     ) -> Self {
-        Self(Some(AmbientCall {
+        Self(Some(CurrentCall {
             time_budget,
             control,
             is_dropped: false,
@@ -429,15 +429,15 @@ impl HandlerScope {
     /// no-op.
     #[inline(always)]
     fn swap(&mut self) {
-        let _ = AMBIENT.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
+        let _ = CURRENT_CALL.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
     }
 
     /// Cancels the call after the handler was dropped. If the call has no control yet, a control
     /// that is created later, during the drop, starts out cancelled.
     pub(crate) fn cancel(&mut self) {
         match &mut self.0 {
-            Some(AmbientCall { control: Some(control), .. }) => control.cancel(),
-            Some(ambient) => ambient.is_dropped = true,
+            Some(CurrentCall { control: Some(control), .. }) => control.cancel(),
+            Some(state) => state.is_dropped = true,
             None => {}
         }
     }
@@ -463,7 +463,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn deadline() -> Option<Instant> {
-        OuterCall::now().map(|inherited| inherited.deadline)
+        OuterCall::current().map(|inherited| inherited.deadline)
     }
 
     #[test]
@@ -508,7 +508,7 @@ mod tests {
         let cx = Context::new(None, time_budget, None, Headers::new());
         let mut scope = cx.scope();
         scope.cancel();
-        assert!(scope.enter(|| OuterCall::now().unwrap().cancelled).unwrap());
+        assert!(scope.enter(|| OuterCall::current().unwrap().cancelled).unwrap());
         let clone = scope.enter(|| cx.clone()).unwrap();
         assert!(clone.token().is_cancelled() && cx.token().is_cancelled());
         assert_eq!(clone.extend(SECOND), Err(ExtendError::Over));

@@ -73,16 +73,16 @@ fn runtimes() -> Vec<Vec<u8>> {
 }
 
 /// The parameter names of `FuzzedArgs`.
-const NAMES: &[&str] = &["id", "name", "list", "map", "on"];
+const PARAMETER_NAMES: &[&str] = &["id", "name", "list", "map", "on"];
 const FORMATS: [Format; 2] = [Format::Postcard, Format::Cbor];
 
 fn arguments(bytes: &[u8]) {
     for format in FORMATS {
-        if let Ok(args) = FuzzedArgs::decode(bytes, format, NAMES) {
+        if let Ok(args) = FuzzedArgs::decode(bytes, format, PARAMETER_NAMES) {
             let mut round_tripped = Vec::new();
-            if args.encode(format, NAMES, &mut round_tripped).is_ok() {
+            if args.encode(format, PARAMETER_NAMES, &mut round_tripped).is_ok() {
                 assert!(
-                    FuzzedArgs::decode(&round_tripped, format, NAMES).is_ok(),
+                    FuzzedArgs::decode(&round_tripped, format, PARAMETER_NAMES).is_ok(),
                     "round trip failed"
                 );
             }
@@ -98,7 +98,7 @@ fn argument_lists() -> Vec<Vec<u8>> {
     let encode = |format| {
         let mut out = Vec::new();
         // These values can always be encoded.
-        let _ = args.encode(format, NAMES, &mut out);
+        let _ = args.encode(format, PARAMETER_NAMES, &mut out);
         out
     };
     FORMATS.map(encode).to_vec()

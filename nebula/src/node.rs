@@ -47,7 +47,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) calls: Arc<CallingNode>,
     /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
-    pub(crate) generic: bool,
+    pub(crate) is_client_only: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
     pub(crate) history: Arc<NodeHistory>,
@@ -116,7 +116,7 @@ impl Node {
     /// Whether the node runs as a client only, because its build omits the node's roles. See
     /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
-        self.shared.generic
+        self.shared.is_client_only
     }
 
     /// The service with this wire name on this node.
@@ -206,7 +206,7 @@ impl Node {
     }
 
     /// Returns a weak reference: a function that returns this node while it still exists.
-    pub(crate) fn weak(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
+    pub(crate) fn downgrade(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move || shared.upgrade().map(|shared| Self { shared }))
     }

@@ -28,7 +28,7 @@ pub(super) struct NodeMonitor {
     routers: Arc<Routers>,
     statistics: Arc<CallStatistics>,
     /// The services and methods that had an adaptive limit at the last sample.
-    limited: BTreeSet<(&'static str, &'static str)>,
+    limited_methods: BTreeSet<(&'static str, &'static str)>,
     recorder: HistoryRecorder,
     #[cfg(feature = "metrics")]
     gauges: PeriodicNodeMetrics,
@@ -49,7 +49,7 @@ impl NodeMonitor {
             slots,
             routers,
             statistics,
-            limited: BTreeSet::new(),
+            limited_methods: BTreeSet::new(),
             recorder,
             #[cfg(feature = "metrics")]
             gauges: PeriodicNodeMetrics::new(node),
@@ -65,7 +65,7 @@ impl NodeMonitor {
 
     /// Logs the adaptive limits that were set or removed since the last sample.
     fn log_limits(&mut self) {
-        let mut previously_limited = std::mem::take(&mut self.limited);
+        let mut previously_limited = std::mem::take(&mut self.limited_methods);
         for served in self.slots.all() {
             for info in served.info().methods() {
                 // This also expires the slowness and the limit of a method that gets no calls.
@@ -76,7 +76,7 @@ impl NodeMonitor {
                 let Some(limit) = gate.adaptive_limit(info.wire_id()) else { continue };
                 let service = served.info().service_name();
                 let method = info.method_name();
-                self.limited.insert((service, method));
+                self.limited_methods.insert((service, method));
                 if !previously_limited.remove(&(service, method)) {
                     tracing::warn!(
                         target: "nebula::overload",
@@ -126,7 +126,7 @@ impl ClusterObserver for NodeMonitor {
         history.retain(|service| self.slots.served(service).is_some());
     }
 
-    fn sampled(&mut self, mesh: &Mesh, history: &ServedCallHistory, sample: &mut Runtime) {
+    fn on_sample(&mut self, mesh: &Mesh, history: &ServedCallHistory, sample: &mut Runtime) {
         // Only the mesh counts calls of internal services, and only the services count local calls.
         let load: usize = self.application_services().map(|served| served.load()).sum();
         sample.in_flight = sample.in_flight.max(u32::try_from(load).unwrap_or(u32::MAX));
@@ -138,13 +138,13 @@ impl ClusterObserver for NodeMonitor {
         self.routers.tick(Instant::now(), |node| view.node(node).is_some());
         #[cfg(feature = "metrics")]
         {
-            self.gauges.refresh(mesh, &self.slots, self.recorder.missed_nodes());
+            self.gauges.refresh(mesh, &self.slots, self.recorder.missing_node_count());
             self.methods.set_served(history.totals(mesh));
         }
         let _ = history;
     }
 
-    fn refreshed(&mut self, mesh: &Mesh, nodes: Nodes) {
+    fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
         self.recorder.refresh(mesh, nodes);
     }
 }

@@ -30,17 +30,17 @@ impl Roles {
 
     /// Whether this build includes the role. False for a role that is not listed.
     pub fn carries(&self, role: &str) -> bool {
-        self.carried().any(|carried| carried == role)
+        self.carried().any(|included| included == role)
     }
 
     /// The roles that this build includes, in the order in which they were listed.
     pub fn carried(&self) -> impl Iterator<Item = &'static str> + use<> {
-        self.0.iter().filter(|(_, carried)| *carried).map(|(role, _)| *role)
+        self.0.iter().filter(|(_, included)| *included).map(|(role, _)| *role)
     }
 
     /// The roles that this build leaves out, in the order in which they were listed.
     pub fn left_out(&self) -> impl Iterator<Item = &'static str> + use<> {
-        self.0.iter().filter(|(_, carried)| !*carried).map(|(role, _)| *role)
+        self.0.iter().filter(|(_, included)| !*included).map(|(role, _)| *role)
     }
 
     /// Whether this build includes all roles.
@@ -55,9 +55,9 @@ pub(crate) enum NodeStartDecision {
     /// The node serves its configured services.
     Serve,
     /// The node runs as a client only: its calls go to other nodes.
-    Generic { why: String },
+    ClientOnly { why: String },
     /// The node does not start.
-    Refuse { why: String },
+    Reject { why: String },
 }
 
 /// Decides how the node starts. A node has a role if the role's name equals one of its tags or its
@@ -81,17 +81,17 @@ pub(crate) fn decide_start(
     }
     let why = describe_mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
     if generic_on_mismatch {
-        NodeStartDecision::Generic { why }
+        NodeStartDecision::ClientOnly { why }
     } else {
-        NodeStartDecision::Refuse { why }
+        NodeStartDecision::Reject { why }
     }
 }
 
 /// Describes the role mismatch between a build and a node. `missing` are the node's roles that the
 /// build omits. If it is empty, the node has none of the build's roles.
-fn describe_mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
+fn describe_mismatch(node: &str, missing: &[&str], included: &[&str]) -> String {
     let list = |roles: &[&str]| format!("`{}`", roles.join("`, `"));
-    let built = if carried.is_empty() { "none of its roles".to_owned() } else { list(carried) };
+    let built = if included.is_empty() { "none of its roles".to_owned() } else { list(included) };
     let remedy = match missing {
         [] => ", which has none of these as a tag or name; add one as a tag or name".to_owned(),
         _ => {
@@ -152,8 +152,8 @@ mod tests {
             for switch in [false, true] {
                 let found = match decide_start(roles, name, &tags, switch) {
                     NodeStartDecision::Serve => Serves,
-                    NodeStartDecision::Generic { .. } if switch => Mismatch,
-                    NodeStartDecision::Refuse { .. } if !switch => Mismatch,
+                    NodeStartDecision::ClientOnly { .. } if switch => Mismatch,
+                    NodeStartDecision::Reject { .. } if !switch => Mismatch,
                     other => panic!("{case} with {switch}: {other:?}"),
                 };
                 assert_eq!(found, ends, "{case}: {name} {tags:?} with {switch}");
@@ -164,7 +164,7 @@ mod tests {
     fn refusal(roles: Roles, name: &str, tags: &[&str]) -> String {
         let tags: Vec<_> = tags.iter().map(|tag| tag.to_string()).collect();
         match decide_start(Some(roles), name, &tags, false) {
-            NodeStartDecision::Refuse { why } => why,
+            NodeStartDecision::Reject { why } => why,
             other => panic!("{other:?}"),
         }
     }

@@ -68,8 +68,8 @@ impl Node {
     /// The time that work in flight has to finish if it is told to stop now: the [grace
     /// period](crate::NodeBuilder::grace), or what is left of it during a shutdown.
     pub fn remaining_grace(&self) -> Duration {
-        let ServingNode { grace, grace_end, .. } = &**self.server();
-        grace_end.get().map_or(*grace, |end| end.saturating_duration_since(Instant::now()))
+        let ServingNode { grace, grace_deadline, .. } = &**self.server();
+        grace_deadline.get().map_or(*grace, |end| end.saturating_duration_since(Instant::now()))
     }
 
     // Boxed so that it is compiled once, in this crate, and not in each program that awaits it.
@@ -84,7 +84,7 @@ impl Node {
                 grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             crate::shared::hand_over(&self).await;
             let deadline = deadline_after(grace_left);
-            server.grace_end.get_or_init(|| deadline);
+            server.grace_deadline.get_or_init(|| deadline);
             mesh.drain();
             // The draining status covers all services, so their withdrawal is not announced one by
             // one.

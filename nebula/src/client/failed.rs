@@ -52,7 +52,7 @@ impl FailedAttempt {
         let (phase, executed) = failure.progress();
         let executed = context.executed.unwrap_or(executed);
         let phase = match failure {
-            Failure::Unwritable(_) => Phase::Resolve,
+            Failure::Unencodable(_) => Phase::Resolve,
             _ => convert_phase(phase),
         };
         let retry = retry_info(&failure, executed, context);
@@ -119,14 +119,14 @@ fn retry_info(
         },
         Failure::Cancelled(..) | Failure::TooLarge { .. } => return None,
         // Treated as executed: there is no retry, and a hedged attempt may still reply.
-        Failure::Late(..) => return Some(RetryInfo::new(rpc::Executed::Yes, context.waits_until_accepted)),
+        Failure::TimedOut(..) => return Some(RetryInfo::new(rpc::Executed::Yes, context.waits_until_accepted)),
         Failure::Rpc(RpcError::Deadline { .. }) => return Some(other_node),
         Failure::Rpc(error) => RetryInfo::from_error(error, executed, context.waits_until_accepted),
         Failure::TooManyStreams { retry_after } => {
             RetryInfo { overload_delay: Some(*retry_after), ..other_node }
         }
-        Failure::OtherArguments { .. } | Failure::OtherReplies { .. } => rejection,
-        Failure::Unwritable(_) => other_node,
+        Failure::IncompatibleArguments { .. } | Failure::IncompatibleReplies { .. } => rejection,
+        Failure::Unencodable(_) => other_node,
         // The method finished, but its reply is lost, as in a node crash.
         Failure::Undecodable(_) => RetryInfo::new(rpc::Executed::Unknown, context.waits_until_accepted),
     };
@@ -188,7 +188,7 @@ fn classify(failure: Failure, context: &FailureContext) -> (Outcome, MakeCallErr
             (Outcome::TooManyStreams, overloaded(retry_after))
         }
 
-        Rpc(RpcError::Deadline { .. }) | Failure::Late(..) => {
+        Rpc(RpcError::Deadline { .. }) | Failure::TimedOut(..) => {
             (Outcome::TimedOut, from_log(Deadline))
         }
         Rpc(RpcError::Overran) => (Outcome::Overran, from_log(Deadline)),
@@ -200,16 +200,16 @@ fn classify(failure: Failure, context: &FailureContext) -> (Outcome, MakeCallErr
         }
 
         Rpc(RpcError::Incompatible { theirs }) => (Outcome::Incompatible, incompatible(theirs)),
-        Failure::OtherArguments { theirs, why } => {
+        Failure::IncompatibleArguments { theirs, why } => {
             (Outcome::Unreadable(why.into()), incompatible(theirs))
         }
-        Failure::OtherReplies { theirs, why } => {
+        Failure::IncompatibleReplies { theirs, why } => {
             (Outcome::UnreadableReply(why.into()), incompatible(theirs))
         }
         Failure::TooLarge { limit } => (Outcome::RequestTooLarge, too_large(limit)),
         Rpc(RpcError::RequestTooLarge { limit }) => (Outcome::RequestTooLarge, too_large(limit)),
         Rpc(RpcError::ReplyTooLarge { limit }) => (Outcome::ReplyTooLarge, too_large(limit)),
-        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), from_log(Protocol)),
+        Failure::Unencodable(why) => (Outcome::Unwritable(why.into()), from_log(Protocol)),
         Rpc(RpcError::Malformed(why)) => (Outcome::Unreadable(why.into()), from_log(Protocol)),
         Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), from_log(Protocol)),
         Rpc(RpcError::ReplyUnwritable(why)) => {

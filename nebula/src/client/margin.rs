@@ -44,6 +44,6 @@ impl DeadlineMargin {
 }
 
 fn inherited_deadline(handler_context: Option<&Context>) -> Option<Instant> {
-    let inherited = OuterCall::now().map(|inherited| inherited.deadline);
+    let inherited = OuterCall::current().map(|inherited| inherited.deadline);
     inherited.into_iter().chain(handler_context.map(Context::deadline)).min()
 }

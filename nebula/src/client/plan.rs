@@ -338,7 +338,7 @@ impl CallStart {
         let CallSpec { client_state, options, .. } = spec;
         let limits = &spec.defaults().limits;
         let handler_context = client_state.handler_context.as_ref();
-        let inherited = OuterCall::now();
+        let inherited = OuterCall::current();
         let started = Instant::now();
         let inherited_deadline = inherited.as_ref().map(|inherited| inherited.deadline);
         let inherited_deadline = [inherited_deadline, handler_context.map(Context::deadline)];

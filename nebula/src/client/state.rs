@@ -73,7 +73,7 @@ impl ClientState {
 
     /// Creates the state for calling one method by name through `local_node`.
     pub(crate) fn by_name(local_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
-        let local = local_node.slots.known(method.names().0).unwrap_or_default();
+        let local = local_node.slots.get(method.names().0).unwrap_or_default();
         let backend = ClientBackend::Node { local_node: Arc::clone(local_node), local };
         let options = Options::default();
         let mut defaults = MethodDefaults::new(&backend, &options, method.contract());

@@ -193,7 +193,7 @@ impl StoredCall {
         codec.read_args(&args, values)?;
         let mut trace = match &client_state.handler_context {
             Some(within) => within.inherited_headers(),
-            None => OuterCall::now().map_or_else(Headers::new, |inherited| inherited.inherited_headers),
+            None => OuterCall::current().map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.

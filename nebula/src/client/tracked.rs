@@ -139,7 +139,7 @@ pub(crate) fn outcome_of(failure: &Failure) -> Outcome {
         Failure::Refused { refusal: Refusal::Overloaded { retry_after }, .. } => {
             Outcome::Rejected(*retry_after)
         }
-        Failure::Late(Phase::Run, _) => Outcome::TimedOut,
+        Failure::TimedOut(Phase::Run, _) => Outcome::TimedOut,
         _ => Outcome::Inconclusive,
     }
 }

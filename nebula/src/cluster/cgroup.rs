@@ -98,9 +98,9 @@ fn groups(mount: &Path, membership: &str, controller: &str) -> impl Iterator<Ite
         // A container without a cgroup namespace sees the host's path, but mounts only a subtree.
         let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | "..")).collect();
         let mut suffixes = (0..names.len()).map(|skipped| PathBuf::from_iter(&names[skipped..]));
-        let own = suffixes.find(|suffix| hierarchy.join(suffix).is_dir()).unwrap_or_default();
+        let process_group = suffixes.find(|suffix| hierarchy.join(suffix).is_dir()).unwrap_or_default();
         let group = |path: &Path| Group { version, mount: mount.into(), path: path.into() };
-        groups.extend(own.ancestors().map(group));
+        groups.extend(process_group.ancestors().map(group));
     }
     groups.into_iter().rev()
 }
@@ -123,9 +123,9 @@ impl Group {
         match self.version {
             // The first includes ancestors that a container cannot see.
             Version::V1 => self
-                .field("memory.stat", "hierarchical_memory_limit")
-                .or_else(|| self.number("memory.limit_in_bytes")),
-            Version::V2 => self.number("memory.max"),
+                .read_stat("memory.stat", "hierarchical_memory_limit")
+                .or_else(|| self.read_u64("memory.limit_in_bytes")),
+            Version::V2 => self.read_u64("memory.max"),
         }
     }
 
@@ -134,13 +134,13 @@ impl Group {
             Version::V1 => ("memory.usage_in_bytes", "total_inactive_file"),
             Version::V2 => ("memory.current", "inactive_file"),
         };
-        Some(self.number(usage)?.saturating_sub(self.field("memory.stat", inactive).unwrap_or(0)))
+        Some(self.read_u64(usage)?.saturating_sub(self.read_stat("memory.stat", inactive).unwrap_or(0)))
     }
 
     fn cpu_quota(&self) -> Option<f64> {
         // No quota is written as `-1` or `max`, neither of which parses.
         let (quota, period) = match self.version {
-            Version::V1 => (self.number("cpu.cfs_quota_us")?, self.number("cpu.cfs_period_us")?),
+            Version::V1 => (self.read_u64("cpu.cfs_quota_us")?, self.read_u64("cpu.cfs_period_us")?),
             Version::V2 => {
                 let max = self.read("cpu.max")?;
                 let (quota, period) = max.trim().split_once(' ')?;
@@ -152,16 +152,16 @@ impl Group {
 
     fn cpu_time(&self) -> Option<Duration> {
         match self.version {
-            Version::V1 => self.number("cpuacct.usage").map(Duration::from_nanos),
-            Version::V2 => self.field("cpu.stat", "usage_usec").map(Duration::from_micros),
+            Version::V1 => self.read_u64("cpuacct.usage").map(Duration::from_nanos),
+            Version::V2 => self.read_stat("cpu.stat", "usage_usec").map(Duration::from_micros),
         }
     }
 
-    fn number(&self, file: &str) -> Option<u64> {
+    fn read_u64(&self, file: &str) -> Option<u64> {
         self.read(file)?.trim().parse().ok()
     }
 
-    fn field(&self, file: &str, name: &str) -> Option<u64> {
+    fn read_stat(&self, file: &str, name: &str) -> Option<u64> {
         self.read(file)?
             .lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())

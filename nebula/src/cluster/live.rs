@@ -140,9 +140,9 @@ impl LiveCluster {
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
         let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));
         let nodes =
-            view.nodes().iter().zip(facts).zip(gauges).filter_map(|((node, fact), gauges)| {
+            view.nodes().iter().zip(facts).zip(gauges).filter_map(|((node, load_report), gauges)| {
                 let gauges = gauges.map(|(bytes, age)| GaugeValues::decode(&bytes, age));
-                let facts = node_facts(mesh, node.record.as_ref()?, fact);
+                let facts = node_facts(mesh, node.record.as_ref()?, load_report);
                 Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
             });
         self.nodes.store(Arc::new(Nodes::new(nodes.collect())));
@@ -154,7 +154,7 @@ impl LiveCluster {
             // Only samples and final records of departed nodes can be new.
             return forget_departed(&mut self.seen.lock(), &view, |node| mesh.record(node));
         }
-        self.remember(mesh, &view);
+        self.record_providers(mesh, &view);
         self.warn_of_duplicate_names(&view);
         self.warn_of_conflicts(&view, &mesh.id());
         let previous = std::mem::take(&mut last_refresh.callers);
@@ -241,10 +241,10 @@ pub(crate) trait ClusterObserver {
 
     /// Called every second with this node's sample, so that the observer can fill in its fields
     /// before the sample is shared.
-    fn sampled(&mut self, mesh: &Mesh, served: &ServedCallHistory, sample: &mut Runtime);
+    fn on_sample(&mut self, mesh: &Mesh, served: &ServedCallHistory, sample: &mut Runtime);
 
     /// Called with each new snapshot.
-    fn refreshed(&mut self, mesh: &Mesh, nodes: Nodes);
+    fn on_refresh(&mut self, mesh: &Mesh, nodes: Nodes);
 }
 
 /// Updates the state with each change of the mesh and shares samples of this machine, as long as
@@ -275,7 +275,7 @@ pub(crate) async fn run_refresh_loop(
                 let mut sample = sampler.sample(serving, 0);
                 observer.flush_calls(&live.served_calls);
                 calls.add_to(&mut sample, &mesh, &live.served_calls);
-                observer.sampled(&mesh, &live.served_calls, &mut sample);
+                observer.on_sample(&mesh, &live.served_calls, &mut sample);
                 if mesh.share_fact(sample.encode().into()).is_err() {
                     tracing::error!(
                         target: "nebula::cluster::live",
@@ -286,7 +286,7 @@ pub(crate) async fn run_refresh_loop(
         }
         live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
-        observer.refreshed(&mesh, live.nodes());
+        observer.on_refresh(&mesh, live.nodes());
         // A refresh takes a while in a large cluster, so bursts of changes are coalesced.
         let delay = delay_after_refresh(&mesh.view());
         if delay >= Duration::from_millis(1) {
@@ -321,7 +321,7 @@ pub(crate) fn remote_load(
 pub(crate) fn node_facts(
     mesh: &Mesh,
     record: &NodeRecord,
-    fact: Option<(bytes::Bytes, Duration)>,
+    load_report: Option<(bytes::Bytes, Duration)>,
 ) -> NodeFacts {
     let mut facts = NodeFacts::new(record.node, record.name.clone());
     facts.is_self = record.node == mesh.id();
@@ -331,7 +331,7 @@ pub(crate) fn node_facts(
     facts.is_relay = record.is_relay();
     facts.draining = record.status != NodeStatus::Serving;
     facts.services = record.services.iter().map(|service| service.name.clone()).collect();
-    if let Some((bytes, age)) = fact {
+    if let Some((bytes, age)) = load_report {
         facts.runtime = Runtime::decode(&bytes);
         facts.last_seen = Some(age);
     }

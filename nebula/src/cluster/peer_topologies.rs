@@ -25,15 +25,15 @@ use super::{Topology, TopologyHash};
 const SERVICE: &str = "nebula.topology";
 const METHOD: &str = "get";
 /// The signature key, which identifies the format of the reply.
-const FORMAT: [u8; 8] = *b"lines-v1";
+const SIGNATURE_KEY: [u8; 8] = *b"lines-v1";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// Several nodes are asked concurrently, because some may be dead.
 const CONCURRENT_REQUESTS: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which nodes of older releases are asked again, since they may be upgraded.
-const UPGRADE_INTERVAL: Duration = Duration::from_secs(30);
+const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Beyond this number of topologies, those that no live node has are forgotten.
-const MAX_UNUSED: usize = 16;
+const EVICTION_THRESHOLD: usize = 16;
 
 /// What this node knows of a topology.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ impl PeerTopologies {
     ) -> PeerTopology {
         let now = Instant::now();
         let mut fetches = self.fetches.lock();
-        if fetches.len() >= MAX_UNUSED && !fetches.contains_key(&hash) {
+        if fetches.len() >= EVICTION_THRESHOLD && !fetches.contains_key(&hash) {
             let view = mesh.view();
             let used = view.nodes().iter().filter_map(|node| node.record.as_ref()?.topology);
             let used = used.filter_map(|it| fetches.remove_entry(&TopologyHash::from_bytes(it)));
@@ -108,7 +108,7 @@ async fn fetch(
     let request_from = |node| {
         let request = Request {
             method: method_id(SERVICE, METHOD),
-            key: FORMAT,
+            key: SIGNATURE_KEY,
             body: Bytes::new(),
             headers: Headers::new(),
             term: budget,
@@ -131,7 +131,7 @@ async fn fetch(
                     return Fetch { state: PeerTopology::Known(topology.into()), retry_at: None };
                 }
             }
-            Err(RpcError::UnknownMethod) => failure = (PeerTopology::Unsupported, UPGRADE_INTERVAL),
+            Err(RpcError::UnknownMethod) => failure = (PeerTopology::Unsupported, UNSUPPORTED_RETRY_INTERVAL),
             Err(error) => tracing::debug!(
                 target: "nebula::cluster::live",
                 %hash,
@@ -145,7 +145,7 @@ async fn fetch(
 
 /// Creates the service that replies with `lines`, the node's current topology.
 pub(super) fn service(lines: impl Fn() -> Bytes + Send + Sync + 'static) -> rpc::Service {
-    let method = rpc::Method::new(METHOD, method_id(SERVICE, METHOD), FORMAT, Gate::new(64, 1024));
+    let method = rpc::Method::new(METHOD, method_id(SERVICE, METHOD), SIGNATURE_KEY, Gate::new(64, 1024));
     rpc::Service::new(SERVICE, [method], Arc::new(TopologyHandler(lines))).advertised(false)
 }
 

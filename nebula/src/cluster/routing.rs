@@ -124,10 +124,10 @@ impl Share {
         }
     }
 
-    /// Whether a call with this uniformly distributed number belongs to the share. Monotonic:
-    /// raising the fraction never removes a number from the share.
-    pub(crate) fn includes(&self, number: u64) -> bool {
-        ((number >> 11) as f64) < self.fraction * (1_u64 << 53) as f64
+    /// Whether a call with this uniformly distributed hash belongs to the share. Monotonic:
+    /// raising the fraction never removes a hash from the share.
+    pub(crate) fn includes(&self, hash: u64) -> bool {
+        ((hash >> 11) as f64) < self.fraction * (1_u64 << 53) as f64
     }
 }
 

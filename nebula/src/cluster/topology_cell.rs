@@ -20,12 +20,12 @@ pub(crate) struct DeclaredTopology {
     pub(crate) topology: Arc<Topology>,
     pub(crate) hash: TopologyHash,
     /// The topology as it is sent to other nodes.
-    lines: Bytes,
+    encoded: Bytes,
 }
 
 impl DeclaredTopology {
     pub(crate) fn new(topology: Topology) -> Self {
-        Self { hash: topology.hash(), lines: topology.to_lines().into(), topology: topology.into() }
+        Self { hash: topology.hash(), encoded: topology.to_lines().into(), topology: topology.into() }
     }
 }
 
@@ -62,7 +62,7 @@ impl TopologyCell {
     pub(crate) fn service(&self) -> macula::rpc::Service {
         let current = Arc::clone(&self.current);
         peer_topologies::service(move || {
-            current.load().as_ref().map(|it| it.lines.clone()).unwrap_or_default()
+            current.load().as_ref().map(|it| it.encoded.clone()).unwrap_or_default()
         })
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use macula::rpc::{CallControl, Headers};
 
-use super::{Context, with_ambient};
+use super::{Context, with_call_state};
 use crate::context::errors::ReplyHeaderError;
 use crate::context::trace::TraceContext;
 
@@ -21,12 +21,12 @@ pub(super) struct ContextExtras {
 
 impl ContextExtras {
     pub(super) fn insert<T: Send + Sync + 'static>(&mut self, value: T) {
-        self.extensions.retain(|known| !known.as_ref().is::<T>());
+        self.extensions.retain(|extension| !extension.as_ref().is::<T>());
         self.extensions.push(Arc::new(value));
     }
 
     pub(super) fn get<T: Send + Sync + 'static>(&self) -> Option<&T> {
-        self.extensions.iter().find_map(|known| known.as_ref().downcast_ref())
+        self.extensions.iter().find_map(|extension| extension.as_ref().downcast_ref())
     }
 }
 
@@ -55,7 +55,7 @@ impl Context {
     ) -> Result<(), ReplyHeaderError> {
         let control = self
             .shared_control()
-            .filter(|_| !self.off_thread)
+            .filter(|_| !self.is_detached_clone)
             .ok_or(ReplyHeaderError::Elsewhere)?;
         let key = key.as_ref();
         let value = value.as_ref();
@@ -73,7 +73,7 @@ impl Context {
     pub fn reply_headers(&self) -> Headers {
         match self.control.get() {
             Some(control) => control.reply_headers(),
-            None => with_ambient(|ambient| Some(ambient.control.as_ref()?.reply_headers()))
+            None => with_call_state(|state| Some(state.control.as_ref()?.reply_headers()))
                 .flatten()
                 .unwrap_or_default(),
         }
@@ -81,7 +81,7 @@ impl Context {
 }
 
 /// Guards a handler that a plugin may drop in order to reply itself. If the guard is dropped before
-/// [`returned`](Self::returned) is called, the handler's reply headers are discarded.
+/// [`disarm`](Self::disarm) is called, the handler's reply headers are discarded.
 pub(crate) struct ReplyHeadersGuard<'c>(Option<&'c Context>);
 
 impl<'c> ReplyHeadersGuard<'c> {
@@ -91,7 +91,7 @@ impl<'c> ReplyHeadersGuard<'c> {
         Self(Some(cx))
     }
 
-    pub(crate) fn returned(mut self) {
+    pub(crate) fn disarm(mut self) {
         self.0 = None;
     }
 }
@@ -104,7 +104,7 @@ impl Drop for ReplyHeadersGuard<'_> {
             // Without a `CallControl` there are no reply headers, and no context clone that could
             // add one.
             None => {
-                with_ambient(|ambient| ambient.control.as_ref().map(CallControl::give_up_body));
+                with_call_state(|state| state.control.as_ref().map(CallControl::give_up_body));
             }
         }
     }
@@ -129,7 +129,7 @@ mod tests {
             std::thread::scope(|scope| scope.spawn(|| cx.reply_header("k", "v")).join().unwrap())
         };
         assert_eq!(elsewhere(&cx), Err(ReplyHeaderError::Elsewhere));
-        let off_thread = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
+        let is_detached_clone = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
         let mut scope = cx.scope();
         let entered = scope.enter(|| {
             assert!(cx.reply_headers().is_empty(), "no reply header was set yet");
@@ -139,8 +139,8 @@ mod tests {
         });
         let (twin, clone) = entered.unwrap();
         assert_eq!(elsewhere(&clone), Ok(()), "a clone must work on any thread");
-        assert_eq!(off_thread.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
-        assert!(off_thread.reply_headers().is_empty());
+        assert_eq!(is_detached_clone.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
+        assert!(is_detached_clone.reply_headers().is_empty());
         let sent = scope.end();
         assert_eq!(sent.iter().collect::<Vec<_>>(), [("k", "v"), ("twin", "1")]);
         assert_eq!(twin.reply_headers(), sent);

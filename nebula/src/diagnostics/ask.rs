@@ -29,7 +29,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Call timeout, in addition to the drain timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum drain timeout.
-const MAX_DRAIN_TIME: Duration = Duration::from_secs(3600);
+const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn report(node: &Node, target: NodeId) -> Result<NodeReport, CallError> {
     if target == node.id() {
@@ -104,18 +104,18 @@ pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
     merge(histories, &node.nodes())
 }
 
-pub(crate) async fn figures(
+pub(crate) async fn metrics_history(
     node: &Node,
     target: NodeId,
     span: Duration,
 ) -> Result<Vec<PastFigures>, CallError> {
     if target == node.id() {
-        return Ok(node.history().figures.lock().last(span));
+        return Ok(node.history().metrics.lock().last(span));
     }
     NodeDiagnosticsClient::new(node).figures(span).to(target).no_wait().await
 }
 
-pub(crate) async fn objects(
+pub(crate) async fn actors(
     node: &Node,
     target: NodeId,
     (service, key): (&str, Option<&str>),
@@ -123,7 +123,7 @@ pub(crate) async fn objects(
 ) -> Result<Option<ObjectsReport>, CallError> {
     if target == node.id() {
         let service = node.service(service);
-        return Ok(service.and_then(|it| super::service::report_objects(&it, key, limit as usize)));
+        return Ok(service.and_then(|it| super::service::report_actors(&it, key, limit as usize)));
     }
     let client = NodeDiagnosticsClient::new(node);
     client.objects(service.to_owned(), key.map(str::to_owned), limit).to(target).no_wait().await
@@ -139,7 +139,7 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     let mut others = peers_to_query(node).into_iter();
     let mut calls = FuturesUnordered::new();
     node.live().forget(name);
-    let mut was_known = node.history().table.lock().forget(name);
+    let mut was_known = node.history().departure_table.lock().forget(name);
     loop {
         calls.extend(others.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(notify));
         match calls.next().await {
@@ -154,7 +154,7 @@ pub(crate) async fn drain(
     target: NodeId,
     timeout: Duration,
 ) -> Result<Vec<String>, CallError> {
-    let timeout = timeout.min(MAX_DRAIN_TIME);
+    let timeout = timeout.min(MAX_DRAIN_TIMEOUT);
     if target == node.id() {
         return Ok(drain::drain(node, timeout).await);
     }

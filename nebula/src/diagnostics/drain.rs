@@ -21,20 +21,20 @@ use crate::service::instance::ServiceHandle;
 /// Interval for polling whether all drain guards have been dropped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-const DRAINED: &str = "an operator has drained the node";
-const RESUMED: &str = "an operator has resumed the node";
+const DRAIN_REASON: &str = "an operator has drained the node";
+const RESUME_REASON: &str = "an operator has resumed the node";
 
 /// Withdraws the services and waits for their calls. Returns the services that are still busy after
-/// `within`.
-pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
-    let owned = node.clone();
-    SpawnOnDrop::new(node.runtime(), async move { drain_services(&owned, within).await }).await
+/// `drain_timeout`.
+pub(super) async fn drain(node: &Node, drain_timeout: Duration) -> Vec<String> {
+    let task_node = node.clone();
+    SpawnOnDrop::new(node.runtime(), async move { drain_services(&task_node, drain_timeout).await }).await
 }
 
-async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
+async fn drain_services(node: &Node, drain_timeout: Duration) -> Vec<String> {
     let history = node.history();
     if !history.is_drained.swap(true, Ordering::Relaxed) {
-        tracing::info!(target: "nebula::diagnostics::service", "{DRAINED}");
+        tracing::info!(target: "nebula::diagnostics::service", "{DRAIN_REASON}");
         node.mesh().note_incident(IncidentKind::Drained, node.name(), "");
     }
     let drained = {
@@ -56,9 +56,9 @@ async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
         let service = node.service(&name)?;
         let has_drained = if is_singleton {
             // A singleton releases its lock only when deactivated.
-            matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(())))
+            matches!(timeout(drain_timeout, service.deactivate(DRAIN_REASON)).await, Ok(Ok(())))
         } else {
-            service.drain(within).await.is_ok()
+            service.drain(drain_timeout).await.is_ok()
         };
         (!has_drained).then_some(name)
     };
@@ -69,7 +69,7 @@ async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
     };
     let (busy, guards_dropped) = tokio::join!(
         join_all(drained.into_iter().map(withdraw).map(FutureExt::boxed)),
-        timeout(within, guards_dropped)
+        timeout(drain_timeout, guards_dropped)
     );
     let bridge = guards_dropped.is_err().then(|| BRIDGE_METHOD.0.to_owned());
     busy.into_iter().flatten().chain(bridge).collect()
@@ -77,14 +77,14 @@ async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
 
 /// Restores the services that [`drain`] withdrew. Returns the errors.
 pub(super) async fn resume(node: &Node) -> Vec<String> {
-    let owned = node.clone();
-    SpawnOnDrop::new(node.runtime(), async move { resume_services(&owned).await }).await
+    let task_node = node.clone();
+    SpawnOnDrop::new(node.runtime(), async move { resume_services(&task_node).await }).await
 }
 
 async fn resume_services(node: &Node) -> Vec<String> {
     let history = node.history();
     if history.is_drained.swap(false, Ordering::Relaxed) {
-        tracing::info!(target: "nebula::diagnostics::service", "{RESUMED}");
+        tracing::info!(target: "nebula::diagnostics::service", "{RESUME_REASON}");
         node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
     }
     let drained = std::mem::take(&mut *history.drained.lock());
@@ -93,8 +93,8 @@ async fn resume_services(node: &Node) -> Vec<String> {
         let status = service.status();
         let result = match status.admin {
             // A singleton that is paused takes part in the election.
-            DesiredState::Inactive if is_singleton => service.pause(RESUMED).await,
-            DesiredState::Active if !is_singleton => service.activate(RESUMED).await,
+            DesiredState::Inactive if is_singleton => service.pause(RESUME_REASON).await,
+            DesiredState::Active if !is_singleton => service.activate(RESUME_REASON).await,
             _ => Ok(()),
         };
         result.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))

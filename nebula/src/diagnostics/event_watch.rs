@@ -112,20 +112,20 @@ async fn tap_publishers(
     let mut publishers = node.cluster().watch(move |cluster| {
         Vec::from_iter(cluster.instances(PUBLISHER).into_iter().filter(is_tapped).map(node_of))
     });
-    let mut listed = BTreeMap::<NodeId, NodeRef>::new();
+    let mut current_publishers = BTreeMap::<NodeId, NodeRef>::new();
     let mut tapped = BTreeMap::new();
     let mut streams = JoinSet::new();
     loop {
-        for (id, publisher) in &listed {
+        for (id, publisher) in &current_publishers {
             tapped.entry(*id).or_insert_with(|| {
                 let node = node.clone();
                 let filter = filter.clone();
                 let publisher = publisher.clone();
                 let events = events.clone();
-                let is_late = started.elapsed() >= RESUBSCRIBE_DELAY;
+                let starts_with_gap = started.elapsed() >= RESUBSCRIBE_DELAY;
                 let stream = async move {
                     if let Err(error) =
-                        tap_publisher(&node, &publisher, filter, is_late, events).await
+                        tap_publisher(&node, &publisher, filter, starts_with_gap, events).await
                     {
                         tracing::debug!(
                             target: "nebula::diagnostics::event_watch",
@@ -141,7 +141,7 @@ async fn tap_publishers(
         }
         tokio::select! {
             current = publishers.changed() => match current {
-                Some(current) => listed = current.into_iter().map(|node| (node.id, node)).collect(),
+                Some(current) => current_publishers = current.into_iter().map(|node| (node.id, node)).collect(),
                 None => return,
             },
             Some(joined) = streams.join_next() => {
@@ -158,7 +158,7 @@ async fn tap_publisher(
     node: &Node,
     publisher: &NodeRef,
     filter: WantedEvents,
-    is_late: bool,
+    starts_with_gap: bool,
     events: mpsc::Sender<Tapped>,
 ) -> Result<(), CallError> {
     let mut copies = if publisher.id == node.id() {
@@ -181,7 +181,7 @@ async fn tap_publisher(
         }
     };
     // Sending fails only if the reader is gone, which aborts this task.
-    if is_late {
+    if starts_with_gap {
         let _ = events.send(Tapped::Gap).await;
     }
     let result = loop {

@@ -118,7 +118,7 @@ impl ClusterHandle<'_> {
         node: NodeId,
         span: Duration,
     ) -> Result<Vec<PastFigures>, CallError> {
-        ask::figures(self.0, node, span).await
+        ask::metrics_history(self.0, node, span).await
     }
 
     /// Lists the busiest actors of a [keyed](crate::keyed) service on a node. `most` limits their
@@ -150,7 +150,7 @@ impl ClusterHandle<'_> {
         key: Option<&str>,
         most: u32,
     ) -> Result<Option<ObjectsReport>, CallError> {
-        ask::objects(self.0, node, (service, key), most).await
+        ask::actors(self.0, node, (service, key), most).await
     }
 
     /// Takes a node out of rotation until it is [resumed](Self::resume) or restarted.

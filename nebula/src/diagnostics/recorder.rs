@@ -39,7 +39,7 @@ pub(crate) struct HistoryRecorder {
     /// The cluster at the last refresh, once this node has joined it.
     last_snapshot: Option<(Arc<View>, Nodes)>,
     /// Nodes that have just disappeared without notice, and when.
-    vanished: Vec<(NodeInfo, Duration)>,
+    unconfirmed_departures: Vec<(NodeInfo, Duration)>,
     /// Nodes that joined under a previously unknown name, with their join time.
     newcomers: Vec<(NodeId, Duration)>,
     /// Sends the departure table's digest to the task that persists the table.
@@ -60,9 +60,9 @@ impl HistoryRecorder {
     ) -> Self {
         let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_path);
         if let Some(path) = &path {
-            history.table.lock().merge(read_departures(path, SystemTime::now()), history.now());
+            history.departure_table.lock().merge(read_departures(path, SystemTime::now()), history.now());
         }
-        let (digest, changes) = watch::channel(history.table.lock().digest());
+        let (digest, changes) = watch::channel(history.departure_table.lock().digest());
         if let Some(path) = path {
             let persist = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
             tokio::spawn(persist.boxed());
@@ -71,7 +71,7 @@ impl HistoryRecorder {
             history,
             node,
             last_snapshot: None,
-            vanished: Vec::new(),
+            unconfirmed_departures: Vec::new(),
             newcomers: Vec::new(),
             digest,
             differs_since: None,
@@ -83,7 +83,7 @@ impl HistoryRecorder {
     /// on the sample for other nodes.
     pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.history;
-        history.figures.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
+        history.metrics.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
         sample.is_drained = history.is_drained();
         sample.departures_digest = truncate_digest(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
@@ -95,8 +95,8 @@ impl HistoryRecorder {
 
     /// The number of lost nodes that are [missed](Departure::is_missed).
     #[cfg(feature = "metrics")]
-    pub(crate) fn missed_nodes(&self) -> usize {
-        self.history.table.lock().missed()
+    pub(crate) fn missing_node_count(&self) -> usize {
+        self.history.departure_table.lock().missing_count()
     }
 
     /// Call with each new snapshot of the cluster.
@@ -108,7 +108,7 @@ impl HistoryRecorder {
         }
         let view = mesh.view();
         let now = self.history.now();
-        self.record_vanished(mesh, |(_, vanished_at)| {
+        self.resolve_unconfirmed_departures(mesh, |(_, vanished_at)| {
             now.saturating_sub(*vanished_at) >= FINAL_RECORD_TIMEOUT
         });
         // A view may be newer than the snapshot, so an unchanged view does not prove that nothing
@@ -123,7 +123,7 @@ impl HistoryRecorder {
             self.record_departures(mesh, previous, &nodes);
             self.record_arrivals(mesh, previous, &nodes);
         }
-        let mut table = self.history.table.lock();
+        let mut table = self.history.departure_table.lock();
         self.newcomers.retain(|(id, joined_at)| {
             let is_unmatched = |node: NodeInfo| !table.mark_replaced_by(&node, *joined_at);
             now.saturating_sub(*joined_at) < REPLACEMENT_STARTUP_WINDOW
@@ -149,20 +149,20 @@ impl HistoryRecorder {
             if has_left {
                 record_incident(mesh, IncidentKind::Left, &node);
             } else {
-                self.vanished.push((node, now));
+                self.unconfirmed_departures.push((node, now));
             }
         }
         if !departed.is_empty() {
-            self.history.table.lock().merge(departed, now);
+            self.history.departure_table.lock().merge(departed, now);
         }
     }
 
     fn record_arrivals(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {
         for node in nodes.iter().filter(|node| previous.get(node.id()).is_none()) {
-            self.record_vanished(mesh, |(departed, _)| departed.name() == node.name());
+            self.resolve_unconfirmed_departures(mesh, |(departed, _)| departed.name() == node.name());
             record_incident(mesh, IncidentKind::Came, &node);
             if self.newcomers.len() < MAX_NEWCOMERS
-                && !self.history.table.lock().contains(node.name())
+                && !self.history.departure_table.lock().contains(node.name())
                 && previous.by_name(node.name()).is_none()
             {
                 self.newcomers.push((node.id(), self.history.now()));
@@ -171,11 +171,11 @@ impl HistoryRecorder {
     }
 
     /// Records nodes that disappeared without notice, once it is known whether they shut down.
-    fn record_vanished(&mut self, mesh: &Mesh, is_overdue: impl Fn(&(NodeInfo, Duration)) -> bool) {
-        self.vanished.retain(|vanished| {
+    fn resolve_unconfirmed_departures(&mut self, mesh: &Mesh, is_overdue: impl Fn(&(NodeInfo, Duration)) -> bool) {
+        self.unconfirmed_departures.retain(|vanished| {
             let node = &vanished.0;
             if has_left(mesh, node) {
-                self.history.table.lock().set_left(node.name(), node.id());
+                self.history.departure_table.lock().mark_graceful(node.name(), node.id());
                 record_incident(mesh, IncidentKind::Left, node);
             } else if is_overdue(vanished) {
                 record_incident(mesh, IncidentKind::Lost, node);
@@ -214,7 +214,7 @@ impl HistoryRecorder {
         let history = Arc::clone(&self.history);
         let sync = async move {
             match fetch_departures(&node, &other).await {
-                Ok(departures) => history.table.lock().merge(departures, history.now()),
+                Ok(departures) => history.departure_table.lock().merge(departures, history.now()),
                 Err(error) => tracing::warn!(
                     target: "nebula::diagnostics::recorder",
                     peer = other.name(),

@@ -78,13 +78,13 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {
-        self.node().map(|node| node.history().figures.lock().last(span)).unwrap_or_default()
+        self.node().map(|node| node.history().metrics.lock().last(span)).unwrap_or_default()
     }
 
     async fn forget(&self, name: String) -> bool {
         let Some(node) = self.node() else { return false };
         node.live().forget(&name);
-        node.history().table.lock().forget(&name)
+        node.history().departure_table.lock().forget(&name)
     }
 
     async fn drain(&self, within: Duration) -> Vec<String> {
@@ -108,7 +108,7 @@ impl NodeDiagnostics for DiagnosticsService {
         key: Option<String>,
         most: u32,
     ) -> Option<ObjectsReport> {
-        report_objects(&self.node()?.service(&service)?, key.as_deref(), most as usize)
+        report_actors(&self.node()?.service(&service)?, key.as_deref(), most as usize)
     }
 
     async fn route_view(&self, service: String, method: String, on: Option<String>) -> RouteView {
@@ -226,11 +226,11 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
         queued: count(queued),
         max_concurrent,
         queue,
-        objects: report_objects(service, None, MAX_REPORTED_ACTORS),
+        objects: report_actors(service, None, MAX_REPORTED_ACTORS),
     }
 }
 
-pub(super) fn report_objects(
+pub(super) fn report_actors(
     service: &ServiceHandle,
     key: Option<&str>,
     limit: usize,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
 use super::actors::{
-    ActorTable, Actors, MailboxWaiter, WaitingCall, not_hosted_here, placement_hash, take_slot,
+    ActorTable, Actors, MailboxWaiter, WaitingCall, not_hosted_here, placement_hash, acquire_slot,
 };
 use super::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
@@ -93,14 +93,14 @@ impl<T: Send + 'static> Turn<T> {
 impl<T: Send + 'static> Actors<T> {
     /// Activates the actor of a moved key without a call, unless it exists.
     pub(super) fn reactivate(self: &Arc<Self>, key: &str) {
-        let Some(hosting) = self.hosting() else { return };
+        let Some(host_context) = self.host_context() else { return };
         // Each pending reactivation holds one reference.
-        if Arc::strong_count(&hosting.reactivations) > hosting.settings.max_objects {
+        if Arc::strong_count(&host_context.reactivations) > host_context.settings.max_objects {
             return;
         }
         let actors = Arc::clone(self);
         let key = key.to_owned();
-        let permits = hosting.reactivations.clone();
+        let permits = host_context.reactivations.clone();
         let reactivate = async move {
             let mut backoff = REACTIVATION_BACKOFF;
             for retry in 0..=MAX_REACTIVATION_RETRIES {
@@ -168,7 +168,7 @@ async fn load<T: Send + 'static>(
     headers: Headers,
 ) -> Result<ActiveActor<T>, Refusal> {
     let lock = KeyClaim { actors, id, key: key_text }.acquire().await?;
-    let _slot = take_slot(&actors.loaders, &headers, deadline).await?;
+    let _slot = acquire_slot(&actors.loader_gate, &headers, deadline).await?;
     let token = lock.as_ref().map(|lock| lock.token());
     let key = ActorKey(Key::for_actor(Arc::clone(key_text), token, actors));
     let scope = actors.scope(key_text, deadline, headers);
@@ -215,17 +215,17 @@ impl<T: Send + 'static> Drop for Activation<T> {
 impl<T: Send + 'static> Actors<T> {
     /// Logs and records a failure of the loader. A `Status` does not count as one.
     fn report_failure(&self, key: &str, cause: IncidentCause, refusal: &Refusal) {
-        let (Some(hosting), Some(reason)) = (self.hosting(), refusal.activation_failure()) else {
+        let (Some(host_context), Some(reason)) = (self.host_context(), refusal.activation_failure()) else {
             return;
         };
-        let service = hosting.host.service();
-        hosting.mesh.note_incident_with_cause(
+        let service = host_context.host.service();
+        host_context.mesh.note_incident_with_cause(
             IncidentKind::ActivationFailed,
             cause,
             service,
             reason,
         );
-        if hosting.failure_log.lock().may_log(Instant::now()).is_some() {
+        if host_context.failure_log.lock().may_log(Instant::now()).is_some() {
             let key = Safe(key);
             let reason = Safe(reason);
             tracing::warn!(target: "nebula::keyed::objects", service, %key, %reason, "activation failed");

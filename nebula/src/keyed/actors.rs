@@ -18,7 +18,7 @@ use super::logic::mailbox::{RunTime, Waiter};
 use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
 use super::turn::{ActiveActor, Turn};
-use super::upkeep::Hosting;
+use super::upkeep::HostContext;
 use super::{Key, LeaveReason};
 use crate::client::key::check_key;
 use crate::context::Context;
@@ -114,9 +114,9 @@ pub(crate) struct Actors<T: Send + 'static> {
     pub(super) gates: ServiceGates,
     /// Limits the concurrent loaders. Stalled loaders must not take the slots of active actors, so
     /// it is the service's gate only if the application has limited both with `max_concurrent`.
-    pub(super) loaders: Arc<Gate>,
+    pub(super) loader_gate: Arc<Gate>,
     /// Set while the service runs on a node.
-    pub(super) hosting: Mutex<Option<Arc<Hosting>>>,
+    pub(super) host_context: Mutex<Option<Arc<HostContext>>>,
     /// Wakes the service's task when deactivations are pending.
     pub(super) has_deactivations: Notify,
     /// Notified on the changes that [`Table::take_wakeup`] reports.
@@ -124,13 +124,13 @@ pub(crate) struct Actors<T: Send + 'static> {
     /// A copy of that setting, which calls read without a lock.
     pub(super) cancels_with_caller: AtomicBool,
     /// Whether all keys map to one actor.
-    pub(super) is_single: bool,
+    pub(super) is_single_actor: bool,
 }
 
 /// Exclusive access to an actor, and a slot of the service.
 pub(super) enum CallAdmission<T: Send + 'static> {
-    Now(Turn<T>, Permit),
-    Later(BoxFuture<'static, Result<(Turn<T>, Permit), Refusal>>),
+    Admitted(Turn<T>, Permit),
+    Queued(BoxFuture<'static, Result<(Turn<T>, Permit), Refusal>>),
     Rejected(Refusal),
 }
 
@@ -142,19 +142,19 @@ impl<T: Send + 'static> Actors<T> {
     ) -> Self {
         let gates = ServiceGates::new(info);
         // Methods use this gate only if the service sets a limit.
-        let loaders = Arc::clone(&gates.shared);
+        let loader_gate = Arc::clone(&gates.shared);
         Self {
             table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
             loader,
             leave,
             info,
             gates,
-            loaders,
-            hosting: Mutex::new(None),
+            loader_gate,
+            host_context: Mutex::new(None),
             has_deactivations: Notify::new(),
             table_changed: Notify::new(),
             cancels_with_caller: AtomicBool::new(false),
-            is_single: false,
+            is_single_actor: false,
         }
     }
 
@@ -167,7 +167,7 @@ impl<T: Send + 'static> Actors<T> {
             let actor = actor.lock().take().ok_or_else(|| Refusal::Failed(ACTOR_DROPPED.into()));
             std::future::ready(actor).boxed()
         });
-        let actors = Self { is_single: true, ..Self::new(info, loader, leave) };
+        let actors = Self { is_single_actor: true, ..Self::new(info, loader, leave) };
         actors.with_table(|table| {
             table.set_availability(Availability::Serving);
             table.mark_peers_discovered();
@@ -199,8 +199,8 @@ impl<T: Send + 'static> Actors<T> {
         }
     }
 
-    pub(super) fn hosting(&self) -> Option<Arc<Hosting>> {
-        self.hosting.lock().clone()
+    pub(super) fn host_context(&self) -> Option<Arc<HostContext>> {
+        self.host_context.lock().clone()
     }
 
     pub(super) fn cancels_with_caller(&self) -> bool {
@@ -215,7 +215,7 @@ impl<T: Send + 'static> Actors<T> {
         method: u16,
     ) -> Result<CallAdmission<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
-        let key = if self.is_single { "" } else { key };
+        let key = if self.is_single_actor { "" } else { key };
         let mut queued = None;
         let mut arrive = |table: &mut ActorTable<T>| {
             let mut waiter = || {
@@ -237,7 +237,7 @@ impl<T: Send + 'static> Actors<T> {
         };
         let arrival = match self.with_table(&mut arrive) {
             // The service may have just started accepting calls.
-            Arrival::NotServing if self.read_status() => self.with_table(arrive),
+            Arrival::NotServing if self.refresh_availability() => self.with_table(arrive),
             arrival => arrival,
         };
         let gate = self.gates.for_method(method);
@@ -245,7 +245,7 @@ impl<T: Send + 'static> Actors<T> {
             (Arrival::Turn(id, actor), None) => {
                 let turn = Turn::new(Arc::clone(self), id, actor);
                 if let Some(slot) = gate.pass() {
-                    return Ok(CallAdmission::Now(turn, slot.keep()));
+                    return Ok(CallAdmission::Admitted(turn, slot.keep()));
                 }
                 (
                     std::future::ready(Ok(Ok((turn, RunTime::default())))).left_future(),
@@ -270,18 +270,18 @@ impl<T: Send + 'static> Actors<T> {
         let reject_at = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
         let admit = async move {
             let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;
-            let slot = take_slot(&gate, &call.headers, call.deadline).await?;
+            let slot = acquire_slot(&gate, &call.headers, call.deadline).await?;
             let now = Instant::now();
             let remaining = call.deadline.saturating_duration_since(now);
             if !run_time.is_worth_starting(remaining, call.timeout) {
                 return Err(Refusal::Overloaded { retry_after: run_time.mean });
             }
-            turn.timed = Some((call.method, now));
+            turn.method_start = Some((call.method, now));
             if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
         };
         let admit =
             async move { timeout_at(reject_at, admit).await.unwrap_or(Err(Refusal::Expired)) };
-        Ok(CallAdmission::Later(admit.boxed()))
+        Ok(CallAdmission::Queued(admit.boxed()))
     }
 
     /// Waits for exclusive access to the key's current actor, if it has one.
@@ -296,7 +296,7 @@ impl<T: Send + 'static> Actors<T> {
 }
 
 /// Waits for a slot of the service, in the priority of the call with these headers.
-pub(super) async fn take_slot(
+pub(super) async fn acquire_slot(
     gate: &Arc<Gate>,
     headers: &Headers,
     deadline: Instant,

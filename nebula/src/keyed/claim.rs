@@ -20,7 +20,7 @@ use super::actors::{Actors, not_hosted_here};
 use super::exchange::Message;
 use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
 use super::logic::peers::PeerLiveness;
-use super::upkeep::Hosting;
+use super::upkeep::HostContext;
 use crate::contract::sticky_key::StickyKey;
 use crate::lock::{Lock, LockError};
 use crate::service::plugin::Refusal;
@@ -72,9 +72,9 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                 Claim::Lock => return Ok(false),
                 Claim::Reject => return Err(not_hosted_here()),
                 Claim::Wait => changed.await,
-                Claim::Ask(peers, question) => {
-                    let hosting = self.actors.hosting().ok_or_else(not_hosted_here)?;
-                    let query = |peer| self.query(&hosting, peer, question);
+                Claim::Query(peers, question) => {
+                    let host_context = self.actors.host_context().ok_or_else(not_hosted_here)?;
+                    let query = |peer| self.query(&host_context, peer, question);
                     let mut answers: FuturesUnordered<_> = peers.into_iter().map(query).collect();
                     while answers.next().await.transpose()?.is_some() {}
                 }
@@ -85,7 +85,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     /// Queries one peer until it agrees or is lost.
     async fn query(
         &self,
-        hosting: &Hosting,
+        host_context: &HostContext,
         peer: NodeId,
         question: Question,
     ) -> Result<(), Refusal> {
@@ -97,7 +97,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                 if self.is_rejected() {
                     return Err(not_hosted_here());
                 }
-                if is_lost(hosting.liveness(peer)) {
+                if is_lost(host_context.liveness(peer)) {
                     return Ok(());
                 }
                 sleep(LIVENESS_POLL_INTERVAL).await;
@@ -105,7 +105,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         };
         let query = async {
             loop {
-                match hosting.send::<Answer<NodeId>>(peer, Message::Claim(self.key, question)).await
+                match host_context.send::<Answer<NodeId>>(peer, Message::Claim(self.key, question)).await
                 {
                     Ok(answer) => {
                         self.actors.with_table(|it| it.on_answer(self.id, peer, question, &answer));
@@ -155,15 +155,15 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     /// Returns the lock of the key's shard. All actors of the shard share the lock, which is
     /// released when the last actor is dropped.
     async fn lock(&self) -> Result<Arc<Lock>, Refusal> {
-        let hosting = self.actors.hosting().ok_or_else(not_hosted_here)?;
+        let host_context = self.actors.host_context().ok_or_else(not_hosted_here)?;
         let shard = StickyKey::of(self.key).part();
-        let shard_lock = hosting.locks.get(shard).ok_or_else(not_hosted_here)?;
+        let shard_lock = host_context.locks.get(shard).ok_or_else(not_hosted_here)?;
         let _guard = shard_lock.acquiring.lock().await;
         if let Some(lock) = shard_lock.lock.lock().upgrade().filter(|lock| lock.is_held()) {
             return Ok(lock);
         }
-        let node = hosting.host.node().ok_or_else(not_hosted_here)?;
-        let lock = match node.lock(format!("{}/{shard}", hosting.host.service())).await {
+        let node = host_context.host.node().ok_or_else(not_hosted_here)?;
+        let lock = match node.lock(format!("{}/{shard}", host_context.host.service())).await {
             Ok(lock) => Arc::new(lock),
             Err(error @ (LockError::Unavailable { .. } | LockError::NodeStopped)) => {
                 return Err(Refusal::Unavailable(error.to_string()));
@@ -175,7 +175,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     }
 }
 
-impl Hosting {
+impl HostContext {
     #[inline]
     fn liveness(&self, peer: NodeId) -> PeerLiveness {
         match self.mesh.peer(&peer) {

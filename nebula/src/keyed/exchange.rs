@@ -21,19 +21,19 @@ use tokio::time::Instant;
 use super::actors::{Actors, placement_hash};
 use super::logic::claims::Question;
 use super::logic::handoff::MAX_MISPLACED_KEYS;
-use super::upkeep::Hosting;
+use super::upkeep::HostContext;
 use crate::client::key::check_key;
 use crate::contract::sticky_key::StickyKey;
 
-pub(super) const PREFIX: &str = "nebula.keys.";
+pub(super) const CLAIM_SERVICE_PREFIX: &str = "nebula.keys.";
 /// The protocol version, sent in place of the signature hash.
-const VERSION: [u8; 8] = *b"keys\0\0\0\x01";
+const PROTOCOL_VERSION: [u8; 8] = *b"keys\0\0\0\x01";
 /// An unanswered message is retried after this timeout.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages handled concurrently. The queue has the same capacity.
 const MAX_CONCURRENT_MESSAGES: usize = 1024;
 /// The size of the largest message, which is a full [`Message::Strays`].
-const MAX_BYTES: usize = 300 * MAX_MISPLACED_KEYS;
+const MAX_MESSAGE_BYTES: usize = 300 * MAX_MISPLACED_KEYS;
 
 /// A request is a postcard-encoded pair: whether the sender's service is exclusive, and one of
 /// these messages.
@@ -52,16 +52,16 @@ pub(crate) enum Message<'m> {
 /// Reads a request.
 #[inline]
 pub(crate) fn read(body: &[u8]) -> Option<(bool, Message<'_>)> {
-    postcard::from_bytes(Some(body).filter(|body| body.len() <= MAX_BYTES)?).ok()
+    postcard::from_bytes(Some(body).filter(|body| body.len() <= MAX_MESSAGE_BYTES)?).ok()
 }
 
 /// The wire id of the only method.
 #[inline]
-fn method_id(hidden_name: &str) -> u64 {
-    StickyKey::of(hidden_name).weight(&NodeId::from_bytes([0; 32]))
+fn method_id(claim_service_name: &str) -> u64 {
+    StickyKey::of(claim_service_name).weight(&NodeId::from_bytes([0; 32]))
 }
 
-impl Hosting {
+impl HostContext {
     pub(super) async fn send<R: DeserializeOwned>(
         &self,
         to: NodeId,
@@ -69,13 +69,13 @@ impl Hosting {
     ) -> Result<R, RpcError> {
         let malformed = |error: postcard::Error| RpcError::Malformed(error.to_string());
         let request = rpc::Request {
-            method: method_id(&self.hidden_name),
-            key: VERSION,
+            method: method_id(&self.claim_service_name),
+            key: PROTOCOL_VERSION,
             body: postcard::to_stdvec(&(self.settings.is_exclusive, message))
                 .map_err(malformed)?
                 .into(),
             headers: Headers::new(),
-            term: DeadlineBudget::fixed(Instant::now() + TIMEOUT),
+            term: DeadlineBudget::fixed(Instant::now() + REQUEST_TIMEOUT),
             moved: None,
             sent: None,
             leave_if_silent: true,
@@ -88,7 +88,7 @@ pub(super) fn service<T: Send + 'static>(actors: &Arc<Actors<T>>, name: &str) ->
     let method = rpc::Method::new(
         "ask",
         method_id(name),
-        VERSION,
+        PROTOCOL_VERSION,
         Gate::new(MAX_CONCURRENT_MESSAGES, MAX_CONCURRENT_MESSAGES),
     );
     rpc::Service::new(name, [method], Arc::new(ClaimHandler(Arc::downgrade(actors))))
@@ -101,7 +101,7 @@ impl<T: Send + 'static> ClaimHandler<T> {
         let actors = self.0.upgrade().ok_or(HandlerError::Draining)?;
         let malformed = |reason: &str| HandlerError::Malformed(reason.to_owned());
         let (is_exclusive, message) = read(body).ok_or_else(|| malformed("unknown message"))?;
-        actors.read_status();
+        actors.refresh_availability();
         let settings = actors.table.lock().settings();
         if is_exclusive != settings.is_exclusive {
             return Err(malformed("only one of the two nodes has `.exclusive()`"));

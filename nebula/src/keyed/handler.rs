@@ -54,7 +54,7 @@ pub(super) struct RunningMethod {
     stop: Option<BoxFuture<'static, Box<Failure>>>,
     lock: Option<Arc<Lock>>,
     /// The end of the time that a plugin allows the method.
-    limit: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl RunningMethod {
@@ -72,14 +72,14 @@ impl RunningMethod {
             return polled;
         }
         let lock = self.lock.clone();
-        let limit = self.limit;
-        let stopped = actors.hosting().map(|hosting| hosting.stopped.clone());
+        let deadline = self.deadline;
+        let stopped = actors.host_context().map(|host_context| host_context.stopped.clone());
         let stop = async move {
             tokio::select! {
                 biased;
                 () = lock_lost(lock) => StopReason::Closing.into(),
-                () = or_never(stopped.as_ref().map(|it| it.cancelled())) => StopReason::Closing.into(),
-                () = or_never(limit.map(sleep_until)) => Failure::refused(Refusal::Expired, true),
+                () = or_pending(stopped.as_ref().map(|it| it.cancelled())) => StopReason::Closing.into(),
+                () = or_pending(deadline.map(sleep_until)) => Failure::refused(Refusal::Expired, true),
             }
         };
         // The method may exhaust the task's coop budget on every poll.
@@ -87,7 +87,7 @@ impl RunningMethod {
     }
 }
 
-async fn or_never(event: Option<impl Future<Output = ()>>) {
+async fn or_pending(event: Option<impl Future<Output = ()>>) {
     match event {
         Some(event) => event.await,
         None => pending().await,
@@ -101,11 +101,11 @@ impl<T: Send + 'static> KeyedHandler<T> {
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<RunningMethod, Box<Failure>>> {
         let admitted = match self.admission.take() {
-            Some(CallAdmission::Now(turn, slot)) => Ok((turn, slot)),
-            Some(CallAdmission::Later(mut waiting)) => match waiting.poll_unpin(task) {
+            Some(CallAdmission::Admitted(turn, slot)) => Ok((turn, slot)),
+            Some(CallAdmission::Queued(mut waiting)) => match waiting.poll_unpin(task) {
                 Poll::Ready(admitted) => admitted,
                 Poll::Pending => {
-                    self.admission = Some(CallAdmission::Later(waiting));
+                    self.admission = Some(CallAdmission::Queued(waiting));
                     return Poll::Pending;
                 }
             },
@@ -116,12 +116,12 @@ impl<T: Send + 'static> KeyedHandler<T> {
         if self.outlives_caller() {
             outlive_caller();
         }
-        let limit = self.cx.extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
+        let deadline = self.cx.extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
         let lock = turn.lock();
         let input = &mut Input::start(self.cx.local_clone(), values);
         Poll::Ready(match (self.start)(turn, self.method, input).0 {
             DispatchResult::Handler(future) => {
-                Ok(RunningMethod { future, _slot, stop: None, lock, limit })
+                Ok(RunningMethod { future, _slot, stop: None, lock, deadline })
             }
             _ => Err(RpcError::UnknownMethod.into()),
         })
@@ -170,7 +170,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
                 );
             }
         };
-        let task = match self.actors.hosting().and_then(|hosting| hosting.host.node()) {
+        let task = match self.actors.host_context().and_then(|host_context| host_context.host.node()) {
             Some(node) => node.server().admitted.track(task.boxed()).boxed(),
             None => task.boxed(),
         };

@@ -54,7 +54,7 @@ impl Key {
         actors: &Arc<Actors<T>>,
     ) -> Self {
         let weak: Weak<Actors<T>> = Arc::downgrade(actors);
-        Self::new(text, token, actors.hosting().map(|hosting| (hosting.host.clone(), weak as _)))
+        Self::new(text, token, actors.host_context().map(|host_context| (host_context.host.clone(), weak as _)))
     }
 
     #[inline]
@@ -113,7 +113,7 @@ impl Key {
 
     /// Whether both keys belong to one activation.
     #[inline]
-    pub(super) fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same_activation(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 

@@ -29,7 +29,7 @@ use crate::service::serve::{Described, Dispatch, Provider};
 use crate::status::Status;
 
 /// The capacity of a mailbox in 0.1.0. A service's `queue` never lowers it.
-const MIN_DEFAULT_MAILBOX: usize = 64;
+const MIN_DEFAULT_MAILBOX_CAPACITY: usize = 64;
 
 /// The methods of the keyed service `S` on actors of type `T`. Generated once per trait, for
 /// `Provider<T>`.
@@ -106,7 +106,7 @@ impl Service {
         });
         let info = <T::Provider as Described<S>>::info();
         let actors = Arc::new(Actors::new(info, make, T::Provider::leave));
-        let queue = info.queue_len().map(|queue| (queue as usize).max(MIN_DEFAULT_MAILBOX));
+        let queue = info.queue_len().map(|queue| (queue as usize).max(MIN_DEFAULT_MAILBOX_CAPACITY));
         let mailbox = queue.unwrap_or(Settings::DEFAULT.mailbox);
         let settings = Arc::new(Mutex::new(Settings { mailbox, ..Settings::DEFAULT }));
         let mut service = Self::from_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&actors)));
@@ -134,7 +134,7 @@ impl Service {
     /// Any other service fails to start with this setting.
     #[inline]
     pub fn idle_after(self, time: Duration) -> Self {
-        self.set_keyed("idle_after", |settings| settings.idle_after = time)
+        self.set_keyed("idle_after", |settings| settings.idle_timeout = time)
     }
 
     /// Sets how many calls may wait for one actor of a [keyed](Self::keyed) service. The default is
@@ -242,7 +242,7 @@ impl Service {
     fn set_keyed(mut self, name: &'static str, set: impl FnOnce(&mut Settings)) -> Self {
         match self.keyed.as_ref().and_then(|any| any.downcast_ref::<Mutex<Settings>>()) {
             Some(settings) => set(&mut settings.lock()),
-            None => self.needs_keyed = Some(name),
+            None => self.keyed_only_setting = Some(name),
         }
         self
     }

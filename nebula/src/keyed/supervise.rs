@@ -40,12 +40,12 @@ impl fmt::Display for Interruption {
 impl<T: Send + 'static> Actors<T> {
     /// Runs `work` in a task until the service stops.
     pub(super) fn spawn(&self, work: BoxFuture<'static, ()>) {
-        match self.hosting() {
-            Some(hosting) => {
-                let work = hosting.stopped.clone().run_until_cancelled_owned(work);
-                hosting.runtime.spawn(work.map(drop).boxed());
+        match self.host_context() {
+            Some(host_context) => {
+                let work = host_context.stopped.clone().run_until_cancelled_owned(work);
+                host_context.runtime.spawn(work.map(drop).boxed());
             }
-            None if self.is_single => crate::client::calling_node::spawn(work),
+            None if self.is_single_actor => crate::client::calling_node::spawn(work),
             None => drop(work),
         }
     }
@@ -55,7 +55,7 @@ impl<T: Send + 'static> Actors<T> {
     pub(super) fn scope(&self, key: &str, deadline: Instant, mut headers: Headers) -> HandlerScope {
         headers.insert_optional(KEY_HEADER, key);
         let mut scope = HandlerScope::new(DeadlineBudget::fixed(deadline), None, headers);
-        scope.set_service(self.hosting().map_or(self.info, |hosting| hosting.info));
+        scope.set_service(self.host_context().map_or(self.info, |host_context| host_context.info));
         scope
     }
 }

@@ -46,7 +46,7 @@ pub struct Turn<T: Send + 'static> {
     pub(super) actor: Option<Box<ActiveActor<T>>>,
     is_mutating: bool,
     /// The method and its start, if the call has waited. Other calls read no clock.
-    pub(super) timed: Option<(u16, Instant)>,
+    pub(super) method_start: Option<(u16, Instant)>,
 }
 
 /// What follows a turn.
@@ -59,10 +59,10 @@ enum NextTurn<T: Send + 'static> {
 impl<T: Send + 'static> Turn<T> {
     /// A placeholder for a dispatcher that starts no method.
     pub(crate) const NONE: Self =
-        Self { actors: None, id: 0, actor: None, is_mutating: false, timed: None };
+        Self { actors: None, id: 0, actor: None, is_mutating: false, method_start: None };
 
     pub(super) fn new(actors: Arc<Actors<T>>, id: u32, actor: Option<Box<ActiveActor<T>>>) -> Self {
-        Self { actors: Some(actors), id, actor, is_mutating: false, timed: None }
+        Self { actors: Some(actors), id, actor, is_mutating: false, method_start: None }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -104,7 +104,7 @@ impl<T: Send + 'static> Turn<T> {
     }
 
     fn finish(&mut self, table: &mut ActorTable<T>) -> Option<NextTurn<T>> {
-        if let Some((method, started_at)) = self.timed
+        if let Some((method, started_at)) = self.method_start
             && let Some(mailbox) = &mut table.entry(self.id)?.mailbox
         {
             mailbox.add_run_time(method, started_at.elapsed(), self.is_mutating);

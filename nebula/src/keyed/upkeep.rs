@@ -25,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 use super::LeaveReason;
 use super::activation::{FAILURE_LOG_INTERVAL, MAX_REACTIVATIONS};
 use super::actors::Actors;
-use super::exchange::{self, Message, PREFIX};
-use super::logic::peers::Listing;
+use super::exchange::{self, Message, CLAIM_SERVICE_PREFIX};
+use super::logic::peers::DirectoryEntry;
 use super::logic::table::{Availability, Settings, TICK};
 use super::report::ActorList;
 use super::supervise::supervise;
@@ -50,13 +50,13 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(50);
 /// Maximum length of a service name, so that the names of its hidden service and its locks still
 /// fit.
-const MAX_NAME_BYTES: usize = 128 - PREFIX.len();
+const MAX_NAME_BYTES: usize = 128 - CLAIM_SERVICE_PREFIX.len();
 
 /// The node on which the service runs.
-pub(super) struct Hosting {
+pub(super) struct HostContext {
     pub(super) mesh: Mesh,
     pub(super) host: Host,
-    pub(super) hidden_name: String,
+    pub(super) claim_service_name: String,
     pub(super) settings: Settings,
     /// The contract, under the name of this service.
     pub(super) info: &'static ServiceInfo,
@@ -94,29 +94,29 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
     }
 
     async fn start(&self, host: &Host) -> crate::error::Result<Children> {
-        let hosting = Arc::new(self.hosting(host)?);
-        let incarnation = local_incarnation(&hosting.mesh);
+        let host_context = Arc::new(self.host_context(host)?);
+        let incarnation = local_incarnation(&host_context.mesh);
         self.actors.with_table(|table| {
-            table.start((hosting.mesh.id(), incarnation), hosting.settings);
+            table.start((host_context.mesh.id(), incarnation), host_context.settings);
             table.tick(self.started_at.elapsed());
         });
-        self.actors.cancels_with_caller.store(hosting.settings.cancels_with_caller, Relaxed);
-        if hosting.is_global {
-            let hidden = exchange::service(&self.actors, &hosting.hidden_name);
-            hosting.mesh.serve(hidden).map_err(Error::new)?;
+        self.actors.cancels_with_caller.store(host_context.settings.cancels_with_caller, Relaxed);
+        if host_context.is_global {
+            let hidden = exchange::service(&self.actors, &host_context.claim_service_name);
+            host_context.mesh.serve(hidden).map_err(Error::new)?;
         }
-        *self.actors.hosting.lock() = Some(Arc::clone(&hosting));
+        *self.actors.host_context.lock() = Some(Arc::clone(&host_context));
         if let Some(extensions) = host.extensions() {
             extensions.insert(ActorList::new(&self.actors));
         }
         let actors = Arc::clone(&self.actors);
         let started_at = self.started_at;
-        let upkeep = Mutex::new(Some(MaintenanceTask { actors, hosting, started_at }));
+        let maintenance = Mutex::new(Some(MaintenanceTask { actors, host_context, started_at }));
         Ok(Children::new().child("objects", Restart::Never, move |stop| {
-            let upkeep = upkeep.lock().take();
+            let maintenance = maintenance.lock().take();
             async move {
-                if let Some(upkeep) = upkeep {
-                    stop.run_until_cancelled(upkeep.run()).await;
+                if let Some(maintenance) = maintenance {
+                    stop.run_until_cancelled(maintenance.run()).await;
                 }
             }
         }))
@@ -133,8 +133,8 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
     async fn stop(&self, _: &Host) -> crate::error::Result<()> {
         self.actors.with_table(|table| table.set_availability(Availability::Stopped));
         if timeout(STOP_GRACE_PERIOD, self.actors.all_deactivated()).await.is_err() {
-            if let Some(hosting) = self.actors.hosting() {
-                hosting.stopped.cancel();
+            if let Some(host_context) = self.actors.host_context() {
+                host_context.stopped.cancel();
             }
             self.actors.all_deactivated().await;
         }
@@ -143,7 +143,7 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
 }
 
 impl<T: Send + 'static> KeyedPlugin<T> {
-    fn hosting(&self, host: &Host) -> crate::error::Result<Hosting> {
+    fn host_context(&self, host: &Host) -> crate::error::Result<HostContext> {
         let node = host.node().ok_or_else(|| Error::msg("the node has stopped"))?;
         let name = host.service();
         let settings = *self.settings.lock();
@@ -163,10 +163,10 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             )));
         }
         let shards = if settings.is_exclusive { StickyKey::PARTS } else { 0 };
-        Ok(Hosting {
+        Ok(HostContext {
             mesh: node.mesh().clone(),
             host: host.clone(),
-            hidden_name: format!("{PREFIX}{name}"),
+            claim_service_name: format!("{CLAIM_SERVICE_PREFIX}{name}"),
             settings,
             info: node.served(name).map_or(self.actors.info, |served| served.info()),
             runtime: node.runtime().clone(),
@@ -181,10 +181,10 @@ impl<T: Send + 'static> KeyedPlugin<T> {
 
 impl<T: Send + 'static> Actors<T> {
     /// Records in the actor table whether the service accepts calls, and returns whether it does.
-    pub(super) fn read_status(&self) -> bool {
-        let service = self.hosting().and_then(|hosting| {
-            let node = hosting.host.node()?;
-            let name = hosting.host.service();
+    pub(super) fn refresh_availability(&self) -> bool {
+        let service = self.host_context().and_then(|host_context| {
+            let node = host_context.host.node()?;
+            let name = host_context.host.service();
             Some((node.service(name)?, node.served(name)?, node))
         });
         self.with_table(|table| {
@@ -216,7 +216,7 @@ impl<T: Send + 'static> Actors<T> {
 /// claims.
 struct MaintenanceTask<T: Send + 'static> {
     actors: Arc<Actors<T>>,
-    hosting: Arc<Hosting>,
+    host_context: Arc<HostContext>,
     started_at: Instant,
 }
 
@@ -228,12 +228,12 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     /// Announces this node and then re-reads the directory, so that if two nodes start
     /// concurrently, at least one discovers the other.
     async fn discover_peers(&self) {
-        let Hosting { mesh, hidden_name, is_global, .. } = &*self.hosting;
+        let HostContext { mesh, claim_service_name, is_global, .. } = &*self.host_context;
         if *is_global {
             let mut changes = mesh.watch_view();
             let is_listed = || {
                 mesh.record(&mesh.id())
-                    .is_some_and(|local_record| lists_service(&local_record, hidden_name))
+                    .is_some_and(|local_record| lists_service(&local_record, claim_service_name))
             };
             while !is_listed() {
                 let _ = timeout(TICK, changes.changed()).await;
@@ -246,12 +246,12 @@ impl<T: Send + 'static> MaintenanceTask<T> {
 
     /// Keeps the table up to date, and hands actors off to the nodes that rank higher for them.
     async fn watch_directory(&self) {
-        let mut changes = self.hosting.mesh.watch_view();
+        let mut changes = self.host_context.mesh.watch_view();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut handoffs = FuturesUnordered::new();
         let mut in_flight = Vec::new();
-        let mut incarnation = local_incarnation(&self.hosting.mesh);
+        let mut incarnation = local_incarnation(&self.host_context.mesh);
         self.read_directory();
         loop {
             tokio::select! {
@@ -263,8 +263,8 @@ impl<T: Send + 'static> MaintenanceTask<T> {
                     continue;
                 }
             }
-            self.actors.read_status();
-            if std::mem::replace(&mut incarnation, local_incarnation(&self.hosting.mesh))
+            self.actors.refresh_availability();
+            if std::mem::replace(&mut incarnation, local_incarnation(&self.host_context.mesh))
                 < incarnation
             {
                 self.actors.with_table(|table| table.record_renewal());
@@ -273,7 +273,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
             for new_owner in new_owners {
                 if !in_flight.contains(&new_owner) {
                     in_flight.push(new_owner);
-                    handoffs.push(self.hand_over(new_owner));
+                    handoffs.push(self.hand_off(new_owner));
                 }
             }
         }
@@ -282,7 +282,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     fn tick(&self) {
         let is_lost =
             |shard: &ShardLock| shard.lock.lock().upgrade().is_some_and(|it| !it.is_held());
-        let has_lost = self.hosting.locks.iter().any(is_lost);
+        let has_lost = self.host_context.locks.iter().any(is_lost);
         self.actors.with_table(|table| {
             table.tick(self.started_at.elapsed());
             if has_lost {
@@ -292,14 +292,14 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     }
 
     fn read_directory(&self) {
-        let Hosting { mesh, host, hidden_name, is_global, .. } = &*self.hosting;
+        let HostContext { mesh, host, claim_service_name, is_global, .. } = &*self.host_context;
         let view = mesh.view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-        let listed = records.filter(|record| *is_global && lists_service(record, hidden_name)).map(
+        let listed = records.filter(|record| *is_global && lists_service(record, claim_service_name)).map(
             |record| {
                 let serves =
                     record.status == NodeStatus::Serving && lists_service(record, host.service());
-                Listing { id: record.node, incarnation: record.incarnation, serves }
+                DirectoryEntry { id: record.node, incarnation: record.incarnation, serves }
             },
         );
         let listed: Vec<_> = listed.collect();
@@ -308,12 +308,12 @@ impl<T: Send + 'static> MaintenanceTask<T> {
 
     /// Hands off the actors for which `new_owner` outranks this node, if `new_owner` replies that
     /// it is serving.
-    async fn hand_over(&self, new_owner: NodeId) -> NodeId {
+    async fn hand_off(&self, new_owner: NodeId) -> NodeId {
         let mut next = 0;
         loop {
             let keys = self.actors.with_table(|table| table.misplaced_actors(new_owner, &mut next));
             let notice = Message::Strays(keys.iter().map(|key| &**key).collect());
-            if keys.is_empty() || !matches!(self.hosting.send(new_owner, notice).await, Ok(true)) {
+            if keys.is_empty() || !matches!(self.host_context.send(new_owner, notice).await, Ok(true)) {
                 return new_owner;
             }
             self.actors.with_table(|table| table.release_keys(new_owner, &keys));
@@ -321,16 +321,16 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     }
 
     async fn deactivate_actors(&self) {
-        let mut leaving = FuturesUnordered::new();
+        let mut deactivations = FuturesUnordered::new();
         loop {
-            while leaving.len() < MAX_CONCURRENT_DEACTIVATIONS
+            while deactivations.len() < MAX_CONCURRENT_DEACTIVATIONS
                 && let Some((turn, reason)) = self.actors.next_deactivation()
             {
-                leaving.push(self.leave(turn, reason));
+                deactivations.push(self.leave(turn, reason));
             }
             tokio::select! {
                 biased;
-                Some(()) = leaving.next() => tokio::task::coop::consume_budget().await,
+                Some(()) = deactivations.next() => tokio::task::coop::consume_budget().await,
                 () = self.actors.has_deactivations.notified() => {}
             }
         }
@@ -346,7 +346,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
         let scope = self.actors.scope(key.as_str(), now + TIMEOUT_MAX, Headers::new());
         let leave = async { (self.actors.leave)(&mut actor.value, reason).await };
         if let Err(cause) = supervise(scope, (now + ON_LEAVE_TIMEOUT, lock), leave).await {
-            let service = self.hosting.host.service();
+            let service = self.host_context.host.service();
             let key = Safe(key.as_str());
             tracing::error!(
                 target: "nebula::keyed::upkeep",
@@ -354,7 +354,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
                 "an actor's `on_leave` did not complete"
             );
         }
-        if self.hosting.settings.reactivates
+        if self.host_context.settings.reactivates
             && matches!(reason, LeaveReason::Moved | LeaveReason::Stopped)
         {
             self.reactivate(turn, key.as_str()).await;
@@ -368,13 +368,13 @@ impl<T: Send + 'static> MaintenanceTask<T> {
         let successor = self.actors.table.lock().successor(turn.id);
         match successor {
             None => {}
-            Some(node) if node == self.hosting.mesh.id() => {
+            Some(node) if node == self.host_context.mesh.id() => {
                 drop(turn);
                 self.actors.reactivate(key);
             }
             Some(node) => {
-                if let Err(error) = self.hosting.send::<()>(node, Message::Activate(key)).await {
-                    let service = self.hosting.host.service();
+                if let Err(error) = self.host_context.send::<()>(node, Message::Activate(key)).await {
+                    let service = self.host_context.host.service();
                     let key = Safe(key);
                     tracing::warn!(
                         target: "nebula::keyed::upkeep",
@@ -397,14 +397,14 @@ fn is_suspended(status: &ServiceStatus) -> bool {
 
 impl<T: Send + 'static> Drop for MaintenanceTask<T> {
     fn drop(&mut self) {
-        *self.actors.hosting.lock() = None;
-        self.hosting.stopped.cancel();
+        *self.actors.host_context.lock() = None;
+        self.host_context.stopped.cancel();
         self.actors.with_table(|table| table.set_availability(Availability::Stopped));
         while let Some((mut turn, _)) = self.actors.next_deactivation() {
             turn.drop_actor();
         }
-        if self.hosting.is_global && Handle::try_current().is_ok() {
-            self.hosting.mesh.remove_service(&self.hosting.hidden_name);
+        if self.host_context.is_global && Handle::try_current().is_ok() {
+            self.host_context.mesh.remove_service(&self.host_context.claim_service_name);
         }
     }
 }

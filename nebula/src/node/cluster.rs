@@ -56,7 +56,7 @@ impl ClusterHandle<'_> {
         let local_instance = self.local_instance(service);
         let view = self.0.mesh().view();
         let mut others: Vec<_> = self
-            .others(&view)
+            .serving_peer_records(&view)
             .flat_map(|record| {
                 let services = record.services.iter().filter(|entry| entry.name == service);
                 services.map(|entry| ServiceInstance::from_record(record, entry, false))
@@ -69,7 +69,7 @@ impl ClusterHandle<'_> {
     /// The names of all services with an instance that can be called now, sorted.
     pub fn services(self) -> Vec<String> {
         let view = self.0.mesh().view();
-        let others = self.others(&view).flat_map(|record| &record.services);
+        let others = self.serving_peer_records(&view).flat_map(|record| &record.services);
         let mut names: BTreeSet<String> = others.map(|service| service.name.clone()).collect();
         names.extend(self.local_service_names());
         names.into_iter().collect()
@@ -199,7 +199,7 @@ impl ClusterHandle<'_> {
     }
 
     /// The records of the other nodes that accept calls.
-    fn others(self, view: &View) -> impl Iterator<Item = &NodeRecord> {
+    fn serving_peer_records(self, view: &View) -> impl Iterator<Item = &NodeRecord> {
         let local_id = self.0.id();
         let records = view.nodes().iter().filter(move |node| node.id != local_id);
         records.filter_map(|node| if_serving(node.record.as_deref()?))

@@ -17,12 +17,12 @@ use crate::node::Node;
 /// ```
 #[derive(Debug)]
 pub struct DrainGuard {
-    _counted: Arc<()>,
+    _ref_count: Arc<()>,
 }
 
 impl DrainGuard {
     /// Registers in-flight work on this node.
     pub fn new(node: &Node) -> Self {
-        Self { _counted: Arc::clone(&node.history().drain_guards) }
+        Self { _ref_count: Arc::clone(&node.history().drain_guards) }
     }
 }

@@ -51,7 +51,7 @@ impl ClusterHandle<'_> {
             nodes: members.collect(),
             seen,
         });
-        if mesh.is_hidden() { build::without_unlisted(routes, self.0.name()) } else { routes }
+        if mesh.is_hidden() { build::without_hidden_node(routes, self.0.name()) } else { routes }
     }
 
     /// The expected routing map: each method that this node serves or has a client for is placed on

@@ -101,7 +101,7 @@ impl Domain {
     /// Stores a value unless the key already has a value of any type. Returns whether it was
     /// stored.
     pub fn put_new<T: Send + Sync + 'static>(&self, key: &str, value: T) -> bool {
-        self.put_value(key, ErasedValue::new(Arc::new(value)))
+        self.insert_if_absent(key, ErasedValue::new(Arc::new(value)))
     }
 
     /// Removes a value. Returns whether there was one.
@@ -159,7 +159,7 @@ impl Domain {
     where
         T: Clone + Send + Sync + 'static,
     {
-        self.change(key, |value: &T| {
+        self.read_modify_write(key, |value: &T| {
             let mut value = value.clone();
             let result = change(&mut value);
             (Some(value), result)
@@ -183,10 +183,10 @@ impl Domain {
         self.reject_nested(key)?;
         let list = self.catch_panic(key, || ErasedValue::new(Arc::new(vec![value.clone()])))?;
         loop {
-            if self.put_value(key, list.clone()) {
+            if self.insert_if_absent(key, list.clone()) {
                 return Ok(true);
             }
-            let inserted = self.change(key, |list: &Vec<T>| {
+            let inserted = self.read_modify_write(key, |list: &Vec<T>| {
                 if list.contains(&value) {
                     return (None, false);
                 }
@@ -202,7 +202,7 @@ impl Domain {
         }
     }
 
-    fn put_value(&self, key: &str, value: ErasedValue) -> bool {
+    fn insert_if_absent(&self, key: &str, value: ErasedValue) -> bool {
         // An existing value is left unchanged, so there is no need to wait for its update.
         let mut values = self.values.lock();
         let is_new = values.get(&self.name, key).is_none();
@@ -214,7 +214,7 @@ impl Domain {
 
     /// Read-modify-write, serialized with other updates of the value. `work` returns the new value,
     /// or `None` to keep the current value.
-    fn change<T: Send + Sync + 'static, R>(
+    fn read_modify_write<T: Send + Sync + 'static, R>(
         &self,
         key: &str,
         work: impl FnOnce(&T) -> (Option<T>, R),
@@ -314,7 +314,7 @@ impl DomainStore {
             return values;
         }
         self.update_finished
-            .wait_while(values, |values| values.is_changing(domain, key))
+            .wait_while(values, |values| values.has_update_in_progress(domain, key))
             .unwrap_or_else(PoisonError::into_inner)
     }
 

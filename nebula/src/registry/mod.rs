@@ -103,7 +103,7 @@ impl Registry {
         value: T,
     ) -> Result<Registered<T>, NameTaken> {
         let value = Arc::new(value);
-        let inserted = self.names.lock().take(name, ErasedValue::new(Arc::clone(&value)));
+        let inserted = self.names.lock().register(name, ErasedValue::new(Arc::clone(&value)));
         inserted.map_err(|holder| NameTaken { name: name.into(), holder })?;
         Ok(Registered { value, name: name.into(), names: Arc::clone(&self.names) })
     }
@@ -188,7 +188,7 @@ impl<T> Deref for Registered<T> {
 impl<T> Drop for Registered<T> {
     fn drop(&mut self) {
         // This does not drop the value's last `Arc`; the value is dropped later, outside the lock.
-        self.names.lock().free(&self.name);
+        self.names.lock().unregister(&self.name);
     }
 }
 

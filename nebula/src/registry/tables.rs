@@ -31,7 +31,7 @@ impl ValuesByDomain {
     }
 
     /// Whether an update of the value is in progress.
-    pub(crate) fn is_changing(&self, domain: &str, key: &str) -> bool {
+    pub(crate) fn has_update_in_progress(&self, domain: &str, key: &str) -> bool {
         let slot = self.domains.get(domain).and_then(|keys| keys.get(key));
         slot.is_some_and(|slot| slot.update.is_some())
     }
@@ -110,7 +110,7 @@ pub(crate) struct UniqueNameTable(BTreeMap<Box<str>, ErasedValue>);
 impl UniqueNameTable {
     /// Registers a value under an unused name. If the name is taken, the error is the type name of
     /// the existing value.
-    pub(crate) fn take(&mut self, name: &str, value: ErasedValue) -> Result<(), &'static str> {
+    pub(crate) fn register(&mut self, name: &str, value: ErasedValue) -> Result<(), &'static str> {
         match self.0.get(name) {
             Some(holder) => Err(holder.type_name()),
             None => {
@@ -125,7 +125,7 @@ impl UniqueNameTable {
     }
 
     /// Frees a name. Drop the returned value without holding the lock.
-    pub(crate) fn free(&mut self, name: &str) -> Option<ErasedValue> {
+    pub(crate) fn unregister(&mut self, name: &str) -> Option<ErasedValue> {
         self.0.remove(name)
     }
 }
@@ -135,14 +135,14 @@ impl UniqueNameTable {
 pub(crate) struct SharedNameTable {
     keys: BTreeMap<Box<str>, BTreeMap<u64, ErasedValue>>,
     /// The id of the next value.
-    next: u64,
+    next_id: u64,
 }
 
 impl SharedNameTable {
     /// Appends a value to a key. Returns the id needed to remove it.
     pub(crate) fn add(&mut self, key: &str, value: ErasedValue) -> u64 {
-        let id = self.next;
-        self.next += 1;
+        let id = self.next_id;
+        self.next_id += 1;
         self.keys.entry(key.into()).or_default().insert(id, value);
         id
     }
@@ -209,17 +209,17 @@ mod tests {
         values.put("d", "k", any_value(1));
         let (_, first) = values.begin("d", "k").unwrap();
         values.put("d", "k", any_value(2));
-        assert!(!values.is_changing("d", "k"));
+        assert!(!values.has_update_in_progress("d", "k"));
 
         let (value, second) = values.begin("d", "k").unwrap();
         assert_eq!(value.get().as_deref(), Some(&2_i64));
         values.end("d", "k", first);
-        assert!(values.is_changing("d", "k") && !values.is_changing("d", "other"));
+        assert!(values.has_update_in_progress("d", "k") && !values.has_update_in_progress("d", "other"));
         assert!(values.commit("d", "k", first, any_value(3)).is_err());
         assert!(values.commit("d", "k", second, any_value(4)).is_ok());
-        assert!(values.is_changing("d", "k"));
+        assert!(values.has_update_in_progress("d", "k"));
         values.end("d", "k", second);
-        assert!(!values.is_changing("d", "k"));
+        assert!(!values.has_update_in_progress("d", "k"));
         assert_eq!(values.get("d", "k").and_then(ErasedValue::get).as_deref(), Some(&4_i64));
     }
 }

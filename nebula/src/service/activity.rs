@@ -12,7 +12,7 @@ use macula::sync::Mutex;
 use tokio::time::Instant;
 
 /// The age from which a running call counts as [long](RunningSummary::long_running).
-const LONG_RUNNING: Duration = Duration::from_secs(10);
+const LONG_RUNNING_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// The activity of one service. Methods are identified by their position.
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl ServiceActivity {
             let age = now.saturating_duration_since(*since.get_or_insert(now));
             if let Some(method) = methods.get_mut(usize::from(*position)) {
                 method.count += 1;
-                method.long_running += u32::from(age >= LONG_RUNNING);
+                method.long_running += u32::from(age >= LONG_RUNNING_THRESHOLD);
                 method.oldest = method.oldest.max(age);
             }
         }

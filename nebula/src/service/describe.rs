@@ -19,10 +19,10 @@ use crate::payload::schemas::MethodTypes;
 
 /// Maximum size of a description with schemas, in bytes. A larger description omits the schemas.
 #[cfg(feature = "json")]
-const MAX_BYTES: usize = 2 << 20;
+const MAX_DESCRIPTION_BYTES: usize = 2 << 20;
 
 /// A description and its CBOR encoding.
-pub(crate) struct Described {
+pub(crate) struct EncodedDescription {
     #[cfg(feature = "json")]
     pub(crate) description: ServiceDescription,
     pub(crate) encoded: Result<Bytes, Unencodable>,
@@ -30,9 +30,9 @@ pub(crate) struct Described {
 
 /// The future of a description, shared by concurrent requests.
 #[cfg(feature = "json")]
-pub(crate) type SharedDescription = Shared<BoxFuture<'static, Arc<Described>>>;
+pub(crate) type SharedDescription = Shared<BoxFuture<'static, Arc<EncodedDescription>>>;
 
-impl Described {
+impl EncodedDescription {
     fn new(description: ServiceDescription) -> Self {
         let mut out = Vec::new();
         let encoded = encode(&description, Format::Cbor, &mut out).map(|()| out.into());
@@ -45,9 +45,9 @@ impl Described {
 }
 
 #[cfg(not(feature = "json"))]
-pub(crate) fn describe(served: &ServedService) -> std::future::Ready<Arc<Described>> {
+pub(crate) fn describe(served: &ServedService) -> std::future::Ready<Arc<EncodedDescription>> {
     let description = ServiceDescription::new(served.info(), served.version());
-    std::future::ready(Arc::new(Described::new(description)))
+    std::future::ready(Arc::new(EncodedDescription::new(description)))
 }
 
 /// Must be called within a runtime.
@@ -64,7 +64,7 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
         let inferred = tokio::task::spawn_blocking(|| with_schemas(description, methods));
         async move {
             let inferred = inferred.await.ok().flatten();
-            Arc::new(inferred.unwrap_or_else(|| Described::new(without_schemas)))
+            Arc::new(inferred.unwrap_or_else(|| EncodedDescription::new(without_schemas)))
         }
         .boxed()
         .shared()
@@ -73,19 +73,19 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
 }
 
 /// `types` holds the types of each method. Returns `None` if the description
-/// exceeds `MAX_BYTES`.
+/// exceeds `MAX_DESCRIPTION_BYTES`.
 #[cfg(feature = "json")]
 fn with_schemas(
     mut description: ServiceDescription,
     types: Vec<Option<(&'static MethodInfo, MethodTypes)>>,
-) -> Option<Described> {
+) -> Option<EncodedDescription> {
     for (method, types) in description.methods.iter_mut().zip(types) {
         let Some((info, types)) = types else { continue };
         let definitions = &mut description.definitions;
         method.schemas = MethodSchemas::find(info, &types, definitions);
     }
-    let described = Described::new(description);
-    let is_within_limit = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);
+    let described = EncodedDescription::new(description);
+    let is_within_limit = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_DESCRIPTION_BYTES);
     if !is_within_limit {
         let service = &described.description.name;
         tracing::warn!(

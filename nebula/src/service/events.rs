@@ -14,7 +14,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 /// The number of service events that are buffered for a slow receiver.
-const CAPACITY: usize = 256;
+const EVENT_BUFFER_CAPACITY: usize = 256;
 
 /// An event on a node or in its cluster.
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ impl ServiceEventBus {
         match &*state {
             EventChannel::Subscribed(sender) => sender.subscribe(),
             EventChannel::Idle => {
-                let (sender, receiver) = broadcast::channel(CAPACITY);
+                let (sender, receiver) = broadcast::channel(EVENT_BUFFER_CAPACITY);
                 *state = EventChannel::Subscribed(sender);
                 receiver
             }

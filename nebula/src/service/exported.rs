@@ -10,7 +10,7 @@ use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming
 use tokio::time::Instant;
 
 use super::describe::describe;
-use super::remote_call::{CallEncoding, named_answer, schedule_first_poll, start_call};
+use super::remote_call::{CallEncoding, cbor_reply, schedule_first_poll, start_call};
 use super::served::{ServedService, ServiceCore};
 use super::slot::{ServedServiceRef, ServiceSlot};
 use crate::cluster::callers::CallerDirectory;
@@ -36,7 +36,7 @@ pub(crate) struct ExportedService {
     /// Maps a position in the exported method list to the method's index.
     indices: Vec<u16>,
     /// The types key of each method, computed on first request.
-    types: Vec<OnceLock<TypesKey>>,
+    types_keys: Vec<OnceLock<TypesKey>>,
     /// Samples of the replies, computed on first request.
     samples: Vec<OnceLock<Bytes>>,
     callers: CallerDirectory,
@@ -92,7 +92,7 @@ pub(crate) fn export(
         slot: Arc::clone(slot),
         core: Arc::clone(served.core()),
         indices: info.methods().iter().map(|method| method.position()).collect(),
-        types: info.methods().iter().map(|_| OnceLock::new()).collect(),
+        types_keys: info.methods().iter().map(|_| OnceLock::new()).collect(),
         samples: info.methods().iter().map(|_| OnceLock::new()).collect(),
         callers: callers.clone(),
         is_internal: is_internal_service(info.service_name()),
@@ -127,7 +127,7 @@ impl ExportedService {
         }
         match wants_load
             .filter(|wants| *wants)
-            .and_then(|_| self.open().zip(self.indices.get(method)))
+            .and_then(|_| self.accepting_service().zip(self.indices.get(method)))
         {
             Some((served, position)) => with_load(handled, served.into_arc(), *position),
             None => handled,
@@ -143,7 +143,7 @@ impl ExportedService {
         waker: Option<&Waker>,
     ) -> Result<Handled, HandlerError> {
         // The service may have been closed or replaced after this call was admitted.
-        let served = self.open().ok_or(HandlerError::Draining)?;
+        let served = self.accepting_service().ok_or(HandlerError::Draining)?;
         match call.headers.get(HEADER) {
             Some(SAMPLES) => return Ok(Handled::Done(self.reply_samples(call.method))),
             Some(DESCRIBE) => return Ok(schedule_first_poll(description(&served), waker)),
@@ -172,13 +172,13 @@ impl ExportedService {
     }
 
     /// Returns the current service, if it accepts calls.
-    fn open(&self) -> Option<ServedServiceRef<'_>> {
+    fn accepting_service(&self) -> Option<ServedServiceRef<'_>> {
         self.slot.open().filter(|served| Arc::ptr_eq(served.core(), &self.core))
     }
 
     /// Returns the types key of a method, by its position in the exported list.
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {
-        let types = self.types.get(method)?;
+        let types = self.types_keys.get(method)?;
         if let Some(types) = types.get() {
             return types.key();
         }
@@ -188,7 +188,7 @@ impl ExportedService {
 
     /// Returns an empty container for the values of a method.
     fn values(&self, method: usize) -> Option<Box<dyn TypedPayload>> {
-        let served = self.open()?;
+        let served = self.accepting_service()?;
         let position = *self.indices.get(method)?;
         served.dispatch().empty_values(position).ok()
     }
@@ -205,10 +205,10 @@ impl ExportedService {
     /// that the caller sent.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
         let positional_encoding = |local_key: Option<[u8; 8]>| {
-            if local_key == Some(key) { CallEncoding::SameTypes } else { CallEncoding::OldRelease }
+            if local_key == Some(key) { CallEncoding::SameTypes } else { CallEncoding::LegacyPositional }
         };
         if call.headers.is_empty() {
-            let types = self.types.get(call.method).and_then(OnceLock::get);
+            let types = self.types_keys.get(call.method).and_then(OnceLock::get);
             return Ok(positional_encoding(types.and_then(|types| types.key())));
         }
         let codec = CallCodec::take_from(&mut call.headers)?;
@@ -236,7 +236,7 @@ fn description(served: &ServedService) -> rpc::HandlerFuture {
     Box::pin(async move {
         let body = described.await.encoded.clone();
         let body = body.map_err(|error| HandlerError::Unwritable(error.to_string()))?;
-        named_answer(body, Headers::new())
+        cbor_reply(body, Headers::new())
     })
 }
 
@@ -295,6 +295,6 @@ impl rpc::Handler for ExportedService {
     }
 
     fn refuses(&self, _: usize) -> Option<HandlerError> {
-        self.open().is_none().then_some(HandlerError::Draining)
+        self.accepting_service().is_none().then_some(HandlerError::Draining)
     }
 }

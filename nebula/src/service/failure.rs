@@ -18,7 +18,7 @@ pub(crate) enum Failure {
     /// A plugin rejected the call, or its reply if the call was `executed`.
     Refused { refusal: Refusal, executed: bool },
     /// The call has timed out, or is too close to its deadline to try another node.
-    Late(Phase, Executed),
+    TimedOut(Phase, Executed),
     /// The caller cancelled the call.
     Cancelled(Phase, Executed),
     /// The arguments exceed the limit of this node, so they cannot be sent to any node.
@@ -26,13 +26,13 @@ pub(crate) enum Failure {
     /// This node has reached its limit of streaming calls to the remote node.
     TooManyStreams { retry_after: Duration },
     /// The arguments cannot be encoded, for this reason.
-    Unwritable(String),
+    Unencodable(String),
     /// The remote node cannot decode the arguments. `theirs` is its types key (a fingerprint of the
     /// method's types).
-    OtherArguments { theirs: [u8; 8], why: String },
+    IncompatibleArguments { theirs: [u8; 8], why: String },
     /// This node could not decode the remote node's replies. `theirs` is the remote node's types
     /// key.
-    OtherReplies { theirs: [u8; 8], why: String },
+    IncompatibleReplies { theirs: [u8; 8], why: String },
     /// The reply cannot be decoded, for this reason.
     Undecodable(String),
 }
@@ -50,12 +50,12 @@ impl Failure {
     pub(crate) fn progress(&self) -> (Phase, Executed) {
         match self {
             Self::Rpc(error) => (error.phase(), error.executed()),
-            Self::Late(phase, executed) | Self::Cancelled(phase, executed) => (*phase, *executed),
+            Self::TimedOut(phase, executed) | Self::Cancelled(phase, executed) => (*phase, *executed),
             Self::Refused { executed: true, .. } => (Phase::Run, Executed::Yes),
-            Self::Refused { .. } | Self::OtherArguments { .. } | Self::OtherReplies { .. } => {
+            Self::Refused { .. } | Self::IncompatibleArguments { .. } | Self::IncompatibleReplies { .. } => {
                 (Phase::Queue, Executed::No)
             }
-            Self::TooLarge { .. } | Self::TooManyStreams { .. } | Self::Unwritable(_) => {
+            Self::TooLarge { .. } | Self::TooManyStreams { .. } | Self::Unencodable(_) => {
                 (Phase::Dial, Executed::No)
             }
             Self::Undecodable(_) => (Phase::Reply, Executed::Yes),

@@ -10,7 +10,7 @@ use crate::contract::{ServiceInfo, is_internal_service};
 pub(crate) const DEFAULT_CONCURRENT: u32 = 1024;
 pub(crate) const DEFAULT_QUEUE: u32 = 1024;
 /// A keyed service holds at most this many times its `queue` in all mailboxes together.
-const FULL_MAILBOXES: usize = 16;
+const TOTAL_MAILBOX_CAPACITY_FACTOR: usize = 16;
 
 /// The gates of one service. Methods are identified by their position.
 pub(crate) struct ServiceGates {
@@ -55,7 +55,7 @@ impl ServiceGates {
         let methods =
             info.methods().iter().map(|method| method.concurrency().unwrap_or(0) as usize);
         let (running, queue) = limits_or_default(info.concurrency(), info.queue_len());
-        let waiting = queue.max(DEFAULT_QUEUE as usize).saturating_mul(FULL_MAILBOXES);
+        let waiting = queue.max(DEFAULT_QUEUE as usize).saturating_mul(TOTAL_MAILBOX_CAPACITY_FACTOR);
         let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
         Self { shared: Gate::new(total, 0), by_position: Box::default(), dedicated: Vec::new() }
     }

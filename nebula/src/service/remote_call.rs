@@ -12,7 +12,7 @@ use super::running::{RunningCall, Unfinished, decode, poll_in_place};
 use super::served::ServedService;
 use super::span::ServerSpan;
 use super::stream_handler::StreamingCall;
-use super::stream_stop::StopRule;
+use super::stream_stop::StopWatcher;
 use crate::context::Context;
 use crate::context::trace::spans_enabled;
 use crate::contract::MethodInfo;
@@ -24,7 +24,7 @@ use crate::payload::streams::output::HandlerOutput;
 use crate::payload::values::TypedPayload;
 
 /// Returns a reply with a body in the named encoding and the matching header.
-pub(super) fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
+pub(super) fn cbor_reply(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
     headers.insert(HEADER, CBOR).map_err(|error| HandlerError::Unwritable(error.to_string()))?;
     Ok(rpc::Answer { body, headers })
 }
@@ -36,7 +36,7 @@ pub(super) enum CallEncoding {
     /// encoding.
     SameTypes,
     /// Positional. The caller runs 0.1.0-alpha, which only decodes positional replies.
-    OldRelease,
+    LegacyPositional,
     /// The named encoding, or JSON.
     Other(CallCodec),
     /// The named encoding, with a reply that omits the value.
@@ -46,7 +46,7 @@ pub(super) enum CallEncoding {
 impl CallEncoding {
     pub(super) fn codec(self) -> CallCodec {
         match self {
-            Self::SameTypes | Self::OldRelease => CallCodec::Postcard,
+            Self::SameTypes | Self::LegacyPositional => CallCodec::Postcard,
             Self::Other(codec) => codec,
             Self::Stored => CallCodec::Cbor,
         }
@@ -65,7 +65,7 @@ pub(super) fn start_call(
 ) -> Result<Handled, HandlerError> {
     let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
         if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
-            span.refused();
+            span.record_rejection();
         }
         failure.into_handler_error()
     })?;
@@ -122,10 +122,10 @@ fn start_streaming(
     let dropped_fields = served.dropped_fields().cloned();
     values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
     let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
-    let stop = StopRule::new(&served, position, values.input());
+    let stop = StopWatcher::new(&served, position, values.input());
     let call = RunningCall::new(served, position, cx, false);
     let mut call =
-        StreamingCall { control, call, values, items, idle: method.idle_timeout(), stop };
+        StreamingCall { control, call, values, items, idle_timeout: method.idle_timeout(), stop };
     Box::pin(async move {
         match call.run().await? {
             Some(headers) => {
@@ -170,12 +170,12 @@ fn encode(
     let body = if tail.is_empty() { first } else { control.reply_vectored(first, tail) };
     match encoding {
         _ if reply_codec == encoding.codec() => Ok(rpc::Answer { body, headers }),
-        CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),
-        _ => named_answer(body, headers),
+        CallEncoding::LegacyPositional => Err(HandlerError::Unwritable(NEEDS_FIELD_NAMES_MESSAGE.to_owned())),
+        _ => cbor_reply(body, headers),
     }
 }
 
-const ONLY_WITH_NAMES: &str = "the reply omits fields through an attribute such as \
+const NEEDS_FIELD_NAMES_MESSAGE: &str = "the reply omits fields through an attribute such as \
  `skip_serializing_if`, but the caller's release decodes fields by position only";
 
 #[cfg(test)]

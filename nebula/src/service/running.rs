@@ -123,7 +123,7 @@ fn unfinished(
     let running = served.activity().begin(position);
     // Only a local call is polled again immediately, with the waker that is now registered.
     let call =
-        RunningCall { start: None, execution, scope, span: None, is_registered: local, running };
+        RunningCall { start: None, execution, scope, span: None, is_waker_registered: local, running };
     match polled {
         Ok(Poll::Ready(Err(error))) => Unfinished::Failed(error),
         Ok(_) => Unfinished::Pending(Box::new(call)),
@@ -163,7 +163,7 @@ pub(crate) struct RunningCall {
     span: Option<Box<ServerSpan>>,
     /// Whether the first poll has just registered the current task's waker, so that the next poll
     /// can be skipped.
-    is_registered: bool,
+    is_waker_registered: bool,
     running: RunningGuard,
 }
 
@@ -212,7 +212,7 @@ impl RunningCall {
         let running = served.activity().begin(position);
         let ticket = served.ticket(&cx);
         let start = Some(UnstartedCall { served, position, cx, local, ticket });
-        Self { start, execution: None, scope, span, is_registered: false, running }
+        Self { start, execution: None, scope, span, is_waker_registered: false, running }
     }
 
     /// The wire id of the method. `None` after the first poll.
@@ -239,7 +239,7 @@ impl RunningCall {
         values: &mut dyn TypedPayload,
         task: &mut Task<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
-        if std::mem::take(&mut self.is_registered) {
+        if std::mem::take(&mut self.is_waker_registered) {
             return Poll::Pending;
         }
         match self.span.take() {

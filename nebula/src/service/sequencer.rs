@@ -29,31 +29,31 @@ struct TicketTable {
 #[derive(Debug)]
 pub(crate) struct Ticket {
     sequencer: Arc<Sequencer>,
-    key: u64,
-    number: u64,
+    key_hash: u64,
+    sequence: u64,
 }
 
 impl TicketTable {
-    fn first(&mut self, key: u64) -> Option<(u64, &mut Option<Waker>)> {
-        let first = self.wakers.range_mut((key, 0)..=(key, u64::MAX)).next();
-        first.map(|((_, number), waker)| (*number, waker))
+    fn first(&mut self, key_hash: u64) -> Option<(u64, &mut Option<Waker>)> {
+        let first = self.wakers.range_mut((key_hash, 0)..=(key_hash, u64::MAX)).next();
+        first.map(|((_, sequence), waker)| (*sequence, waker))
     }
 }
 
 impl Sequencer {
     /// Whether a call of the key with this hash holds a ticket.
     #[inline]
-    pub(crate) fn is_busy(&self, key: impl FnOnce() -> u64) -> bool {
-        self.outstanding.load(SeqCst) > 0 && self.tickets.lock().first(key()).is_some()
+    pub(crate) fn is_busy(&self, key_hash: impl FnOnce() -> u64) -> bool {
+        self.outstanding.load(SeqCst) > 0 && self.tickets.lock().first(key_hash()).is_some()
     }
 
-    pub(crate) fn ticket(self: &Arc<Self>, key: u64) -> Ticket {
+    pub(crate) fn ticket(self: &Arc<Self>, key_hash: u64) -> Ticket {
         let mut tickets = self.tickets.lock();
         tickets.issued += 1;
-        let number = tickets.issued;
-        tickets.wakers.insert((key, number), None);
+        let sequence = tickets.issued;
+        tickets.wakers.insert((key_hash, sequence), None);
         self.outstanding.fetch_add(1, SeqCst);
-        Ticket { sequencer: Arc::clone(self), key, number }
+        Ticket { sequencer: Arc::clone(self), key_hash, sequence }
     }
 }
 
@@ -61,10 +61,10 @@ impl Ticket {
     /// Resolves when all earlier tickets of the key have been dropped.
     pub(crate) fn poll_first(&self, task: &Context<'_>) -> Poll<()> {
         let mut tickets = self.sequencer.tickets.lock();
-        if tickets.first(self.key).is_some_and(|(first, _)| first == self.number) {
+        if tickets.first(self.key_hash).is_some_and(|(first, _)| first == self.sequence) {
             return Poll::Ready(());
         }
-        tickets.wakers.insert((self.key, self.number), Some(task.waker().clone()));
+        tickets.wakers.insert((self.key_hash, self.sequence), Some(task.waker().clone()));
         Poll::Pending
     }
 }
@@ -72,9 +72,9 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut tickets = self.sequencer.tickets.lock();
-        let removed_waker = tickets.wakers.remove(&(self.key, self.number));
+        let removed_waker = tickets.wakers.remove(&(self.key_hash, self.sequence));
         self.sequencer.outstanding.fetch_sub(1, SeqCst);
-        let next = tickets.first(self.key).and_then(|(_, waker)| waker.take());
+        let next = tickets.first(self.key_hash).and_then(|(_, waker)| waker.take());
         // Dropping a waker may drop a task, and with it another ticket.
         drop(tickets);
         drop(removed_waker);
@@ -90,7 +90,7 @@ mod tests {
     fn ticket_waits_for_all_earlier_tickets_of_its_key_only() {
         let (sequencer, task) =
             (Arc::new(Sequencer::default()), Context::from_waker(Waker::noop()));
-        let [first, second, third, other] = [1, 1, 1, 2].map(|key| sequencer.ticket(key));
+        let [first, second, third, other] = [1, 1, 1, 2].map(|key_hash| sequencer.ticket(key_hash));
         assert!(first.poll_first(&task).is_ready() && other.poll_first(&task).is_ready());
         drop(second);
         assert!(third.poll_first(&task).is_pending());

@@ -31,7 +31,7 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// The reasons for which a service is closed: it does not accept calls, or one of its plugins is
 /// being restarted. The two flags are independent.
 const CLOSED: u8 = 1;
-const HELD: u8 = 2;
+const SUSPENDED: u8 = 2;
 /// The node is shutting down, and the service accepts only the local calls of admitted work.
 const NESTED_ONLY: u8 = 4;
 
@@ -54,7 +54,7 @@ pub(crate) struct ServiceCore {
     /// Orders the calls of a keyed service.
     sequencer: Option<Arc<Sequencer>>,
     activity: Arc<ServiceActivity>,
-    /// The flags [`CLOSED`], [`HELD`] and [`NESTED_ONLY`].
+    /// The flags [`CLOSED`], [`SUSPENDED`] and [`NESTED_ONLY`].
     closed: AtomicU8,
     /// Notified when the service is closed.
     closing: Notify,
@@ -212,7 +212,7 @@ impl ServedService {
         self.core.closed.load(SeqCst) & NESTED_ONLY != 0
     }
 
-    /// Whether the service is closed, as opposed to [held](Self::hold).
+    /// Whether the service is closed, as opposed to [suspended](Self::suspend).
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.core.closed.load(SeqCst) & CLOSED != 0
     }
@@ -225,15 +225,15 @@ impl ServedService {
 
     /// Waits until the service is closed, or restricted to nested calls.
     pub(crate) async fn closed(&self) {
-        self.until_any(CLOSED | NESTED_ONLY).await;
+        self.wait_for_any_flag(CLOSED | NESTED_ONLY).await;
     }
 
     /// Waits until the service is closed for nested calls too.
     pub(crate) async fn withdrawn(&self) {
-        self.until_any(CLOSED).await;
+        self.wait_for_any_flag(CLOSED).await;
     }
 
-    async fn until_any(&self, flags: u8) {
+    async fn wait_for_any_flag(&self, flags: u8) {
         loop {
             let closing = self.core.closing.notified();
             if self.core.closed.load(SeqCst) & flags != 0 {
@@ -250,13 +250,13 @@ impl ServedService {
 
     /// Rejects new calls until [`resume`](Self::resume) is called, whether the service is open or
     /// not. Calls that were already admitted may still start.
-    pub(crate) fn hold(&self) {
-        self.core.closed.fetch_or(HELD, SeqCst);
+    pub(crate) fn suspend(&self) {
+        self.core.closed.fetch_or(SUSPENDED, SeqCst);
     }
 
     /// Accepts calls again, if the service is open.
     pub(crate) fn resume(&self) {
-        self.core.closed.fetch_and(!HELD, SeqCst);
+        self.core.closed.fetch_and(!SUSPENDED, SeqCst);
     }
 
     /// Drops the strong reference to the implementation. Running calls hold their own references

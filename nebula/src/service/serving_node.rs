@@ -38,7 +38,7 @@ pub(crate) struct ServingNode {
     pub(crate) admitted: AdmittedWork,
     pub(crate) grace: Duration,
     /// The end of the grace period, once the shutdown has closed the services.
-    pub(crate) grace_end: OnceLock<Instant>,
+    pub(crate) grace_deadline: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
     /// The node itself, for plugins that need it.
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,
@@ -68,7 +68,7 @@ pub(crate) struct LocalServiceRegistry(Mutex<ServiceNames>);
 #[derive(Debug, Default)]
 struct ServiceNames {
     /// `None` while the service is being created.
-    taken: BTreeMap<Arc<str>, Option<ServiceHandle>>,
+    reserved: BTreeMap<Arc<str>, Option<ServiceHandle>>,
     /// The node is shutting down, and accepts no new services.
     closed: bool,
 }
@@ -87,34 +87,34 @@ impl LocalServiceRegistry {
         if names.closed {
             return Err(ServiceError::NodeStopped);
         }
-        if names.taken.contains_key(name) {
+        if names.reserved.contains_key(name) {
             return Err(ServiceError::NameTaken(Arc::clone(name)));
         }
-        names.taken.insert(Arc::clone(name), None);
+        names.reserved.insert(Arc::clone(name), None);
         Ok(NameReservation { services: self, name: Some(Arc::clone(name)) })
     }
 
     /// Releases a name.
     pub(crate) fn release(&self, name: &str) {
-        let removed = self.0.lock().taken.remove(name);
+        let removed = self.0.lock().reserved.remove(name);
         // The destructor may access this registry, so the lock is released first.
         drop(removed);
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<ServiceHandle> {
-        self.0.lock().taken.get(name)?.clone()
+        self.0.lock().reserved.get(name)?.clone()
     }
 
     /// Returns all services, sorted by name.
     pub(crate) fn all(&self) -> Vec<ServiceHandle> {
-        self.0.lock().taken.values().flatten().cloned().collect()
+        self.0.lock().reserved.values().flatten().cloned().collect()
     }
 
     /// Rejects new services from now on, and returns the existing ones.
     pub(crate) fn close(&self) -> Vec<ServiceHandle> {
         let mut names = self.0.lock();
         names.closed = true;
-        names.taken.values().flatten().cloned().collect()
+        names.reserved.values().flatten().cloned().collect()
     }
 
     /// Whether new services are rejected.
@@ -126,14 +126,14 @@ impl LocalServiceRegistry {
 impl NameReservation<'_> {
     /// Registers the service under the reserved name. If the registry was closed meanwhile, the
     /// service is rejected, so that a shutdown misses no service.
-    pub(crate) fn fill(mut self, service: ServiceHandle) -> Result<(), ServiceError> {
+    pub(crate) fn register(mut self, service: ServiceHandle) -> Result<(), ServiceError> {
         let mut names = self.services.0.lock();
         if names.closed {
             drop(names);
             return Err(ServiceError::NodeStopped);
         }
         if let Some(name) = self.name.take() {
-            names.taken.insert(name, Some(service));
+            names.reserved.insert(name, Some(service));
         }
         Ok(())
     }

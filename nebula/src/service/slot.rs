@@ -22,23 +22,23 @@ use super::served::ServedService;
 
 const EMPTY: u8 = 0;
 const FIRST: u8 = 1;
-const LATER: u8 = 2;
+const REPLACEMENT: u8 = 2;
 
 /// The slot of one service name.
 #[derive(Default)]
 pub(crate) struct ServiceSlot {
-    /// Whether `first`, `later` or neither holds the current service.
+    /// Whether `first`, `replacement` or neither holds the current service.
     state: AtomicU8,
     first: OnceLock<Arc<ServedService>>,
-    later: ArcSwapOption<ServedService>,
+    replacement: ArcSwapOption<ServedService>,
     /// Locked while the slot changes.
-    changing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 /// A reference to the service in a slot.
 pub(crate) enum ServedServiceRef<'s> {
     First(&'s Arc<ServedService>),
-    Later(Arc<ServedService>),
+    Replacement(Arc<ServedService>),
 }
 
 impl ServiceSlot {
@@ -47,7 +47,7 @@ impl ServiceSlot {
     pub(crate) fn get(&self) -> Option<ServedServiceRef<'_>> {
         match self.state.load(Ordering::Acquire) {
             FIRST => self.first.get().map(ServedServiceRef::First),
-            LATER => self.later.load_full().map(ServedServiceRef::Later),
+            REPLACEMENT => self.replacement.load_full().map(ServedServiceRef::Replacement),
             _ => None,
         }
     }
@@ -60,21 +60,21 @@ impl ServiceSlot {
 
     /// Stores a service, and replaces the current one.
     pub(crate) fn put(&self, served: Arc<ServedService>) {
-        let _changing = self.changing.lock();
+        let _guard = self.write_lock.lock();
         match self.first.set(Arc::clone(&served)) {
             Ok(()) => self.state.store(FIRST, Ordering::Release),
             Err(_) => {
-                self.later.store(Some(served));
-                self.state.store(LATER, Ordering::Release);
+                self.replacement.store(Some(served));
+                self.state.store(REPLACEMENT, Ordering::Release);
             }
         }
     }
 
     /// Removes the current service.
     pub(crate) fn clear(&self) {
-        let _changing = self.changing.lock();
+        let _guard = self.write_lock.lock();
         self.state.store(EMPTY, Ordering::Release);
-        self.later.store(None);
+        self.replacement.store(None);
     }
 }
 
@@ -89,7 +89,7 @@ impl ServedServiceRef<'_> {
     pub(crate) fn into_arc(self) -> Arc<ServedService> {
         match self {
             Self::First(served) => Arc::clone(served),
-            Self::Later(served) => served,
+            Self::Replacement(served) => served,
         }
     }
 }
@@ -101,7 +101,7 @@ impl Deref for ServedServiceRef<'_> {
     fn deref(&self) -> &Arc<ServedService> {
         match self {
             Self::First(served) => served,
-            Self::Later(served) => served,
+            Self::Replacement(served) => served,
         }
     }
 }
@@ -122,13 +122,13 @@ impl ServiceSlots {
     }
 
     /// Returns the slot of this name, if it exists.
-    pub(crate) fn known(&self, service: &str) -> Option<Arc<ServiceSlot>> {
+    pub(crate) fn get(&self, service: &str) -> Option<Arc<ServiceSlot>> {
         self.0.lock().get(service).cloned()
     }
 
     /// Returns the current service of this name.
     pub(crate) fn served(&self, service: &str) -> Option<Arc<ServedService>> {
-        self.known(service)?.get().map(ServedServiceRef::into_arc)
+        self.get(service)?.get().map(ServedServiceRef::into_arc)
     }
 
     /// Returns all current services, sorted by name.

@@ -62,7 +62,7 @@ impl ServerSpan {
     }
 
     /// Records that the call was rejected before it started.
-    pub(super) fn refused(mut self) {
+    pub(super) fn record_rejection(mut self) {
         self.outcome = "refused";
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
 use macula::sync::Mutex;
 
-use super::stream_stop::{IdleTimer, StopRule};
+use super::stream_stop::{IdleTimer, StopWatcher};
 use crate::payload::streams::output::EncodedItems;
 use crate::payload::values::TypedPayload;
 use crate::service::running::RunningCall;
@@ -23,8 +23,8 @@ pub(crate) struct StreamingCall {
     pub(crate) values: Box<dyn TypedPayload>,
     pub(crate) items: Arc<Mutex<EncodedItems>>,
     /// The idle timeout for a caller that stops reading.
-    pub(crate) idle: Option<Duration>,
-    pub(crate) stop: StopRule,
+    pub(crate) idle_timeout: Option<Duration>,
+    pub(crate) stop: StopWatcher,
 }
 
 impl StreamingCall {
@@ -55,18 +55,18 @@ impl StreamingCall {
     fn poll(&mut self, task: &mut Task<'_>) -> Poll<Result<Headers, HandlerError>> {
         let polled = self.call.poll(&mut *self.values, task);
         match self.stop.poll_input(task) {
-            Poll::Ready(reason) => Poll::Ready(Err(self.stopped(reason))),
+            Poll::Ready(reason) => Poll::Ready(Err(self.record_stop(reason))),
             Poll::Pending => polled.map_err(|failure| failure.into_handler_error()),
         }
     }
 
     fn poll_stop(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<HandlerError> {
-        self.stop.poll(sent, task).map(|reason| self.stopped(reason))
+        self.stop.poll(sent, task).map(|reason| self.record_stop(reason))
     }
 
     /// Records why the handler was stopped, and returns a placeholder error. The caller receives
     /// `reason` instead of the placeholder.
-    fn stopped(&self, reason: StopReason) -> HandlerError {
+    fn record_stop(&self, reason: StopReason) -> HandlerError {
         self.control.set_stop_reason(reason);
         HandlerError::Overran
     }
@@ -78,7 +78,7 @@ impl StreamingCall {
         writer: &mut ItemWriter,
         polled: Poll<Result<Headers, HandlerError>>,
     ) -> Result<(), HandlerError> {
-        let mut idle = IdleTimer::new(self.idle);
+        let mut idle_timer = IdleTimer::new(self.idle_timeout);
         let mut polled = Some(polled);
         let mut result = None;
         poll_fn(|task| {
@@ -91,7 +91,7 @@ impl StreamingCall {
                 match writer.poll_flush(&mut encoded.items, task) {
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(unread_stream_error(error))),
                     Poll::Ready(Ok(())) => {
-                        idle.reset();
+                        idle_timer.reset();
                         if let Some(result) = result.take() {
                             return Poll::Ready(result);
                         }
@@ -99,8 +99,8 @@ impl StreamingCall {
                             continue;
                         }
                     }
-                    Poll::Pending if idle.poll(writer.progress(), task).is_ready() => {
-                        return Poll::Ready(Err(self.stopped(StopReason::Idle)));
+                    Poll::Pending if idle_timer.poll(writer.progress(), task).is_ready() => {
+                        return Poll::Ready(Err(self.record_stop(StopReason::Idle)));
                     }
                     Poll::Pending => {}
                 }

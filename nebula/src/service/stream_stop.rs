@@ -22,7 +22,7 @@ const CLOSING_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_UNREAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Watches a handler's input stream and its service's shutdown.
-pub(crate) struct StopRule {
+pub(crate) struct StopWatcher {
     input: Option<Arc<dyn InputSlot>>,
     unread_input_timer: IdleTimer,
     /// Resolves when the service is closed.
@@ -33,19 +33,19 @@ pub(crate) struct StopRule {
     closing_idle_timer: IdleTimer,
 }
 
-impl StopRule {
-    /// Creates the rule for a call to the method at index `position`.
+impl StopWatcher {
+    /// Creates the watcher for a call to the method at index `position`.
     pub(crate) fn new(
         served: &Arc<ServedService>,
         position: u16,
         input: Option<Arc<dyn InputSlot>>,
     ) -> Self {
-        let idle = served.info().at(position).and_then(|method| method.idle_timeout());
+        let idle_timeout = served.info().at(position).and_then(|method| method.idle_timeout());
         let grace = served.grace();
         let served = Arc::clone(served);
         Self {
             input,
-            unread_input_timer: IdleTimer::new(idle.map(|idle| idle.max(MIN_UNREAD_TIMEOUT))),
+            unread_input_timer: IdleTimer::new(idle_timeout.map(|idle_timeout| idle_timeout.max(MIN_UNREAD_TIMEOUT))),
             closed: async move { served.closed().await }.boxed(),
             grace,
             grace_timer: None,
@@ -105,7 +105,7 @@ impl StopRule {
 #[derive(Debug)]
 pub(crate) struct IdleTimer {
     /// `None` means no limit.
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
     is_running: bool,
     /// The value of the progress counter when the timer started.
@@ -113,8 +113,8 @@ pub(crate) struct IdleTimer {
 }
 
 impl IdleTimer {
-    pub(crate) fn new(limit: Option<Duration>) -> Self {
-        Self { limit, timer: None, is_running: false, progress: 0 }
+    pub(crate) fn new(timeout: Option<Duration>) -> Self {
+        Self { timeout, timer: None, is_running: false, progress: 0 }
     }
 
     /// Resets the timer, because there was progress or none is expected.
@@ -125,13 +125,13 @@ impl IdleTimer {
     /// Resolves when there has been no progress for the whole limit. `progress` is a counter, and
     /// any change to it resets the timer.
     pub(crate) fn poll(&mut self, progress: u64, task: &mut Task<'_>) -> Poll<()> {
-        let Some(limit) = self.limit else { return Poll::Pending };
+        let Some(timeout) = self.timeout else { return Poll::Pending };
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.reset();
         }
-        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
         if !std::mem::replace(&mut self.is_running, true)
-            && let Some(deadline) = Instant::now().checked_add(limit)
+            && let Some(deadline) = Instant::now().checked_add(timeout)
         {
             timer.as_mut().reset(deadline);
         }

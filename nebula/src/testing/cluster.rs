@@ -40,7 +40,7 @@ pub(super) struct SimulatedCluster {
     changed: watch::Sender<()>,
     /// Whether the faults have changed since the cluster last settled. If so, a node may be
     /// suspected although all views still agree.
-    may_suspect: AtomicBool,
+    faults_changed: AtomicBool,
 }
 
 impl Cluster {
@@ -62,7 +62,7 @@ impl Cluster {
             network: MemoryNetwork::new(seed),
             machines: Mutex::default(),
             changed: watch::Sender::new(()),
-            may_suspect: AtomicBool::new(false),
+            faults_changed: AtomicBool::new(false),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -85,11 +85,11 @@ impl Cluster {
     pub fn node(&mut self, name: impl Into<String>) -> TestNodeBuilder {
         let mut machines = self.shared.machines.lock();
         let machine_index = machines.len();
-        let Ok(number) = u16::try_from(machine_index + 1) else {
+        let Ok(machine_id) = u16::try_from(machine_index + 1) else {
             panic!("too many machines: {machine_index}")
         };
-        let machine = SimulatedMachine::new(self.shared.seed, number, name.into());
-        let builder = machine.base.clone_for_restart();
+        let machine = SimulatedMachine::new(self.shared.seed, machine_id, name.into());
+        let builder = machine.base_builder.clone_for_restart();
         machines.push(machine);
         TestNodeBuilder::new(builder, machine_index, self.shared.clone())
     }
@@ -322,8 +322,8 @@ impl Cluster {
     pub async fn settle(&self) {
         let mut changed = self.shared.changed.subscribe();
         let observe = || self.shared.observe();
-        let may_suspect = self.shared.may_suspect.swap(false, SeqCst);
-        if let Err(table) = settle::settle(observe, &mut changed, may_suspect).await {
+        let faults_changed = self.shared.faults_changed.swap(false, SeqCst);
+        if let Err(table) = settle::settle(observe, &mut changed, faults_changed).await {
             let Self { shared } = self;
             panic!("{table}seed: {}\n{:?}", shared.seed, shared.network);
         }
@@ -399,7 +399,7 @@ impl SimulatedCluster {
 
     /// Notifies waiters that a fault has changed.
     fn notify_fault(&self) {
-        self.may_suspect.store(true, SeqCst);
+        self.faults_changed.store(true, SeqCst);
         self.notify();
     }
 

@@ -192,7 +192,7 @@ impl TestNodeBuilder {
             ));
         }
         self.shared.machine(self.machine_index, |machine| {
-            machine.base = self.builder;
+            machine.base_builder = self.builder;
             machine.services = self.services;
             machine.start_hooks = self.start_hooks;
         });
@@ -226,7 +226,7 @@ pub(super) struct SimulatedMachine {
     /// The node during its graceful shutdown, in which it can still be killed.
     pub(super) draining: Option<Node>,
     /// The settings and services reused on every start.
-    pub(super) base: NodeBuilder,
+    pub(super) base_builder: NodeBuilder,
     pub(super) services: Vec<ServiceFactory>,
     pub(super) start_hooks: Vec<StartHook>,
     /// The seeds of the node, set at its first start.
@@ -240,16 +240,16 @@ pub(super) struct SimulatedMachine {
 }
 
 impl SimulatedMachine {
-    /// Creates a machine with no running node. `number` is unique in the cluster.
-    pub(super) fn new(seed: u64, number: u16, name: String) -> Self {
+    /// Creates a machine with no running node. `machine_id` is unique in the cluster.
+    pub(super) fn new(seed: u64, machine_id: u16, name: String) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_be_bytes());
-        bytes[8..10].copy_from_slice(&number.to_be_bytes());
+        bytes[8..10].copy_from_slice(&machine_id.to_be_bytes());
         let mut rng = StdRng::from_seed(bytes);
         let key = SecretKey::from_bytes(rng.random());
-        let base = Node::builder(&name).realm("testing").cookie("of a cluster in a test");
-        let base = base.random_seed(rng.random()).encode_local_calls(true);
-        let [high, low] = number.to_be_bytes();
+        let base_builder = Node::builder(&name).realm("testing").cookie("of a cluster in a test");
+        let base_builder = base_builder.random_seed(rng.random()).encode_local_calls(true);
+        let [high, low] = machine_id.to_be_bytes();
         let addr = SocketAddr::from((Ipv4Addr::new(10, 0, high, low), PORT));
         let services = Vec::new();
         Self {
@@ -257,7 +257,7 @@ impl SimulatedMachine {
             addr,
             node: None,
             draining: None,
-            base,
+            base_builder,
             services,
             start_hooks: Vec::new(),
             seeds: None,
@@ -281,7 +281,7 @@ impl SimulatedMachine {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let now = START_TIME_MS.saturating_add(age).saturating_add_signed(self.clock_offset_ms);
         self.incarnation = now.max(self.incarnation + 1);
-        let builder = self.base.clone_for_restart().memory(network.clone(), self.addr);
+        let builder = self.base_builder.clone_for_restart().memory(network.clone(), self.addr);
         let builder = builder.key(self.key.clone(), self.incarnation);
         let seeds = self.seeds(running).iter();
         let builder = seeds.fold(builder, |builder, seed| builder.seed(seed.to_string()));
@@ -293,7 +293,7 @@ impl SimulatedMachine {
     /// to all running nodes, so that it does not form a separate cluster. Seeds set by the test are
     /// never changed.
     fn seeds<'s>(&'s mut self, running: &'s [SocketAddr]) -> &'s [SocketAddr] {
-        let has_explicit_seeds = self.base.has_seeds();
+        let has_explicit_seeds = self.base_builder.has_seeds();
         let initial = self.seeds.get_or_insert_with(|| running.to_vec());
         let are_all_down = !initial.iter().any(|seed| running.contains(seed));
         if are_all_down && !has_explicit_seeds && !running.is_empty() { running } else { initial }

@@ -27,7 +27,7 @@ pub(super) struct RunningNodes {
     pub(super) reachability: Vec<Vec<bool>>,
 }
 
-/// Waits until all views agree; with `may_suspect`, until they have agreed for a whole suspicion
+/// Waits until all views agree; with `faults_changed`, until they have agreed for a whole suspicion
 /// window.
 ///
 /// # Errors
@@ -35,7 +35,7 @@ pub(super) struct RunningNodes {
 pub(super) async fn settle(
     observe: impl Fn() -> RunningNodes,
     changed: &mut watch::Receiver<()>,
-    may_suspect: bool,
+    faults_changed: bool,
 ) -> Result<(), String> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut settled_at = None;
@@ -52,7 +52,7 @@ pub(super) async fn settle(
         if mismatches.is_empty() {
             // The suspicion timeout grows with the logarithm of the cluster size.
             let digits = observed.nodes.len().checked_ilog10().unwrap_or(0) + 1;
-            let suspicion = if may_suspect { SUSPICION_WINDOW * digits } else { Duration::ZERO };
+            let suspicion = if faults_changed { SUSPICION_WINDOW * digits } else { Duration::ZERO };
             wake_at = *settled_at.get_or_insert_with(Instant::now) + suspicion;
             if wake_at <= Instant::now() {
                 return Ok(());
@@ -65,24 +65,24 @@ pub(super) async fn settle(
         let snapshot = snapshot.iter_mut().map(|snapshot| snapshot.changed().map(drop).boxed());
         let any = select_all(views.chain(snapshot).chain([changed.changed().map(drop).boxed()]));
         if timeout_at(wake_at, any).await.is_err() && settled_at.is_none() {
-            return Err(table(&mismatches));
+            return Err(format_mismatches(&mismatches));
         }
     }
 }
 
 /// The differences in each node's view, by node name. Nodes without differences are omitted.
 fn mismatches(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
-    let groups = groups(&observed.reachability);
+    let components = components(&observed.reachability);
     let states: Vec<_> = observed.nodes.iter().map(view_of).collect();
-    let per_node = states.iter().zip(&groups).map(|(local, group)| {
-        let reached = states.iter().zip(&groups).filter(|(_, other)| *other == group);
-        let reached: Vec<_> = reached.map(|(view, _)| view).collect();
-        (local.name.clone(), differences(local, &reached))
+    let per_node = states.iter().zip(&components).map(|(local, group)| {
+        let reachable = states.iter().zip(&components).filter(|(_, other)| *other == group);
+        let reachable: Vec<_> = reachable.map(|(view, _)| view).collect();
+        (local.name.clone(), differences(local, &reachable))
     });
     per_node.filter(|(_, mismatches)| !mismatches.is_empty()).collect()
 }
 
-fn table(mismatches: &[(String, Vec<String>)]) -> String {
+fn format_mismatches(mismatches: &[(String, Vec<String>)]) -> String {
     let mut table =
         format!("the cluster did not settle within {SETTLE_TIMEOUT:?} of virtual time:\n");
     for (name, mismatches) in mismatches {
@@ -91,20 +91,20 @@ fn table(mismatches: &[(String, Vec<String>)]) -> String {
     table
 }
 
-/// Assigns a group number to each node. Nodes that reach each other, directly or through others,
+/// Labels the connected components. Nodes that reach each other, directly or through others,
 /// have the same number.
-fn groups(reachability: &[Vec<bool>]) -> Vec<usize> {
-    let mut groups: Vec<usize> = (0..reachability.len()).collect();
+fn components(reachability: &[Vec<bool>]) -> Vec<usize> {
+    let mut components: Vec<usize> = (0..reachability.len()).collect();
     for (from, row) in reachability.iter().enumerate() {
         for (to, open) in row.iter().enumerate() {
-            if *open && groups[from] != groups[to] {
-                let kept = groups[from];
-                let merged = groups[to];
-                groups.iter_mut().filter(|group| **group == merged).for_each(|group| *group = kept);
+            if *open && components[from] != components[to] {
+                let kept = components[from];
+                let merged = components[to];
+                components.iter_mut().filter(|group| **group == merged).for_each(|group| *group = kept);
             }
         }
     }
-    groups
+    components
 }
 
 /// The incarnation and the version of a record.
@@ -140,9 +140,9 @@ fn view_of(node: &Node) -> MembershipView {
 }
 
 /// The differences between a node's view and the nodes that it reaches, including itself.
-fn differences(local: &MembershipView, reached: &[&MembershipView]) -> Vec<String> {
+fn differences(local: &MembershipView, reachable: &[&MembershipView]) -> Vec<String> {
     let mut found = Vec::new();
-    for other in reached {
+    for other in reachable {
         match local.members.get(&other.id) {
             None => found.push(format!("does not know {}", other.name)),
             Some(None) => found.push(format!("has no record of {}", other.name)),
@@ -155,10 +155,10 @@ fn differences(local: &MembershipView, reached: &[&MembershipView]) -> Vec<Strin
             Some(_) => {}
         }
     }
-    let reached: BTreeSet<_> = reached.iter().map(|other| other.id).collect();
+    let reachable: BTreeSet<_> = reachable.iter().map(|other| other.id).collect();
     for id in local.members.keys().chain(&local.snapshot).collect::<BTreeSet<_>>() {
         let name = || local.names.get(id).cloned().unwrap_or_else(|| id.short());
-        match (reached.contains(id), local.members.contains_key(id)) {
+        match (reachable.contains(id), local.members.contains_key(id)) {
             (true, _) => {}
             (false, true) => found.push(format!("still knows {}", name())),
             (false, false) => found.push(format!("still lists {} in its snapshot", name())),
@@ -193,11 +193,11 @@ mod tests {
             let open = |a, b| pairs.contains(&(a, b)) || pairs.contains(&(b, a));
             (0..5).map(|a| (0..5).map(|b| open(a, b)).collect()).collect()
         };
-        assert_eq!(groups(&reachability(&[])), [0, 1, 2, 3, 4]);
-        let chain = groups(&reachability(&[(0, 4), (4, 2), (1, 3)]));
+        assert_eq!(components(&reachability(&[])), [0, 1, 2, 3, 4]);
+        let chain = components(&reachability(&[(0, 4), (4, 2), (1, 3)]));
         assert_eq!((chain[0], chain[4], chain[1]), (chain[4], chain[2], chain[3]));
         assert_ne!(chain[0], chain[1]);
-        assert_eq!(groups(&[]), Vec::<usize>::new());
+        assert_eq!(components(&[]), Vec::<usize>::new());
     }
 
     #[test]

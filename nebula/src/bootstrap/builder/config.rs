@@ -236,12 +236,12 @@ impl NodeSettings {
         changes.extend(read_layers(file, prefix, variables)?);
         if let Some(config) = ConfigCell::new(changes)?.get::<SettingOverrides>(&SectionId::Service)
         {
-            self.replace(Arc::unwrap_or_clone(config))?;
+            self.apply_overrides(Arc::unwrap_or_clone(config))?;
         }
         Ok(self)
     }
 
-    fn replace(&mut self, config: SettingOverrides) -> Result<()> {
+    fn apply_overrides(&mut self, config: SettingOverrides) -> Result<()> {
         fn set<T>(setting: &mut T, value: Option<impl Into<T>>) {
             if let Some(value) = value {
                 *setting = value.into();

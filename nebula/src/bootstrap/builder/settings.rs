@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 /// The default grace period of a shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long startup waits for another node by default.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All settings of a node except its services.
 #[derive(Clone, Debug, Default)]
@@ -86,7 +86,7 @@ impl NodeSettings {
             unix_links: true,
             seeds_from_env: true,
             local_discovery: true,
-            join_timeout: JOIN_TIMEOUT,
+            join_timeout: DEFAULT_JOIN_TIMEOUT,
             bootstrap_timeout: None,
             grace: DEFAULT_GRACE_PERIOD,
             overload_protection: true,
@@ -235,11 +235,11 @@ impl NodeBuilder {
 }
 
 /// Whether the node must run as a client only.
-pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
+pub(super) fn must_be_client_only(settings: &NodeSettings) -> Result<bool> {
     let NodeSettings { name, tags, roles, generic_on_mismatch, .. } = settings;
     match decide_start(*roles, name, tags, *generic_on_mismatch) {
         NodeStartDecision::Serve => Ok(false),
-        NodeStartDecision::Generic { why } => {
+        NodeStartDecision::ClientOnly { why } => {
             tracing::warn!(
                 target: "nebula::node::builder::settings",
                 %why,
@@ -247,6 +247,6 @@ pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
             );
             Ok(true)
         }
-        NodeStartDecision::Refuse { why } => Err(Error::msg(why)),
+        NodeStartDecision::Reject { why } => Err(Error::msg(why)),
     }
 }

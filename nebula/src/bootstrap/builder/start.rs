@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::NodeBuilder;
-use super::settings::{check, is_generic};
+use super::settings::{check, must_be_client_only};
 use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
@@ -96,7 +96,7 @@ impl NodeBuilder {
             };
             check(&settings)?;
             let mut services = services_by_name(services, &settings.name)?;
-            let generic = is_generic(&settings)?;
+            let is_client_only = must_be_client_only(&settings)?;
             let node_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
             let managed_infos = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
             let infos = || {
@@ -106,10 +106,10 @@ impl NodeBuilder {
             let mut warning = None;
             if let Some(topology) = &settings.topology {
                 topology_cell::check(&settings.name, &node_tags, infos(), topology)?;
-                let serves = !generic && infos().any(ServiceInfo::is_global);
+                let serves = !is_client_only && infos().any(ServiceInfo::is_global);
                 warning = UncountedVotesWarning::for_node(&settings.name, serves, topology);
             }
-            if generic {
+            if is_client_only {
                 services.clear();
                 managed.clear();
             }
@@ -228,7 +228,7 @@ impl NodeBuilder {
                 events: Arc::default(),
                 callers,
                 grace: settings.grace,
-                grace_end: OnceLock::new(),
+                grace_deadline: OnceLock::new(),
                 admitted: Default::default(),
                 has_overload_protection: settings.overload_protection,
                 node: OnceLock::new(),
@@ -238,13 +238,13 @@ impl NodeBuilder {
             let node = Node::from_shared(SharedNodeState {
                 calls,
                 server,
-                generic,
+                is_client_only,
                 registry: Registry::default(),
                 extensions: Extensions::default(),
                 history,
                 signals,
             });
-            let _ = diagnostics.set(node.weak());
+            let _ = diagnostics.set(node.downgrade());
             // Without a handle, the caller could not stop a node whose start it has cancelled.
             let shutdown = SpawnOnDrop::new(node.runtime(), node.clone().shutdown_boxed());
             if let Err(error) =
@@ -267,7 +267,7 @@ pub(super) fn services_by_name(
     let mut table = BTreeMap::new();
     for service in services {
         let info = service.info();
-        check_ids(info)?;
+        check_unique_wire_ids(info)?;
         if table.insert(info.service_name(), ServedService::new(service)).is_some() {
             return Err(Error::msg(format!(
                 "duplicate service `{}` on node `{node}`; serve one on another node, rename \
@@ -281,7 +281,7 @@ pub(super) fn services_by_name(
 }
 
 /// Returns an error if two methods of a service have the same wire id.
-fn check_ids(info: &'static ServiceInfo) -> Result<()> {
+fn check_unique_wire_ids(info: &'static ServiceInfo) -> Result<()> {
     let mut seen = BTreeMap::new();
     for method in info.methods() {
         if let Some(other) = seen.insert(method.wire_id(), method.method_name()) {
@@ -309,16 +309,16 @@ pub(super) async fn start_services(
     for served in services {
         Service::adopt(served, node.server()).await?;
     }
-    let mut hold = node.mesh().hold_services();
+    let mut announcement_batch = node.mesh().hold_services();
     for service in managed {
         let mut start = pin!(node.serve(service));
         if let Ok(started) = timeout(ANNOUNCE_DELAY, &mut start).await {
             started?;
             continue;
         }
-        drop(hold);
+        drop(announcement_batch);
         start.await?;
-        hold = node.mesh().hold_services();
+        announcement_batch = node.mesh().hold_services();
     }
     Ok(())
 }

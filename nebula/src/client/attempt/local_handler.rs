@@ -30,7 +30,7 @@ use crate::payload::values::TypedPayload;
 use crate::service::failure::Failure;
 use crate::service::running::RunningCall;
 use crate::service::served::ServedService;
-use crate::service::stream_stop::{IdleTimer, StopRule};
+use crate::service::stream_stop::{IdleTimer, StopWatcher};
 
 /// Calls shorter than this do not watch for node shutdown, because they would all contend for one
 /// lock.
@@ -68,7 +68,7 @@ impl DeadlineWatch {
             sleep_until(self.control.deadline().min(self.began + SHUTDOWN_WATCH_DELAY)).await;
             tokio::select! {
                 biased;
-                () = self.control.expired() => Failure::Late,
+                () = self.control.expired() => Failure::TimedOut,
                 () = cancelled(self.local_node.as_ref().map(|node| node.background.stopped())) => stopped,
             }
         };
@@ -163,7 +163,7 @@ pub(super) struct LocalStreams {
     opened: oneshot::Receiver<Box<dyn EncodeItems>>,
     /// The number of items that the handler has sent.
     sent: Arc<AtomicU64>,
-    stop: StopRule,
+    stop: StopWatcher,
     upload: Option<UploadTimeouts>,
 }
 
@@ -184,7 +184,7 @@ impl UploadTimeouts {
         };
         let deadline = || Box::pin(sleep_until(finished_at + self.reply_timeout));
         ready!(unconstrained(self.reply_timer.get_or_insert_with(deadline)).poll_unpin(task));
-        Poll::Ready(Box::new(Failure::Late(Phase::Run, Executed::Yes)))
+        Poll::Ready(Box::new(Failure::TimedOut(Phase::Run, Executed::Yes)))
     }
 }
 
@@ -198,7 +198,7 @@ impl LocalStreams {
         errors: ItemErrors,
     ) -> Self {
         let (sent, opened) = HandlerOutput::for_caller(cx, errors);
-        let stop = StopRule::new(served, position, input.clone());
+        let stop = StopWatcher::new(served, position, input.clone());
         let StreamOptions { idle_timeout, reply_timeout } = options;
         let limits =
             |input| UploadTimeouts { input, idle_timer: IdleTimer::new(idle_timeout), reply_timeout, reply_timer: None };
@@ -248,7 +248,7 @@ impl LocalStreams {
 
 fn poll_handler(
     handler: &mut BoxFuture<'static, LocalOutcome>,
-    stop: &StopRule,
+    stop: &StopWatcher,
     task: &mut Context<'_>,
 ) -> Poll<LocalOutcome> {
     let polled = handler.poll_unpin(task);

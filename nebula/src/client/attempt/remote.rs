@@ -159,7 +159,7 @@ impl RemoteAttempt {
             self.request.encoding = next;
             self.request.time_budget = response.term;
             if let Err(reason) = self.resend(plan, payload, task) {
-                return Poll::Ready(Err(self.failed_attempt(Failure::Unwritable(reason), plan)));
+                return Poll::Ready(Err(self.failed_attempt(Failure::Unencodable(reason), plan)));
             }
         }
         let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };

@@ -153,7 +153,7 @@ impl FanoutCall {
                 "cannot compute a majority: without a topology, this node must have joined its \
                  cluster and received the topology of the providers, if they have one"
             );
-        } else if !roster.nodes.is_defined
+        } else if !roster.nodes.has_fixed_total
             // Only served methods are remembered, since a call by name can invent any number.
             && !self.targets.nodes.is_empty()
             && local_node.undefined_total_warnings.lock().insert(self.method.wire_id())

@@ -164,7 +164,7 @@ impl Targets {
             total = roster.nodes.total;
             let has_found_cluster = mesh.has_joined() && !mesh.is_standalone();
             let knows_members = has_found_cluster && local_node.live.has_synced(mesh);
-            if !roster.nodes.is_defined && !knows_members {
+            if !roster.nodes.has_fixed_total && !knows_members {
                 // Any member whose record has never arrived may be a provider.
                 total += mesh.view().nodes().iter().filter(|it| it.record.is_none()).count();
                 is_total_unknown = !has_found_cluster;
@@ -247,9 +247,9 @@ impl Targets {
         let lacks_topology = roster.is_some_and(|roster| roster.topology.is_none());
         let topology = fetching_since.filter(|_| lacks_topology).map(|at| at + TOPOLOGY_TIMEOUT);
         let join = (!local_node.live.has_synced(&local_node.mesh)).then(|| {
-            let is_defined =
-                self.replicas.is_some() || roster.is_some_and(|it| it.nodes.is_defined);
-            let is_complete = is_defined && self.coverage.missing.is_empty();
+            let has_fixed_total =
+                self.replicas.is_some() || roster.is_some_and(|it| it.nodes.has_fixed_total);
+            let is_complete = has_fixed_total && self.coverage.missing.is_empty();
             let timeout = if is_complete { SHORT_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
             local_node.live.joined_at().unwrap_or(plan.started) + timeout
         });

@@ -36,7 +36,7 @@ impl LiveCluster {
         selector: &Selector,
         topology: Option<&Topology>,
     ) -> Roster {
-        self.remember(mesh, &mesh.view());
+        self.record_providers(mesh, &mesh.view());
         let nodes = self.nodes();
         let drained = nodes.iter().filter(|it| it.runtime().is_some_and(|it| it.is_drained));
         let drained = BTreeSet::from_iter(drained.map(|node| node.id()));
@@ -51,7 +51,7 @@ impl LiveCluster {
                 name,
                 tags: &node.record.tags,
                 serves,
-                is_idle: node.methods.is_empty(),
+                serves_nothing: node.methods.is_empty(),
                 is_expected,
             }
         });
@@ -82,13 +82,13 @@ impl LiveCluster {
         mesh: &Mesh,
         filter: impl Fn(&str) -> bool,
     ) -> BTreeMap<String, BTreeSet<u64>> {
-        self.remember(mesh, &mesh.view());
+        self.record_providers(mesh, &mesh.view());
         let seen = self.seen.lock();
         let seen = seen.iter().filter(|(name, _)| filter(name));
         seen.map(|(name, seen)| (name.clone(), seen.methods.clone())).collect()
     }
 
-    pub(super) fn remember(&self, mesh: &Mesh, view: &View) {
+    pub(super) fn record_providers(&self, mesh: &Mesh, view: &View) {
         let mut seen = self.seen.lock();
         for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
             let previous = seen.get(&record.name);

@@ -18,7 +18,7 @@ pub(crate) struct SeenNode<'a> {
     /// Whether its last record has the method.
     pub(crate) serves: bool,
     /// Whether its last record has no method at all, as while it starts.
-    pub(crate) is_idle: bool,
+    pub(crate) serves_nothing: bool,
     /// Whether it should be a provider: it is one, was one until it was lost, or is drained.
     pub(crate) is_expected: bool,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Roster {
     /// The number of nodes of which a majority is more than half.
     pub(crate) total: usize,
     /// Whether the total is independent of which nodes this node has seen.
-    pub(crate) is_defined: bool,
+    pub(crate) has_fixed_total: bool,
     /// The expected nodes that are not providers now, sorted.
     pub(crate) missing: Arc<[String]>,
 }
@@ -72,7 +72,7 @@ impl Roster {
         // Without a selector, the topology also yields nodes that are known to have other roles.
         let has_selector = *selector != Selector::any();
         let roles = BTreeSet::from_iter(seen.values().filter(|it| it.serves).map(|it| it.tags));
-        let has_role = |it: &SeenNode<'_>| it.serves || (it.is_idle && roles.contains(it.tags));
+        let has_role = |it: &SeenNode<'_>| it.serves || (it.serves_nothing && roles.contains(it.tags));
         let may_serve = |name: &&str| has_selector || seen.get(name).is_none_or(has_role);
         let mut expected = named;
         expected.extend(declared.into_iter().filter(may_serve));
@@ -80,7 +80,7 @@ impl Roster {
         Self {
             voters: providers.iter().filter(|it| voting.contains(&*it.name)).cloned().collect(),
             total: voting.len(),
-            is_defined: topology.is_some() || matches_only_named(selector),
+            has_fixed_total: topology.is_some() || matches_only_named(selector),
             missing: expected.difference(&live).map(|name| (*name).to_owned()).collect(),
         }
     }

@@ -122,8 +122,8 @@ impl Runtime {
             micros(self.latency_p99),
         );
         // These fields take at most 4 bytes. 0.1.0-beta omits them.
-        let operator = (self.is_drained, self.departures_digest);
-        let fields = (wire, tail, calls, operator);
+        let drain_and_departures = (self.is_drained, self.departures_digest);
+        let fields = (wire, tail, calls, drain_and_departures);
         // Writing integers and strings into a vector cannot fail.
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
         // 0.1.0 omits the errors, which take at most 3 bytes. One more is for the length prefix.

@@ -265,7 +265,7 @@ impl NodeFacts {
 
 impl NodeInfo {
     /// The sentinel for a node without a sample: higher than any real permille value.
-    const UNKNOWN: u32 = 1001;
+    const UNKNOWN_PERMILLE: u32 = 1001;
 
     /// Wraps these facts in a shared value.
     pub fn new(facts: NodeFacts) -> Self {
@@ -399,7 +399,7 @@ impl NodeInfo {
     /// `min_by_key` never prefers a node without a sample.
     pub fn memory_permille(&self) -> u32 {
         let measured = self.runtime().filter(|_| !self.1.is_ejected);
-        measured.and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN)
+        measured.and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN_PERMILLE)
     }
 
     /// The CPU usage of its machine, in thousandths of all processors (0 to 1000). 1001 if it is
@@ -407,7 +407,7 @@ impl NodeInfo {
     pub fn cpu_permille(&self) -> u32 {
         let measured =
             self.runtime().filter(|runtime| runtime.memory_total > 0 && !self.1.is_ejected);
-        measured.map_or(Self::UNKNOWN, |runtime| runtime.cpu_permille.min(1000).into())
+        measured.map_or(Self::UNKNOWN_PERMILLE, |runtime| runtime.cpu_permille.min(1000).into())
     }
 }
 

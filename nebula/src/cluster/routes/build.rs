@@ -138,7 +138,7 @@ pub(crate) fn live(input: &LiveRoutesInput<'_>) -> Routes {
 }
 
 /// Removes the column of a hidden node, which does not appear in its own view.
-pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
+pub(crate) fn without_hidden_node(mut routes: Routes, node: &str) -> Routes {
     let is_listed = |column: &RouteNode| column.name != node || !column.ids.is_empty();
     if let Some(index) = routes.nodes.iter().position(|column| !is_listed(column)) {
         routes.nodes.remove(index);

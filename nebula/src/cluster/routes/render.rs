@@ -15,28 +15,28 @@ pub struct Coloured<'a>(pub(super) &'a Routes);
 
 impl fmt::Display for Routes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        RoutesPainter::new(self, false).draw(f)
+        RoutesRenderer::new(self, false).draw(f)
     }
 }
 
 impl fmt::Display for Coloured<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        RoutesPainter::new(self.0, true).draw(f)
+        RoutesRenderer::new(self.0, true).draw(f)
     }
 }
 
 /// Drawn where a node does not serve a method.
-const RAIL: &str = "│";
+const VERTICAL_LINE: &str = "│";
 
 /// The symbol, style and description of each state, in the order of the legend.
-const CELLS: [(RouteCell, &str, AnsiStyle, &str); 7] = [
+const LEGEND: [(RouteCell, &str, AnsiStyle, &str); 7] = [
     (RouteCell::Local, "◉", AnsiStyle::Green, "served here"),
     (RouteCell::Available, "●", AnsiStyle::Cyan, "served and live"),
     (RouteCell::Expected, "●", AnsiStyle::Cyan, "served"),
     (RouteCell::Down, "✗", AnsiStyle::Red, "node down"),
     (RouteCell::WorkerDown, "○", AnsiStyle::Yellow, "node up but not serving"),
     (RouteCell::Incompatible, "≠", AnsiStyle::Yellow, "incompatible signature"),
-    (RouteCell::NotServed, RAIL, AnsiStyle::Dim, "not served"),
+    (RouteCell::NotServed, VERTICAL_LINE, AnsiStyle::Dim, "not served"),
 ];
 
 /// Each discriminant is the style's ANSI code.
@@ -52,19 +52,19 @@ enum AnsiStyle {
 }
 
 /// Draws one map, with or without styles.
-struct RoutesPainter<'a> {
+struct RoutesRenderer<'a> {
     map: &'a Routes,
     coloured: bool,
     /// For each node, whether it serves no method and is not expected to.
-    idle: Vec<bool>,
+    unused: Vec<bool>,
 }
 
-impl<'a> RoutesPainter<'a> {
+impl<'a> RoutesRenderer<'a> {
     fn new(map: &'a Routes, coloured: bool) -> Self {
         let cells =
             |column: usize| map.methods.iter().filter_map(move |route| route.cells.get(column));
-        let is_idle = |column| cells(column).all(|cell| *cell == RouteCell::NotServed);
-        Self { map, coloured, idle: (0..map.nodes.len()).map(is_idle).collect() }
+        let is_unused = |column| cells(column).all(|cell| *cell == RouteCell::NotServed);
+        Self { map, coloured, unused: (0..map.nodes.len()).map(is_unused).collect() }
     }
 
     fn styled(&self, style: AnsiStyle, text: &str) -> String {
@@ -107,7 +107,7 @@ impl<'a> RoutesPainter<'a> {
 
     /// Writes a header row for each node, from which its vertical line descends.
     fn headers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { map, idle, .. } = self;
+        let Self { map, unused, .. } = self;
         let mut seen = BTreeSet::new();
         let ambiguous: BTreeSet<&str> = map
             .nodes
@@ -115,10 +115,10 @@ impl<'a> RoutesPainter<'a> {
             .map(RouteNode::short_name)
             .filter(|name| !seen.insert(*name))
             .collect();
-        let rail = |idle: &bool| self.styled(rail_style(*idle), RAIL);
-        for (column, (node, is_idle)) in map.nodes.iter().zip(idle).enumerate() {
-            for rail in idle.iter().take(column).map(rail) {
-                write!(f, "{rail} ")?;
+        let line = |unused: &bool| self.styled(line_style(*unused), VERTICAL_LINE);
+        for (column, (node, is_unused)) in map.nodes.iter().zip(unused).enumerate() {
+            for line in unused.iter().take(column).map(line) {
+                write!(f, "{line} ")?;
             }
             let name =
                 if ambiguous.contains(node.short_name()) { &node.name } else { node.short_name() };
@@ -126,11 +126,11 @@ impl<'a> RoutesPainter<'a> {
                 NodeState::Down => AnsiStyle::Red,
                 NodeState::Draining | NodeState::Silent => AnsiStyle::Yellow,
                 NodeState::Itself => AnsiStyle::Bold,
-                _ => rail_style(*is_idle),
+                _ => line_style(*is_unused),
             };
             let tags = tags(node);
-            let notes = notes(map, node, *is_idle);
-            let corner = self.styled(rail_style(*is_idle), "┌");
+            let notes = notes(map, node, *is_unused);
+            let corner = self.styled(line_style(*is_unused), "┌");
             let name = self.styled(style, &escape(name));
             writeln!(
                 f,
@@ -138,20 +138,20 @@ impl<'a> RoutesPainter<'a> {
                 self.styled(AnsiStyle::Dim, &format!("{tags}{notes}"))
             )?;
         }
-        let rails: Vec<_> = idle.iter().map(rail).collect();
-        writeln!(f, "{}", rails.join(" "))
+        let lines: Vec<_> = unused.iter().map(line).collect();
+        writeln!(f, "{}", lines.join(" "))
     }
 
     fn rows(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { map, idle, .. } = self;
+        let Self { map, unused, .. } = self;
         let named = |route: &Route| format!("{}.{}", escape(&route.service), escape(&route.method));
         let named: Vec<_> = map.methods.iter().map(|route| (route, named(route))).collect();
         let with_selector = named.iter().filter(|(route, _)| route.selector.is_some());
         let width = with_selector.map(|(_, name)| name.chars().count()).max().unwrap_or(0);
         for (route, name) in &named {
-            for (cell, is_idle) in route.cells.iter().zip(idle) {
-                let (glyph, style) = match CELLS.iter().find(|(known, ..)| known == cell) {
-                    Some((RouteCell::NotServed, ..)) | None => (RAIL, rail_style(*is_idle)),
+            for (cell, is_unused) in route.cells.iter().zip(unused) {
+                let (glyph, style) = match LEGEND.iter().find(|(known, ..)| known == cell) {
+                    Some((RouteCell::NotServed, ..)) | None => (VERTICAL_LINE, line_style(*is_unused)),
                     Some((_, glyph, style, _)) => (*glyph, *style),
                 };
                 write!(f, "{} ", self.styled(style, glyph))?;
@@ -177,18 +177,18 @@ impl<'a> RoutesPainter<'a> {
         } else {
             "unknown: this node has not joined"
         });
-        let known = CELLS.iter().filter(|(cell, ..)| occurring.contains(cell));
+        let known = LEGEND.iter().filter(|(cell, ..)| occurring.contains(cell));
         let entries = known
             .map(|(_, glyph, style, meaning)| format!("{} {meaning}", self.styled(*style, glyph)))
             .chain(
-                unknown.map(|meaning| format!("{} {meaning}", self.styled(AnsiStyle::Dim, RAIL))),
+                unknown.map(|meaning| format!("{} {meaning}", self.styled(AnsiStyle::Dim, VERTICAL_LINE))),
             );
         writeln!(f, "{}", entries.collect::<Vec<_>>().join("  "))
     }
 }
 
-fn rail_style(is_idle: bool) -> AnsiStyle {
-    if is_idle { AnsiStyle::Dim } else { AnsiStyle::Plain }
+fn line_style(is_unused: bool) -> AnsiStyle {
+    if is_unused { AnsiStyle::Dim } else { AnsiStyle::Plain }
 }
 
 fn subtitle(map: &Routes) -> String {
@@ -209,7 +209,7 @@ fn tags(node: &RouteNode) -> String {
     if tags.is_empty() { String::new() } else { format!("  {}", tags.join(" ")) }
 }
 
-fn notes(map: &Routes, node: &RouteNode, is_idle: bool) -> String {
+fn notes(map: &Routes, node: &RouteNode, is_unused: bool) -> String {
     let node_count = node.ids.len();
     let count = format!("{node_count} nodes with this name");
     let notes = [
@@ -220,7 +220,7 @@ fn notes(map: &Routes, node: &RouteNode, is_idle: bool) -> String {
         (node.state == NodeState::Unknown && map.joined, "services not announced yet"),
         (node_count > 1, count.as_str()),
         (node.declared == Some(false), "not in the topology"),
-        (is_idle && node.state != NodeState::Down, "serves nothing"),
+        (is_unused && node.state != NodeState::Down, "serves nothing"),
     ];
     let notes: Vec<_> =
         notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).collect();

@@ -8,11 +8,11 @@ use std::str::FromStr;
 
 /// The length of a version 00 header, in characters.
 const HEADER_LEN: usize = 55;
-const SAMPLED: u8 = 1;
+const SAMPLED_FLAG: u8 = 1;
 /// The flag that marks the trace id as random.
-const RANDOM: u8 = 2;
+const RANDOM_TRACE_ID_FLAG: u8 = 2;
 /// Unknown flags are not propagated.
-const KNOWN_FLAGS: u8 = SAMPLED | RANDOM;
+const KNOWN_FLAGS: u8 = SAMPLED_FLAG | RANDOM_TRACE_ID_FLAG;
 
 /// The position of a span in a trace: the trace id, the span id, and whether it is sampled.
 ///
@@ -65,7 +65,7 @@ impl TraceContext {
     /// The span with these ids; none if one of them is all zeros.
     pub fn from_ids(trace: [u8; 16], span: [u8; 8], sampled: bool) -> Option<Self> {
         let valid = trace != [0; 16] && span != [0; 8];
-        valid.then_some(Self { trace, span, flags: if sampled { SAMPLED } else { 0 } })
+        valid.then_some(Self { trace, span, flags: if sampled { SAMPLED_FLAG } else { 0 } })
     }
 
     /// The id of the trace, which is never all zeros.
@@ -80,7 +80,7 @@ impl TraceContext {
 
     /// Whether the trace may have been recorded by the service that began it.
     pub fn is_sampled(&self) -> bool {
-        self.flags & SAMPLED != 0
+        self.flags & SAMPLED_FLAG != 0
     }
 
     /// The id of the trace as 32 hexadecimal digits.
@@ -105,7 +105,7 @@ impl FromStr for TraceContext {
     type Err = BadTraceContext;
 
     fn from_str(text: &str) -> Result<Self, BadTraceContext> {
-        read(text.as_bytes()).ok_or(BadTraceContext)
+        parse_traceparent(text.as_bytes()).ok_or(BadTraceContext)
     }
 }
 
@@ -117,7 +117,7 @@ impl FromStr for TraceContext {
 )]
 pub struct BadTraceContext;
 
-fn read(text: &[u8]) -> Option<TraceContext> {
+fn parse_traceparent(text: &[u8]) -> Option<TraceContext> {
     let (known, rest) = text.split_at_checked(HEADER_LEN)?;
     let [version] = decode_hex(known.get(..2)?)?;
     let is_valid_length = match version {

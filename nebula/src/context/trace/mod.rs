@@ -35,7 +35,7 @@ pub(crate) fn random() -> u64 {
 /// The key of the header with the parent span of a call.
 pub(crate) const PARENT: &str = "traceparent";
 /// The key of the header with vendor data, which accompanies `traceparent`.
-const STATE: &str = "tracestate";
+const TRACESTATE_HEADER: &str = "tracestate";
 /// The header with the actor key of a call to a [keyed](crate::keyed) service.
 ///
 /// Any call with this header, even an untyped one, is routed to the node that owns the key. The
@@ -51,7 +51,7 @@ pub(crate) fn parent_span(headers: &Headers) -> Option<TraceContext> {
 }
 
 /// Builds the headers of a call: the caller's `explicit` headers, and a new child of the
-/// span in `outer`, if any. If `span` is set, the call uses that span.
+/// span in `inherited_headers`, if any. If `span` is set, the call uses that span.
 ///
 /// An explicit `traceparent` wins. If the trace would exceed the header size limit, the call is
 /// sent without it.
@@ -59,27 +59,27 @@ pub(crate) fn parent_span(headers: &Headers) -> Option<TraceContext> {
 #[inline(never)]
 pub(crate) fn propagate(
     mut explicit: Headers,
-    outer: &Headers,
+    inherited_headers: &Headers,
     span: Option<TraceContext>,
 ) -> Headers {
     // Bridges use `VIA_HEADER` to detect loops, including loops through handlers.
     for key in [VIA_HEADER, PRIORITY_HEADER] {
-        if let Some(value) = outer.get(key).filter(|_| explicit.get(key).is_none()) {
+        if let Some(value) = inherited_headers.get(key).filter(|_| explicit.get(key).is_none()) {
             explicit.insert_optional(key, value);
         }
     }
     if explicit.get(PARENT).is_some() {
         return explicit;
     }
-    let parent = parent_span(outer);
+    let parent = parent_span(inherited_headers);
     let span = span.or_else(|| Some(parent?.child(random)));
     if let Some(span) = span
         && explicit.insert_optional(PARENT, &span.to_string())
         && parent.is_some()
-        && explicit.get(STATE).is_none()
-        && let Some(state) = valid_state(outer)
+        && explicit.get(TRACESTATE_HEADER).is_none()
+        && let Some(state) = valid_tracestate(inherited_headers)
     {
-        explicit.insert_optional(STATE, state);
+        explicit.insert_optional(TRACESTATE_HEADER, state);
     }
     explicit
 }
@@ -92,9 +92,9 @@ pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
     // These two headers always fit.
     let _ = inherited_headers.insert(PARENT, &span.to_string());
     if parent_span(headers).is_some()
-        && let Some(state) = valid_state(headers)
+        && let Some(state) = valid_tracestate(headers)
     {
-        let _ = inherited_headers.insert(STATE, state);
+        let _ = inherited_headers.insert(TRACESTATE_HEADER, state);
     }
     for key in [KEY_HEADER, TURNS_HEADER, VIA_HEADER, PRIORITY_HEADER] {
         if let Some(value) = headers.get(key) {
@@ -102,14 +102,14 @@ pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
         }
     }
     // Nested calls do not send the other headers, but a stored call can ask for them.
-    for (key, value) in headers.iter().filter(|(key, _)| ![PARENT, STATE].contains(key)) {
+    for (key, value) in headers.iter().filter(|(key, _)| ![PARENT, TRACESTATE_HEADER].contains(key)) {
         inherited_headers.insert_optional(key, value);
     }
     inherited_headers
 }
 
-fn valid_state(headers: &Headers) -> Option<&str> {
-    headers.get(STATE).filter(|text| tracestate::is_valid(text))
+fn valid_tracestate(headers: &Headers) -> Option<&str> {
+    headers.get(TRACESTATE_HEADER).filter(|text| tracestate::is_valid(text))
 }
 
 #[cfg(test)]
@@ -126,46 +126,46 @@ mod tests {
 
     #[test]
     fn nested_call_continues_the_outer_trace() {
-        let outer = headers(&[(PARENT, TEXT), (STATE, "a=1"), ("tenant", "acme")]);
-        let propagated = propagate(headers(&[("k", "v")]), &outer, None);
-        let (parent, span) = (parent_span(&outer).unwrap(), parent_span(&propagated).unwrap());
+        let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1"), ("tenant", "acme")]);
+        let propagated = propagate(headers(&[("k", "v")]), &inherited_headers, None);
+        let (parent, span) = (parent_span(&inherited_headers).unwrap(), parent_span(&propagated).unwrap());
         assert_eq!(span.trace_id(), parent.trace_id());
         assert_ne!(span.span_id(), parent.span_id());
         assert_eq!(
-            (propagated.get(STATE), propagated.get("k"), propagated.len()),
+            (propagated.get(TRACESTATE_HEADER), propagated.get("k"), propagated.len()),
             (Some("a=1"), Some("v"), 3)
         );
         let known = TraceContext::root(|| 7);
-        let propagated = propagate(Headers::new(), &outer, Some(known));
-        assert_eq!((parent_span(&propagated), propagated.get(STATE)), (Some(known), Some("a=1")));
-        assert_eq!(inherited(&propagated, &parent), headers(&[(PARENT, TEXT), (STATE, "a=1")]));
+        let propagated = propagate(Headers::new(), &inherited_headers, Some(known));
+        assert_eq!((parent_span(&propagated), propagated.get(TRACESTATE_HEADER)), (Some(known), Some("a=1")));
+        assert_eq!(inherited(&propagated, &parent), headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]));
     }
 
     #[test]
     fn explicit_trace_headers_win_and_invalid_ones_are_dropped() {
-        let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
+        let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]);
         let explicit = headers(&[(PARENT, "mine")]);
-        assert_eq!(propagate(explicit.clone(), &outer, Some(TraceContext::root(|| 7))), explicit);
+        assert_eq!(propagate(explicit.clone(), &inherited_headers, Some(TraceContext::root(|| 7))), explicit);
         // A `tracestate` is not combined with another trace, and an invalid one is dropped.
-        let wrong = headers(&[(PARENT, "wrong"), (STATE, "a=1")]);
+        let wrong = headers(&[(PARENT, "wrong"), (TRACESTATE_HEADER, "a=1")]);
         assert!(propagate(Headers::new(), &wrong, None).is_empty());
         let propagated = propagate(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
-        assert_eq!((propagated.len(), propagated.get(STATE)), (1, None));
-        let propagated = propagate(Headers::new(), &headers(&[(PARENT, TEXT), (STATE, "A")]), None);
-        assert_eq!((propagated.len(), propagated.get(STATE)), (1, None));
-        let span = propagate(headers(&[(STATE, "b=2")]), &outer, None);
-        assert_eq!((span.len(), span.get(STATE)), (2, Some("b=2")));
+        assert_eq!((propagated.len(), propagated.get(TRACESTATE_HEADER)), (1, None));
+        let propagated = propagate(Headers::new(), &headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "A")]), None);
+        assert_eq!((propagated.len(), propagated.get(TRACESTATE_HEADER)), (1, None));
+        let span = propagate(headers(&[(TRACESTATE_HEADER, "b=2")]), &inherited_headers, None);
+        assert_eq!((span.len(), span.get(TRACESTATE_HEADER)), (2, Some("b=2")));
     }
 
     #[test]
     fn trace_headers_are_omitted_when_they_exceed_the_size_limit() {
         let keys: Vec<_> = (0..macula::rpc::MAX_HEADERS).map(|at| format!("k{at}")).collect();
         let full: Vec<_> = keys.iter().map(|key| (key.as_str(), "v")).collect();
-        let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
+        let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]);
         let explicit = headers(&full);
-        assert_eq!(propagate(explicit.clone(), &outer, None), explicit);
+        assert_eq!(propagate(explicit.clone(), &inherited_headers, None), explicit);
         let explicit = headers(&full[1..]);
-        let propagated = propagate(explicit, &outer, None);
-        assert!(parent_span(&propagated).is_some() && propagated.get(STATE).is_none());
+        let propagated = propagate(explicit, &inherited_headers, None);
+        assert!(parent_span(&propagated).is_some() && propagated.get(TRACESTATE_HEADER).is_none());
     }
 }

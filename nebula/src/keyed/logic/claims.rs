@@ -19,7 +19,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::mailbox::Waiter;
-use super::peers::{Listing, Member, PeerLiveness, Source};
+use super::peers::{DirectoryEntry, Member, PeerLiveness, Source};
 use super::table::{LeaveReason, Table};
 
 /// How long a claim waits for its lock before it restarts: a skipped node may have recovered and
@@ -31,7 +31,7 @@ pub(crate) const CLAIM_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum Claim<N> {
     /// The other nodes are not known yet.
     Wait,
-    Ask(Vec<N>, Question),
+    Query(Vec<N>, Question),
     /// Take the lock of the key.
     Lock,
     Activate,
@@ -68,14 +68,14 @@ pub(crate) struct Answer<N> {
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Updates the set of peers that the directory lists.
-    pub(crate) fn set_listed(&mut self, listed: &[Listing<N>]) {
+    pub(crate) fn set_listed(&mut self, listed: &[DirectoryEntry<N>]) {
         let local_node = self.local_node.0;
         let mut others = listed.iter().filter(|listing| listing.id != local_node);
         if others.any(|listing| self.peers.get(listing.id).is_none_or(|peer| !peer.is_listed)) {
             self.record_reconnect();
         }
         listed.iter().for_each(|listing| {
-            self.record_peer((listing.id, listing.incarnation), Source::FirstHand)
+            self.record_peer((listing.id, listing.incarnation), Source::Direct)
         });
         self.peers.set_listed(listed);
     }
@@ -83,7 +83,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Unblocks claims. Before this, the node must have been announced and must have re-read the
     /// directory.
     pub(crate) fn mark_peers_discovered(&mut self) {
-        self.knows_peers = true;
+        self.peers_discovered = true;
         self.needs_wakeup = true;
     }
 
@@ -92,21 +92,21 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let (local_node, incarnation) = self.local_node;
         let epoch = self.epoch;
         let entry = self.slots.get(id as usize).and_then(Option::as_ref);
-        let Some(entry) = entry.filter(|entry| entry.leaving.is_none()) else {
+        let Some(entry) = entry.filter(|entry| entry.deactivation_reason.is_none()) else {
             return Claim::Reject;
         };
-        if !self.knows_peers {
+        if !self.peers_discovered {
             return Claim::Wait;
         }
-        let agreed = entry.agreed.as_deref().unwrap_or_default();
+        let claim_acks = entry.claim_acks.as_deref().unwrap_or_default();
         let pending = self.peers.0.iter().filter(|peer| {
             !(peer.has_ceded && local_node.outranks(peer.id, entry.key_hash)
-                || agreed.contains(&peer.id))
+                || claim_acks.contains(&peer.id))
         });
         let pending: Vec<_> = pending.map(|peer| peer.id).collect();
         // The lock of a pinned shard excludes the other nodes.
         if !pending.is_empty() && !self.pinned_shards().contains(&entry.key_hash) {
-            return Claim::Ask(
+            return Claim::Query(
                 pending,
                 Question { life: incarnation, epoch, digest: self.digest() },
             );
@@ -116,7 +116,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             return if self.serves() { Claim::Lock } else { Claim::Reject };
         }
         if let Some(entry) = self.entry(id) {
-            entry.agreed = None;
+            entry.claim_acks = None;
         }
         Claim::Activate
     }
@@ -124,13 +124,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Starts or restarts the claim of this entry. Returns its key.
     pub(crate) fn begin_claim(&mut self, id: u32) -> Option<Arc<str>> {
         let entry = self.entry(id)?;
-        entry.agreed = Some(Vec::new());
+        entry.claim_acks = Some(Vec::new());
         Some(Arc::clone(&entry.key))
     }
 
     /// Whether the claim of this entry has failed.
     pub(crate) fn is_rejected(&mut self, id: u32) -> bool {
-        self.entry(id).is_none_or(|entry| entry.leaving.is_some())
+        self.entry(id).is_none_or(|entry| entry.deactivation_reason.is_some())
     }
 
     /// Responds to a peer's claim request. Never waits, so two claims cannot deadlock.
@@ -140,7 +140,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         (key, key_hash): (&str, N::KeyHash),
         question: Question,
     ) -> Answer<N> {
-        self.record_peer((from, question.life), Source::FirstHand);
+        self.record_peer((from, question.life), Source::Direct);
         let verdict = match self.find(key) {
             _ if self.serves() && self.local_node.0.outranks(from, key_hash) => Verdict::Mine,
             _ if self.pinned_shards().contains(&key_hash) => Verdict::Mine,
@@ -164,7 +164,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         question: Question,
         answer: &Answer<N>,
     ) {
-        answer.peers.iter().for_each(|peer| self.record_peer(*peer, Source::SecondHand));
+        answer.peers.iter().for_each(|peer| self.record_peer(*peer, Source::Indirect));
         if answer.cedes
             && question.epoch == self.epoch
             && let Some(peer) = self.peers.get(responder)
@@ -190,8 +190,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Skips a peer that has no actor for the key, or does not have the service.
     pub(crate) fn mark_agreed(&mut self, id: u32, node: N) {
-        if let Some(agreed) = self.entry(id).and_then(|entry| entry.agreed.as_mut()) {
-            agreed.push(node);
+        if let Some(claim_acks) = self.entry(id).and_then(|entry| entry.claim_acks.as_mut()) {
+            claim_acks.push(node);
         }
     }
 

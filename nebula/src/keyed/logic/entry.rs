@@ -17,12 +17,12 @@ pub(crate) struct Entry<N: Member, O, W> {
     /// `None` while a call, an activation or a deactivation has exclusive access.
     pub(super) actor: Option<O>,
     /// The nodes that have agreed to the claim. `None` once the actor may be activated.
-    pub(super) agreed: Option<Vec<N>>,
+    pub(super) claim_acks: Option<Vec<N>>,
     /// `None` unless a call has had to wait since the actor was last idle.
     pub(crate) mailbox: Option<Box<Mailbox<W>>>,
-    pub(super) leaving: Option<LeaveReason>,
+    pub(super) deactivation_reason: Option<LeaveReason>,
     /// A call or another node is waiting for the deactivation.
-    pub(super) is_awaited: bool,
+    pub(super) is_deactivation_awaited: bool,
     /// Whether the entry is in the table's idle list. It stays there while only timers run.
     pub(super) is_idle: bool,
     pub(super) last_used: Duration,
@@ -38,10 +38,10 @@ impl<N: Member, O, W> Entry<N, O, W> {
             key,
             key_hash,
             actor: None,
-            agreed: Some(Vec::new()),
+            claim_acks: Some(Vec::new()),
             mailbox: None,
-            leaving: None,
-            is_awaited: false,
+            deactivation_reason: None,
+            is_deactivation_awaited: false,
             is_idle: false,
             last_used: now,
             calls: [1, 0],

@@ -34,16 +34,16 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Some of the keys that are or were on this node although `new_owner` ranks higher. That peer
     /// is [notified](Self::on_misplaced_report), and the keys are [released](Self::release_keys) if
-    /// it replies that it is serving. The search starts at the entry `next`, and advances it.
-    pub(crate) fn misplaced_actors(&mut self, new_owner: N, next: &mut usize) -> Vec<Arc<str>> {
+    /// it replies that it is serving. The search starts at the entry `cursor`, and advances it.
+    pub(crate) fn misplaced_actors(&mut self, new_owner: N, cursor: &mut usize) -> Vec<Arc<str>> {
         let bypassed = self.peers.get(new_owner).into_iter().flat_map(|peer| &peer.bypassed);
         let mut keys = Vec::from_iter(bypassed.take(MAX_MISPLACED_KEYS).cloned());
         let pinned = self.pinned_shards();
         while keys.len() < MAX_MISPLACED_KEYS
-            && let Some(slot) = self.slots.get(*next)
+            && let Some(slot) = self.slots.get(*cursor)
         {
-            *next += 1;
-            let active = slot.as_ref().filter(|it| it.agreed.is_none() && it.leaving.is_none());
+            *cursor += 1;
+            let active = slot.as_ref().filter(|it| it.claim_acks.is_none() && it.deactivation_reason.is_none());
             let misplaced =
                 active.filter(|entry| new_owner.outranks(self.local_node.0, entry.key_hash));
             keys.extend(
@@ -81,7 +81,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     fn deactivate_active(&mut self, ids: impl IntoIterator<Item = u32>) {
         for id in ids {
-            if self.entry(id).is_some_and(|entry| entry.agreed.is_none()) {
+            if self.entry(id).is_some_and(|entry| entry.claim_acks.is_none()) {
                 self.deactivate(id, LeaveReason::Moved);
             }
         }
@@ -95,8 +95,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             self.entry(id).filter(|it| !is_exclusive && peer.outranks(local_node, it.key_hash));
         let Some(key) = entry.map(|entry| Arc::clone(&entry.key)) else { return };
         if let Some(peer) = self.peers.get(peer) {
-            let fits = peer.bypassed.len() < MAX_BYPASSED_KEYS;
-            peer.bypassed.insert(if fits { key } else { ALL_KEYS.into() });
+            let has_capacity = peer.bypassed.len() < MAX_BYPASSED_KEYS;
+            peer.bypassed.insert(if has_capacity { key } else { ALL_KEYS.into() });
         }
     }
 
@@ -137,7 +137,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
                 self.peers.0.iter().filter(|it| it.id.outranks(self.local_node.0, entry.key_hash));
             if !pinned.contains(&entry.key_hash)
                 && new_owners.any(|new_owner| {
-                    is_long || self.now < new_owner.since + SHARD_MOVE_GRACE_PERIOD
+                    is_long || self.now < new_owner.known_since + SHARD_MOVE_GRACE_PERIOD
                 })
             {
                 pinned.push(entry.key_hash);

@@ -36,7 +36,7 @@ pub(crate) trait Member: Copy + Ord {
 
 /// A node that the directory lists as a participant in the key claim protocol.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Listing<N> {
+pub(crate) struct DirectoryEntry<N> {
     pub(crate) id: N,
     /// The incarnation, which increases with each restart of the node.
     pub(crate) incarnation: u64,
@@ -58,8 +58,8 @@ pub(crate) enum PeerLiveness {
 /// How this node learned of a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Source {
-    FirstHand,
-    SecondHand,
+    Direct,
+    Indirect,
 }
 
 #[derive(Debug)]
@@ -67,15 +67,15 @@ pub(super) struct Peer<N> {
     pub(super) id: N,
     incarnation: u64,
     /// When this incarnation became known.
-    pub(super) since: Duration,
+    pub(super) known_since: Duration,
     /// Whether the directory has listed this incarnation.
     was_listed: bool,
     pub(super) is_listed: bool,
     pub(super) serves: bool,
     /// When the peer was last listed or last sent a claim request.
-    seen: Option<Duration>,
+    last_seen_at: Option<Duration>,
     /// When the peer was last seen, or reported by another node.
-    mentioned: Duration,
+    last_reported_at: Duration,
     /// The peer holds none of the keys for which this node outranks it, and sends a claim request
     /// before taking one.
     pub(super) has_ceded: bool,
@@ -103,17 +103,17 @@ impl<N: Member> Peers<N> {
         misplaced_keys: impl FnOnce() -> usize,
     ) {
         if let Err(index) = self.0.binary_search_by_key(&id, |peer| peer.id)
-            && (source == Source::FirstHand || self.0.len() < MAX_PEERS)
+            && (source == Source::Direct || self.0.len() < MAX_PEERS)
         {
             let peer = Peer {
                 id,
                 incarnation,
-                since: now,
+                known_since: now,
                 was_listed: false,
                 is_listed: false,
                 serves: false,
-                seen: None,
-                mentioned: now,
+                last_seen_at: None,
+                last_reported_at: now,
                 has_ceded: false,
                 misplaced_keys: misplaced_keys(),
                 bypassed: BTreeSet::new(),
@@ -123,18 +123,18 @@ impl<N: Member> Peers<N> {
         let Some(peer) = self.get(id) else { return };
         if incarnation > peer.incarnation {
             peer.incarnation = incarnation;
-            peer.since = now;
+            peer.known_since = now;
             peer.was_listed = false;
         }
-        peer.mentioned = now;
-        if source == Source::FirstHand {
-            peer.seen = Some(now);
+        peer.last_reported_at = now;
+        if source == Source::Direct {
+            peer.last_seen_at = Some(now);
         }
     }
 
     /// Applies a directory listing, all of whose nodes must already be recorded. A delisted peer is
     /// not removed immediately: it may have restarted and already activated actors.
-    pub(super) fn set_listed(&mut self, listed: &[Listing<N>]) {
+    pub(super) fn set_listed(&mut self, listed: &[DirectoryEntry<N>]) {
         self.0.iter_mut().for_each(|peer| (peer.is_listed, peer.serves) = (false, false));
         for listing in listed {
             if let Some(peer) = self.get(listing.id) {
@@ -147,10 +147,10 @@ impl<N: Member> Peers<N> {
 
     pub(super) fn remove_expired(&mut self, now: Duration) {
         for peer in self.0.iter_mut().filter(|peer| peer.is_listed) {
-            peer.seen = Some(now);
-            peer.mentioned = now;
+            peer.last_seen_at = Some(now);
+            peer.last_reported_at = now;
         }
-        self.0.retain(|peer| now < peer.mentioned + PEER_RETENTION);
+        self.0.retain(|peer| now < peer.last_reported_at + PEER_RETENTION);
     }
 
     /// The peers that this node reports to others. Second-hand reports are not forwarded, or a dead
@@ -158,7 +158,7 @@ impl<N: Member> Peers<N> {
     /// in vain.
     pub(super) fn reportable(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
         let is_new = move |peer: &Peer<N>| {
-            !peer.was_listed && peer.seen.is_some_and(|seen| now < seen + PEER_RETENTION)
+            !peer.was_listed && peer.last_seen_at.is_some_and(|last_seen_at| now < last_seen_at + PEER_RETENTION)
         };
         self.0
             .iter()
@@ -176,7 +176,7 @@ impl<N: Member> Peers<N> {
             PeerLiveness::Unresponsive => true,
             PeerLiveness::NotMember => self
                 .get(id)
-                .is_none_or(|peer| peer.was_listed || now >= peer.since + UNKNOWN_PEER_TIMEOUT),
+                .is_none_or(|peer| peer.was_listed || now >= peer.known_since + UNKNOWN_PEER_TIMEOUT),
         }
     }
 }

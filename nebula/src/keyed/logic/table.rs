@@ -19,7 +19,7 @@ const MAX_EXCESS_DEACTIVATING: usize = 1024;
 /// The interval of [`Table::tick`]. Calls read no clock, and use the time of the last tick.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 /// A gap of this length between two ticks means that the node has stalled.
-const MIN_STALL: Duration = Duration::from_secs(2);
+const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Iteration order is never used: lists are built from [`Table::entries`].
 #[allow(clippy::disallowed_types)]
@@ -57,7 +57,7 @@ impl LeaveReason {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) max_objects: usize,
-    pub(crate) idle_after: Duration,
+    pub(crate) idle_timeout: Duration,
     pub(crate) is_exclusive: bool,
     /// Maximum number of calls that wait for one actor.
     pub(crate) mailbox: usize,
@@ -71,7 +71,7 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) const DEFAULT: Self = Self {
         max_objects: 100_000,
-        idle_after: Duration::from_secs(600),
+        idle_timeout: Duration::from_secs(600),
         is_exclusive: false,
         mailbox: 1024,
         activation_timeout: None,
@@ -115,7 +115,7 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) now: Duration,
     availability: Availability,
     /// Whether the peers that existed at startup have been discovered.
-    pub(super) knows_peers: bool,
+    pub(super) peers_discovered: bool,
     /// See [`take_wakeup`](Self::take_wakeup).
     pub(super) needs_wakeup: bool,
     /// Incremented when other nodes may have taken keys from this node. A peer's `cedes` flag is
@@ -127,8 +127,8 @@ pub(crate) struct Table<N: Member, O, W> {
     vacant: Vec<u32>,
     /// The actors without a running or queued call, least recently used first.
     idle: LinkedHashSet<u32>,
-    /// The number of entries with `leaving`.
-    leaving: usize,
+    /// The number of entries with `deactivation_reason`.
+    deactivating_count: usize,
     /// Entries whose actors await deactivation. May contain duplicates.
     deactivations: VecDeque<u32>,
     /// The entries of an exclusive service that run a call, with its start.
@@ -146,7 +146,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             settings: Settings::DEFAULT,
             now: Duration::ZERO,
             availability: Availability::Stopped,
-            knows_peers: false,
+            peers_discovered: false,
             needs_wakeup: false,
             epoch: 0,
             peers: Peers(Vec::new()),
@@ -154,7 +154,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             slots: Vec::new(),
             vacant: Vec::new(),
             idle: LinkedHashSet::new(),
-            leaving: 0,
+            deactivating_count: 0,
             deactivations: VecDeque::new(),
             busy: BTreeMap::new(),
             renewed_at: None,
@@ -167,7 +167,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn start(&mut self, local_node: (N, u64), settings: Settings) {
         self.local_node = local_node;
         self.settings = settings;
-        self.knows_peers = false;
+        self.peers_discovered = false;
     }
 
     pub(crate) fn set_availability(&mut self, availability: Availability) {
@@ -189,12 +189,12 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Sets the time, and deactivates actors that have been idle for too long.
     pub(crate) fn tick(&mut self, now: Duration) {
-        let has_stalled = now.saturating_sub(std::mem::replace(&mut self.now, now)) >= MIN_STALL;
-        if has_stalled && self.knows_peers && !self.peers.0.is_empty() {
+        let has_stalled = now.saturating_sub(std::mem::replace(&mut self.now, now)) >= STALL_THRESHOLD;
+        if has_stalled && self.peers_discovered && !self.peers.0.is_empty() {
             self.record_reconnect();
         }
         self.peers.remove_expired(now);
-        let limit = self.settings.idle_after.saturating_add(TICK);
+        let limit = self.settings.idle_timeout.saturating_add(TICK);
         while let Some(id) = self.idle.front().copied()
             && self.entry(id).is_some_and(|entry| entry.idle_time(now) >= limit)
         {
@@ -225,7 +225,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Like [`arrive`](Self::arrive), but neither activates an actor nor keeps it alive.
     pub(crate) fn arrive_for_timer(&mut self, key: &str, waiter: W) -> Arrival<O> {
         let Some(id) = self.find(key).filter(|_| self.serves()) else { return Arrival::NotServing };
-        if self.entry(id).is_some_and(|entry| entry.leaving.is_none()) {
+        if self.entry(id).is_some_and(|entry| entry.deactivation_reason.is_none()) {
             self.acquire_or_enqueue(id, || waiter)
         } else {
             Arrival::Moving
@@ -246,22 +246,22 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let now = self.now;
         let capacity = self.settings.mailbox;
         let Some(entry) = self.entry(id) else { return Arrival::Moving };
-        let leaving = entry.leaving;
-        if leaving.is_none()
+        let deactivation_reason = entry.deactivation_reason;
+        if deactivation_reason.is_none()
             && let Some(actor) = entry.actor.take()
         {
             self.mark_busy(id);
             return Arrival::Turn(id, Some(actor));
         }
         // After `Stopped`, the service has resumed, so the call waits for a new activation.
-        if leaving == Some(LeaveReason::Moved) {
+        if deactivation_reason == Some(LeaveReason::Moved) {
             self.prioritize_deactivation(id);
             return Arrival::Moving;
         }
         if let Err(delay) = entry.mailbox.get_or_insert_default().admit(waiter(), capacity, now) {
             return Arrival::Overloaded(delay);
         }
-        if leaving.is_some() {
+        if deactivation_reason.is_some() {
             self.prioritize_deactivation(id);
         }
         Arrival::Queued
@@ -294,9 +294,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if !entry.is_idle {
             entry.touch(now, 0);
         }
-        if actor.is_some() && entry.leaving.is_some() {
+        if actor.is_some() && entry.deactivation_reason.is_some() {
             entry.actor = actor;
-            if entry.is_awaited {
+            if entry.is_deactivation_awaited {
                 self.deactivations.push_front(id);
             } else {
                 self.deactivations.push_back(id);
@@ -313,9 +313,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
                 Some((waiter, Some(actor)))
             }
             (Some(waiter), None) => {
-                entry.agreed = Some(Vec::new());
-                entry.is_awaited = false;
-                self.leaving -= usize::from(self.entry(id)?.leaving.take().is_some());
+                entry.claim_acks = Some(Vec::new());
+                entry.is_deactivation_awaited = false;
+                self.deactivating_count -= usize::from(self.entry(id)?.deactivation_reason.take().is_some());
                 Some((waiter, None))
             }
             (None, Some(actor)) => {
@@ -334,16 +334,16 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Deactivates an actor after its current call.
     pub(crate) fn deactivate(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
-        let earlier = entry.leaving;
+        let earlier = entry.deactivation_reason;
         let is_free = entry.actor.is_some();
-        entry.leaving = earlier.filter(|earlier| earlier.releases_key()).or(Some(reason));
+        entry.deactivation_reason = earlier.filter(|earlier| earlier.releases_key()).or(Some(reason));
         if reason.releases_key() {
             entry.mailbox = None;
         }
-        let is_claiming = entry.agreed.is_some();
+        let is_claiming = entry.claim_acks.is_some();
         self.needs_wakeup |= is_claiming;
         if earlier.is_none() {
-            self.leaving += 1;
+            self.deactivating_count += 1;
             if is_free {
                 self.deactivations.push_back(id);
             }
@@ -358,7 +358,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     fn prioritize_deactivation(&mut self, id: u32) {
-        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_awaited, true)) {
+        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_deactivation_awaited, true)) {
             self.deactivations.push_front(id);
         }
     }
@@ -388,7 +388,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         loop {
             let id = self.deactivations.pop_front()?;
             if let Some(entry) = self.entry(id)
-                && let Some(reason) = entry.leaving
+                && let Some(reason) = entry.deactivation_reason
                 && let Some(actor) = entry.actor.take()
             {
                 return Some((id, actor, reason));
@@ -427,7 +427,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if self.len() >= limit + MAX_EXCESS_DEACTIVATING {
             return Arrival::TableFull;
         }
-        if self.len() - self.leaving >= limit {
+        if self.len() - self.deactivating_count >= limit {
             let Some(oldest) = self.idle.front().copied() else { return Arrival::TableFull };
             self.deactivate(oldest, LeaveReason::Crowded);
         }
@@ -450,7 +450,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.ids.remove(&entry.key);
         self.needs_wakeup |= self.ids.is_empty();
         self.vacant.push(id);
-        self.leaving -= usize::from(entry.leaving.is_some());
+        self.deactivating_count -= usize::from(entry.deactivation_reason.is_some());
         self.update_misplaced_keys(entry.key_hash, -1);
     }
 

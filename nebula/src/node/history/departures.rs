@@ -109,7 +109,7 @@ impl Departure {
         has_same_services && is_same_kind && !self.was_voter
     }
 
-    fn bytes(&self) -> usize {
+    fn string_bytes(&self) -> usize {
         let strings = [&self.name, &self.machine].into_iter().chain(&self.replaced_by);
         strings.chain(&self.tags).chain(&self.services).map(|text| text.len() + 1).sum()
     }
@@ -131,7 +131,7 @@ impl DepartureTable {
     /// Merges departures that this node observed or another node reported.
     pub(crate) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
         for new in departures.into_iter().take(MAX_COUNT) {
-            if new.ago >= RETENTION || new.bytes() > MAX_DEPARTURE_BYTES {
+            if new.ago >= RETENTION || new.string_bytes() > MAX_DEPARTURE_BYTES {
                 continue;
             }
             let departed_at = now.saturating_sub(new.ago);
@@ -149,20 +149,20 @@ impl DepartureTable {
                 _ => drop(self.by_name.insert(new.name.clone(), (new, departed_at))),
             }
         }
-        self.shrink();
+        self.evict_to_limits();
     }
 
     /// Evicts departures, oldest first, until the table is within its limits.
     /// [Missed](Departure::is_missed) departures are evicted last.
-    fn shrink(&mut self) {
-        let mut bytes: usize = self.by_name.values().map(|(departure, _)| departure.bytes()).sum();
+    fn evict_to_limits(&mut self) {
+        let mut bytes: usize = self.by_name.values().map(|(departure, _)| departure.string_bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
             let first = self
                 .by_name
                 .values()
                 .min_by_key(|(departure, departed_at)| (departure.is_missed(), *departed_at));
             let Some(name) = first.map(|(departure, _)| departure.name.clone()) else { return };
-            bytes -= self.by_name.remove(&name).map_or(0, |(departure, _)| departure.bytes());
+            bytes -= self.by_name.remove(&name).map_or(0, |(departure, _)| departure.string_bytes());
         }
     }
 
@@ -180,7 +180,7 @@ impl DepartureTable {
 
     /// Marks a departure as graceful when the node's final record arrives late and shows that it
     /// shut down.
-    pub(crate) fn set_left(&mut self, name: &str, id: NodeId) {
+    pub(crate) fn mark_graceful(&mut self, name: &str, id: NodeId) {
         if let Some((departure, _)) = self.by_name.get_mut(name) {
             departure.has_left |= departure.id == id;
         }
@@ -211,7 +211,7 @@ impl DepartureTable {
 
     /// Number of departures that are [missed](Departure::is_missed).
     #[cfg(any(test, feature = "metrics"))]
-    pub(crate) fn missed(&self) -> usize {
+    pub(crate) fn missing_count(&self) -> usize {
         self.by_name.values().filter(|(departure, _)| departure.is_missed()).count()
     }
 
@@ -268,14 +268,14 @@ mod tests {
         assert_eq!((forward.read(NOW), forward.digest()), (backward.read(NOW), backward.digest()));
         let [a, b] = &forward.read(NOW)[..] else { panic!("{forward:?}") };
         assert_eq!((a.has_left, a.ago, &a.services[..]), (true, MINUTE, &["Users".to_owned()][..]));
-        assert_eq!((b.id, forward.missed()), (NodeId::from_bytes([3; 32]), 1));
+        assert_eq!((b.id, forward.missing_count()), (NodeId::from_bytes([3; 32]), 1));
     }
 
     #[test]
     fn departure_expires_after_a_day_or_when_its_name_rejoins() {
         let mut table = table([lost("a", 1, RETENTION - MINUTE), lost("b", 2, MINUTE)]);
         table.prune(["c"].into_iter(), NOW);
-        assert_eq!(table.missed(), 2);
+        assert_eq!(table.missing_count(), 2);
         table.prune(["b"].into_iter(), NOW + MINUTE);
         assert_eq!((table.read(NOW), table.digest()), (Vec::new(), 0));
     }
@@ -288,7 +288,7 @@ mod tests {
         assert!(table.mark_replaced_by(&node("c", 3, &["Orders", "Users"]), NOW));
         let digest = table.digest();
         assert!(table.forget("b") && !table.forget("c"));
-        assert!(table.missed() == 0 && table.digest() != digest);
+        assert!(table.missing_count() == 0 && table.digest() != digest);
     }
 
     #[test]

@@ -41,8 +41,8 @@ pub struct ClusterHistory {
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
     pub(crate) started_at: Instant,
-    pub(crate) table: Mutex<DepartureTable>,
-    pub(crate) figures: Mutex<MetricsLog>,
+    pub(crate) departure_table: Mutex<DepartureTable>,
+    pub(crate) metrics: Mutex<MetricsLog>,
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
     pub(crate) drained: Mutex<Vec<DrainedService>>,
@@ -61,8 +61,8 @@ impl NodeHistory {
     pub(crate) fn new() -> Self {
         Self {
             started_at: Instant::now(),
-            table: Mutex::default(),
-            figures: Mutex::default(),
+            departure_table: Mutex::default(),
+            metrics: Mutex::default(),
             is_drained: AtomicBool::new(false),
             drained: Mutex::default(),
             drain_guards: Arc::default(),
@@ -73,14 +73,14 @@ impl NodeHistory {
         self.is_drained.load(Ordering::Relaxed)
     }
 
-    /// The current time on the clock of the [`table`](Self::table): the uptime plus the retention
+    /// The current time on the clock of the [`departure_table`](Self::departure_table): the uptime plus the retention
     /// period, so that departures from before the start can be represented.
     pub(crate) fn now(&self) -> Duration {
         RETENTION + self.started_at.elapsed()
     }
 
     pub(crate) fn departures(&self) -> Vec<Departure> {
-        self.table.lock().read(self.now())
+        self.departure_table.lock().read(self.now())
     }
 
     /// The membership changes that this node has recorded, before merging with other nodes.

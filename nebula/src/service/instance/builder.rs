@@ -64,7 +64,7 @@ pub struct Service {
     pub(super) plugins: Vec<Arc<dyn ErasedPlugin>>,
     pub(super) config: Option<Schema>,
     pub(super) file: Option<PathBuf>,
-    pub(super) environment: Option<String>,
+    pub(super) env_prefix: Option<String>,
     pub(super) patch: Option<Patch>,
     pub(super) paused: bool,
     singleton: bool,
@@ -74,9 +74,9 @@ pub struct Service {
     pub(crate) keyed: Option<Arc<dyn Any + Send + Sync>>,
     /// The name of an actor setting that was applied to a non-keyed service. Reported as an error
     /// at start.
-    pub(crate) needs_keyed: Option<&'static str>,
+    pub(crate) keyed_only_setting: Option<&'static str>,
     pub(super) grace: Option<Duration>,
-    pub(super) start_limit: Duration,
+    pub(super) start_timeout: Duration,
 }
 
 /// The default timeout of each start hook.
@@ -166,16 +166,16 @@ impl Service {
             plugins: Vec::new(),
             config: None,
             file: None,
-            environment: None,
+            env_prefix: None,
             patch: None,
             paused: false,
             singleton: false,
             is_open_to_leaves: false,
             fairness_header: None,
             keyed: None,
-            needs_keyed: None,
+            keyed_only_setting: None,
             grace: None,
-            start_limit: DEFAULT_START_TIMEOUT,
+            start_timeout: DEFAULT_START_TIMEOUT,
         }
     }
 
@@ -310,7 +310,7 @@ impl Service {
     /// Reads a layer of the configuration from the environment when the service starts. With the
     /// prefix `USERS`, the variable `USERS__POOL__SIZE` sets the key `pool.size`.
     pub fn config_env(mut self, prefix: impl Into<String>) -> Self {
-        self.environment = Some(prefix.into());
+        self.env_prefix = Some(prefix.into());
         self
     }
 
@@ -375,7 +375,7 @@ impl Service {
     /// Sets the start timeout of each plugin, whether it starts with the service or later. The
     /// default is 60 s.
     pub fn start_limit(mut self, limit: Duration) -> Self {
-        self.start_limit = limit;
+        self.start_timeout = limit;
         self
     }
 }

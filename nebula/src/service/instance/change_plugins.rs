@@ -171,7 +171,7 @@ impl Instance {
             }
             drop(change_guard);
         };
-        join(stopped, self.refresh()).await;
+        join(stopped, self.recheck_readiness()).await;
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl Instance {
         restart_guard.restart(entry).await?;
         restart_guard.resume();
         drop(change_guard);
-        self.refresh_if_needed().await;
+        self.recheck_readiness_if_needed().await;
         Ok(())
     }
 
@@ -196,7 +196,7 @@ impl Instance {
         entry: &InstalledPlugin,
         reporter: &FailureReporter,
     ) -> Result<(), String> {
-        let started = entry.start(self.hook_scope(), self.start_limit, reporter).await;
+        let started = entry.start(self.hook_scope(), self.start_timeout, reporter).await;
         if self.is_removed() {
             entry.abandon();
             return Err("the node has stopped".to_owned());
@@ -217,16 +217,16 @@ impl Instance {
 
     /// Checks readiness again, because the hooks have changed. Do not call this while holding the
     /// change lock: the lifecycle task may need the lock first.
-    async fn refresh(&self) {
+    async fn recheck_readiness(&self) {
         let needs_readiness_check = self.needs_readiness_check.swap(false, SeqCst);
         // No hooks are called if the lifecycle task has exited.
         let _ = self.lifecycle().refresh(needs_readiness_check).await;
     }
 
     /// Checks readiness again if there are plugins whose readiness is unknown.
-    pub(super) async fn refresh_if_needed(&self) {
+    pub(super) async fn recheck_readiness_if_needed(&self) {
         if self.needs_readiness_check.load(SeqCst) {
-            self.refresh().await;
+            self.recheck_readiness().await;
         }
     }
 
@@ -257,10 +257,10 @@ fn check_not_needed(
 ) -> Result<(), ServiceError> {
     let others = entries.iter().map(|entry| &entry.hosted.plugin);
     let mut others = others.filter(|other| !Arc::ptr_eq(other, removed));
-    if others.clone().chain(replacement).any(|other| other.kind() == removed.kind()) {
+    if others.clone().chain(replacement).any(|other| other.plugin_type() == removed.plugin_type()) {
         return Ok(());
     }
-    match others.find(|other| other.order().needs(removed.kind())) {
+    match others.find(|other| other.order().requires(removed.plugin_type())) {
         None => Ok(()),
         Some(other) => {
             let name = removed.name().into_owned();

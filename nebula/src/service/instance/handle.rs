@@ -54,27 +54,27 @@ impl ServiceHandle {
 
     /// Returns the version, class, metadata, methods and state of the service. Never waits.
     pub fn info(&self) -> ServiceInstance {
-        ServiceInstance { status: Some(self.status()), ..self.instance.profile.clone() }
+        ServiceInstance { status: Some(self.status()), ..self.instance.instance_info.clone() }
     }
 
     /// Returns the current status. Never waits.
     pub fn status(&self) -> Arc<ServiceStatus> {
-        self.instance.cell.status()
+        self.instance.status_cell.status()
     }
 
     /// Watches the status. A slow receiver skips intermediate statuses and sees the latest.
     pub fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
-        self.instance.cell.watch()
+        self.instance.status_cell.watch()
     }
 
     /// Returns the actual state. Costs one atomic load.
     pub fn running(&self) -> ServiceState {
-        self.instance.cell.running()
+        self.instance.status_cell.running()
     }
 
     /// Returns the requested state. Costs one atomic load.
     pub fn admin(&self) -> DesiredState {
-        self.instance.cell.admin()
+        self.instance.status_cell.admin()
     }
 
     /// Returns whether the service accepts calls: it is running, is not draining, and all plugins

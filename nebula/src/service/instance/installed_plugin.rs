@@ -39,17 +39,17 @@ impl InstalledPlugin {
         self.hosted.plugin.hooks().has(hook)
     }
 
-    /// Starts the plugin within `limit`, and then its children, which report failures to
+    /// Starts the plugin within `timeout`, and then its children, which report failures to
     /// `reporter`. There is no await between the end of the hook and the update of the state.
     pub(super) async fn start(
         &self,
         hook_scope: HookScope,
-        limit: Duration,
+        timeout: Duration,
         reporter: &FailureReporter,
     ) -> Result<(), String> {
         let HostedPlugin { plugin, host } = &self.hosted;
         let children = if self.has(Hooks::START) {
-            let started = hook_scope.call(limit, async { plugin.start(host).await }).await?;
+            let started = hook_scope.call(timeout, async { plugin.start(host).await }).await?;
             started.map_err(|error| format!("{error:#}"))?
         } else {
             Default::default()
@@ -73,28 +73,28 @@ impl InstalledPlugin {
                 Ok(())
             }
             Err(error) => {
-                self.stop_plugin(hook_scope, limit).await;
+                self.stop_plugin(hook_scope, timeout).await;
                 Err(error)
             }
         }
     }
 
-    /// Stops the plugin and then its children, if it is started. The hook has a timeout of `limit`;
+    /// Stops the plugin and then its children, if it is started. The hook has a timeout of `timeout`;
     /// each child then has its own grace period.
-    pub(super) async fn stop(&self, hook_scope: HookScope, limit: Duration) {
+    pub(super) async fn stop(&self, hook_scope: HookScope, timeout: Duration) {
         // Taken before the first await, so that the plugin is stopped only once.
         let Some(children) = self.take() else { return };
-        self.stop_plugin(hook_scope, limit).await;
-        children.stop(limit).await;
+        self.stop_plugin(hook_scope, timeout).await;
+        children.stop(timeout).await;
     }
 
-    async fn stop_plugin(&self, hook_scope: HookScope, limit: Duration) {
+    async fn stop_plugin(&self, hook_scope: HookScope, timeout: Duration) {
         let HostedPlugin { plugin, host } = &self.hosted;
         if !self.has(Hooks::STOP) {
             return;
         }
         // An error is only logged, so that the other plugins are stopped as well.
-        let reason = match hook_scope.call(limit, async { plugin.stop(host).await }).await {
+        let reason = match hook_scope.call(timeout, async { plugin.stop(host).await }).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => format!("{error:#}"),
             Err(why) => why,

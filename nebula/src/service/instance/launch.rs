@@ -74,7 +74,7 @@ impl Service {
 
     fn install(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
         let info = self.info()?;
-        if let Some(setting) = self.needs_keyed {
+        if let Some(setting) = self.keyed_only_setting {
             return Err(ServiceError::NotKeyed(setting));
         }
         if let Some(key) = &self.fairness_header {
@@ -93,7 +93,7 @@ impl Service {
         }
         let mut changes = vec![ConfigChange::Sections(sections)];
         let file = self.file.as_deref();
-        let prefix = self.environment.as_deref();
+        let prefix = self.env_prefix.as_deref();
         changes.extend(read_layers(file, prefix, std::env::vars_os())?);
         if let Some(patch) = self.patch {
             changes.push(ConfigChange::Layer(LayerValues::start(patch)?));
@@ -103,7 +103,7 @@ impl Service {
         let service = Arc::clone(&name);
         let changes = node.changes.clone();
         let events = Arc::clone(&node.events);
-        let cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
+        let status_cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
             changes.send_replace(());
             events.send(&service, old, new);
         }));
@@ -114,17 +114,17 @@ impl Service {
             ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
         let instance = Arc::new(Instance {
             name: Arc::clone(&name),
-            profile: ServiceInstance { version, class, metadata, ..defaults },
+            instance_info: ServiceInstance { version, class, metadata, ..defaults },
             node: Arc::downgrade(node),
             global: info.is_global(),
             slot: node.slots.slot(&name),
             config,
             extensions: Arc::default(),
-            cell: Arc::clone(&cell),
+            status_cell: Arc::clone(&status_cell),
             lifecycle: OnceLock::new(),
             core: OnceLock::new(),
             plugin_set: Mutex::new(PluginSet::default()),
-            start_limit: self.start_limit,
+            start_timeout: self.start_timeout,
             change_lock: tokio::sync::Mutex::new(()),
             removed: AtomicBool::new(false),
             needs_readiness_check: AtomicBool::new(false),
@@ -138,7 +138,7 @@ impl Service {
                 ServedService::named(make(&instance.host(SectionId::Service)), info)
             }
         };
-        let ServiceInstance { version, class, metadata, .. } = &instance.profile;
+        let ServiceInstance { version, class, metadata, .. } = &instance.instance_info;
         if !version.is_empty() && !is_version(version) {
             tracing::warn!(
                 target: "nebula::service::instance::launch",
@@ -170,7 +170,7 @@ impl Service {
             }
             instance.set_chain(&entries);
         }
-        // No application code runs from here on, so only `fill` can fail.
+        // No application code runs from here on, so only `register` can fail.
         node.contracts.serve(info);
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
@@ -182,10 +182,10 @@ impl Service {
             core.disable_overload_protection();
         }
         let initial = if self.paused { DesiredState::Paused } else { DesiredState::Active };
-        let hooks = HookRunner { name, cell, managed: instance.clone(), grace };
+        let hooks = HookRunner { name, cell: status_cell, managed: instance.clone(), grace };
         let lifecycle = instance.lifecycle.get_or_init(|| LifecycleHandle::new(hooks, initial));
         let handle = ServiceHandle { instance: Arc::clone(&instance) };
-        if let Err(error) = reservation.fill(handle.clone()) {
+        if let Err(error) = reservation.register(handle.clone()) {
             handle.abandon();
             return Err(error);
         }

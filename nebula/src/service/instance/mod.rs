@@ -50,7 +50,7 @@ use installed_plugin::InstalledPlugin;
 pub(crate) struct Instance {
     name: Arc<str>,
     /// The data for [`ServiceHandle::info`], except the status.
-    profile: ServiceInstance,
+    instance_info: ServiceInstance,
     node: Weak<ServingNode>,
     /// Whether the service is advertised in the cluster.
     global: bool,
@@ -58,7 +58,7 @@ pub(crate) struct Instance {
     slot: Arc<ServiceSlot>,
     config: ConfigCell,
     extensions: Arc<Extensions>,
-    cell: Arc<StatusCell>,
+    status_cell: Arc<StatusCell>,
     lifecycle: OnceLock<LifecycleHandle>,
     /// The implementation with its admission gates. The plugin chain is in the slot. This field is
     /// set after the instance is created, because a factory reads the configuration through a
@@ -66,7 +66,7 @@ pub(crate) struct Instance {
     core: OnceLock<Arc<ServedService>>,
     plugin_set: Mutex<PluginSet>,
     /// The timeout of each start hook.
-    start_limit: Duration,
+    start_timeout: Duration,
     /// Held while plugins or the configuration change, and while plugins start or stop.
     change_lock: tokio::sync::Mutex<()>,
     /// The service was removed from its node. Another service may use the name now.
@@ -96,13 +96,13 @@ impl Instance {
     }
 
     fn hook_scope(&self) -> HookScope {
-        self.cell.hook_scope()
+        self.status_cell.hook_scope()
     }
 
     /// Creates the [`Host`] for the service itself or for one of its plugins.
     fn host(self: &Arc<Self>, section_id: SectionId) -> Host {
         let hosted = Arc::downgrade(self);
-        Host::new(hosted, Arc::clone(&self.name), self.profile.node, section_id)
+        Host::new(hosted, Arc::clone(&self.name), self.instance_info.node, section_id)
     }
 
     /// Waits for any change in progress, then removes the service from its node permanently.
@@ -153,9 +153,9 @@ impl Instance {
     }
 
     /// Admits no calls until the readiness hooks of these plugins have been called. The plugins
-    /// must already be started. [`refresh`](Self::refresh) calls the hooks later.
+    /// must already be started. [`recheck_readiness`](Self::recheck_readiness) calls the hooks later.
     fn close_until_ready(&self, entries: &[Arc<InstalledPlugin>]) {
-        if any_has(entries, &[Hooks::READY]) {
+        if any_has_hook(entries, &[Hooks::READY]) {
             self.needs_readiness_check.store(true, SeqCst);
             self.core().close();
         }
@@ -193,7 +193,7 @@ impl ServiceForPlugins for Instance {
     }
 
     fn status(&self) -> Arc<ServiceStatus> {
-        self.cell.status()
+        self.status_cell.status()
     }
 
     fn config(&self) -> &ConfigCell {
@@ -210,7 +210,7 @@ impl ServiceForPlugins for Instance {
 }
 
 /// Returns whether any plugin in `entries` implements any of `hooks`.
-fn any_has(entries: &[Arc<InstalledPlugin>], hooks: &[Hooks]) -> bool {
+fn any_has_hook(entries: &[Arc<InstalledPlugin>], hooks: &[Hooks]) -> bool {
     entries.iter().any(|entry| hooks.iter().any(|hook| entry.has(*hook)))
 }
 
@@ -241,7 +241,7 @@ impl ManagedService for Instance {
         .boxed()
     }
 
-    fn stop(&self, limit: Duration) -> BoxFuture<'_, ()> {
+    fn stop(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         async move {
             if self.is_closed_by_shutdown() {
                 // The service has failed, or has a shorter grace period than its node.
@@ -250,7 +250,7 @@ impl ManagedService for Instance {
             let _guard = self.change_lock.lock().await;
             self.plugin_set.lock().reporter = None;
             for entry in self.entries() {
-                entry.stop(self.hook_scope(), limit).await;
+                entry.stop(self.hook_scope(), timeout).await;
             }
         }
         .boxed()
@@ -280,7 +280,7 @@ impl ManagedService for Instance {
         &self,
         old: &ServiceStatus,
         new: &ServiceStatus,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, ()> {
         let old = old.clone();
         let new = new.clone();
@@ -289,7 +289,7 @@ impl ManagedService for Instance {
                 let HostedPlugin { plugin, host } = &entry.hosted;
                 let hook = async { plugin.status_changed(host, &old, &new).await };
                 // A failed hook does not keep the other hooks from being called.
-                if let Err(why) = self.hook_scope().call(limit, hook).await {
+                if let Err(why) = self.hook_scope().call(timeout, hook).await {
                     tracing::error!(target: "nebula::service::instance",
                         service = %self.name, plugin = %entry.name(),
                         "status hook did not complete: {why}");
@@ -307,13 +307,13 @@ impl ManagedService for Instance {
         self.entries().iter().any(|entry| entry.has(Hooks::READY))
     }
 
-    fn ready(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.check_hooks(Hooks::READY, limit, |HostedPlugin { plugin, host }| plugin.ready(host))
+    fn ready(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>> {
+        self.check_hooks(Hooks::READY, timeout, |HostedPlugin { plugin, host }| plugin.ready(host))
             .boxed()
     }
 
-    fn drained(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.check_hooks(Hooks::DRAINED, limit, |HostedPlugin { plugin, host }| {
+    fn drained(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>> {
+        self.check_hooks(Hooks::DRAINED, timeout, |HostedPlugin { plugin, host }| {
             plugin.drained(host)
         })
         .boxed()
@@ -341,26 +341,26 @@ impl Instance {
     async fn check_hooks(
         &self,
         hook: Hooks,
-        limit: Duration,
+        timeout: Duration,
         check: impl Fn(&HostedPlugin) -> BoxFuture<'_, Result<(), String>> + Sync,
     ) -> Vec<NotReady> {
         let mut entries = self.entries();
         entries.retain(|entry| entry.has(hook));
         let checks = entries.iter().map(async |entry| {
-            let result = self.hook_scope().call(limit, async { check(&entry.hosted).await }).await;
+            let result = self.hook_scope().call(timeout, async { check(&entry.hosted).await }).await;
             result.flatten().err().map(|reason| NotReady::new(entry.name().clone(), reason))
         });
         join_all(checks.map(FutureExt::boxed)).await.into_iter().flatten().collect()
     }
 
     /// Advertises or withdraws the service in the cluster.
-    fn set_advertised(&self, takes_calls: bool) {
+    fn set_advertised(&self, is_advertised: bool) {
         let Some(node) = self.node.upgrade() else { return };
         // A draining node has withdrawn all its services.
         if !self.global || node.mesh.is_draining() {
             return;
         }
-        if let Err(error) = node.mesh.set_advertised(&self.name, takes_calls) {
+        if let Err(error) = node.mesh.set_advertised(&self.name, is_advertised) {
             tracing::error!(
                 target: "nebula::service::instance",
                 service = %self.name,

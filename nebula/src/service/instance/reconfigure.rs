@@ -8,7 +8,7 @@ use nebula_supervisor::lifecycle::managed::{FailureReporter, SERVICE};
 
 use super::change_plugins::HOOK_TIMEOUT;
 use super::installed_plugin::InstalledPlugin;
-use super::{Instance, ServiceError, any_has};
+use super::{Instance, ServiceError, any_has_hook};
 use crate::service::plugin::erased::HostedPlugin;
 use crate::service::plugin::{Hooks, Updated};
 
@@ -29,7 +29,7 @@ impl Instance {
         };
         let changed = self.apply_config(change).await;
         drop(change_guard);
-        self.refresh_if_needed().await;
+        self.recheck_readiness_if_needed().await;
         changed
     }
 
@@ -47,7 +47,7 @@ impl Instance {
         });
         let mut restart = Vec::new();
         for (index, entry) in notified.iter().enumerate() {
-            match self.updated(entry).await {
+            match self.notify_updated(entry).await {
                 Ok(Updated::Kept) => {}
                 Ok(Updated::Restart) => restart.push(Arc::clone(entry)),
                 Err(message) => {
@@ -92,7 +92,7 @@ impl Instance {
                 to_restart.push(Arc::clone(entry));
                 continue;
             }
-            match self.updated(entry).await {
+            match self.notify_updated(entry).await {
                 Ok(Updated::Restart) if requested_restart.is_none() => {
                     to_restart.push(Arc::clone(entry))
                 }
@@ -112,7 +112,7 @@ impl Instance {
         Ok(())
     }
 
-    async fn updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
+    async fn notify_updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
         let HostedPlugin { plugin, host } = &entry.hosted;
         let updated =
             self.hook_scope().call(HOOK_TIMEOUT, async { plugin.updated(host).await }).await?;
@@ -136,8 +136,8 @@ impl Instance {
         entries: &'h [Arc<InstalledPlugin>],
         reporter: &'h FailureReporter,
     ) -> PluginRestartGuard<'h> {
-        if any_has(entries, &[Hooks::BEFORE, Hooks::AROUND, Hooks::AFTER]) {
-            self.core().hold();
+        if any_has_hook(entries, &[Hooks::BEFORE, Hooks::AROUND, Hooks::AFTER]) {
+            self.core().suspend();
         }
         PluginRestartGuard { instance: self, entries, reporter, is_complete: false }
     }
@@ -147,7 +147,7 @@ impl Instance {
         // Plugins that are added from now on are not started until the service restarts, which
         // happens before calls pass through them.
         self.plugin_set.lock().reporter = None;
-        self.core().hold();
+        self.core().suspend();
         reporter.failed(component, message);
     }
 }

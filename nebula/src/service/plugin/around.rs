@@ -25,7 +25,7 @@ use crate::service::served::ServedService;
 pub struct Around<'c> {
     call: Inbound<'c>,
     /// The remaining plugins, the outermost first.
-    rest: &'c [HostedPlugin],
+    remaining_plugins: &'c [HostedPlugin],
     service: &'c ServedService,
 }
 
@@ -43,14 +43,14 @@ impl Around<'_> {
     /// Dropping the future cancels the remaining plugins and the method at their next await.
     pub async fn next(&mut self) -> Result<(), Refusal> {
         if self.call.is_answered() {
-            return if self.call.progress.ran { Err(already_continued()) } else { Ok(()) };
+            return if self.call.progress.method_started { Err(next_called_twice()) } else { Ok(()) };
         }
-        let Some((HostedPlugin { plugin, host }, rest)) = self.rest.split_first() else {
+        let Some((HostedPlugin { plugin, host }, remaining_plugins)) = self.remaining_plugins.split_first() else {
             return run_method(self.service, &mut self.call).await;
         };
         let Inbound { method, cx, values, progress, .. } = &mut self.call;
         let call = Inbound { method, cx, host, values: &mut **values, progress };
-        plugin.around(Around { call, rest, service: self.service }).await?;
+        plugin.around(Around { call, remaining_plugins, service: self.service }).await?;
         if self.call.is_answered() { Ok(()) } else { Err(unanswered(&plugin.name())) }
     }
 }
@@ -58,7 +58,7 @@ impl Around<'_> {
 /// Runs the method. Its context contains the extensions that plugins have added to `call`.
 async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(), Refusal> {
     if call.values.args().is_none() {
-        return Err(already_continued());
+        return Err(next_called_twice());
     }
     let mut cx = call.cx.local_clone();
     let headers_guard = ReplyHeadersGuard::new(&mut cx, call.cx);
@@ -66,20 +66,20 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
     let Ok(mut handler) = service.dispatch().start_handler(position, cx, call.values) else {
         return Err(Refusal::Unavailable("is not accepting calls".into()));
     };
-    call.progress.ran = true;
+    call.progress.method_started = true;
     // Only the handler of a keyed service can reject a call or stop its method.
     if let Err(failure) = poll_fn(|task| handler.as_mut().poll(task, call.values)).await {
         let Failure::Refused { refusal, executed } = *failure else {
             return Err(Refusal::Unavailable("aborted the method".into()));
         };
-        call.progress.ran = executed;
+        call.progress.method_started = executed;
         return Err(refusal);
     }
-    headers_guard.returned();
+    headers_guard.disarm();
     Ok(())
 }
 
-fn already_continued() -> Refusal {
+fn next_called_twice() -> Refusal {
     Refusal::Failed("a plugin called `next` twice for one call".into())
 }
 
@@ -110,9 +110,9 @@ impl AroundCall {
     pub(super) fn around(&mut self) -> Option<Around<'_>> {
         let Self { after_hooks: AfterHooksGuard { service, method, cx, .. }, values, progress } =
             self;
-        let (HostedPlugin { host, .. }, rest) = service.chain().around.split_first()?;
+        let (HostedPlugin { host, .. }, remaining_plugins) = service.chain().around.split_first()?;
         let call = Inbound { method, cx, host, values: &mut **values, progress };
-        Some(Around { call, rest, service })
+        Some(Around { call, remaining_plugins, service })
     }
 
     /// Runs the `after` hooks, and returns the values and the result of the call.
@@ -120,7 +120,7 @@ impl AroundCall {
         mut self,
         caught: thread::Result<Result<(), Refusal>>,
     ) -> (Box<dyn TypedPayload>, Result<(), Box<Failure>>) {
-        let executed = self.progress.ran;
+        let executed = self.progress.method_started;
         let refusal = match caught {
             Ok(Ok(())) if self.values.reply().is_some() => None,
             Ok(Ok(())) => {

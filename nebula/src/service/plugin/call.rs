@@ -296,14 +296,14 @@ pub(super) struct HookProgress {
     /// The original arguments, saved before a plugin could change them, if they could be encoded.
     original_args: Option<(CallCodec, Bytes)>,
     /// Whether the method has been started.
-    pub(super) ran: bool,
+    pub(super) method_started: bool,
 }
 
 impl HookProgress {
     /// Creates the progress of a call that has not run. If `may_retry` is set, the original
     /// arguments are preserved, so that the call can be retried on another node.
     pub(super) fn new(may_retry: bool) -> Self {
-        Self { must_save_args: may_retry, original_args: None, ran: false }
+        Self { must_save_args: may_retry, original_args: None, method_started: false }
     }
 
     /// Saves the original arguments before the first plugin may change them.

@@ -20,7 +20,7 @@ use crate::service::input::ErasedHandlerFuture;
 /// The object-safe form of [`Plugin`].
 pub(crate) trait ErasedPlugin: Send + Sync + 'static {
     /// The type of the plugin.
-    fn kind(&self) -> TypeId;
+    fn plugin_type(&self) -> TypeId;
     fn hooks(&self) -> Hooks;
     fn name(&self) -> Cow<'static, str>;
     fn order(&self) -> Order;
@@ -44,7 +44,7 @@ pub(crate) trait ErasedPlugin: Send + Sync + 'static {
 }
 
 impl<P: Plugin> ErasedPlugin for P {
-    fn kind(&self) -> TypeId {
+    fn plugin_type(&self) -> TypeId {
         TypeId::of::<P>()
     }
 

@@ -35,14 +35,14 @@ use super::erased::ErasedPlugin;
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Order {
-    needs: Vec<PluginDependency>,
+    dependencies: Vec<PluginDependency>,
     group: Option<Cow<'static, str>>,
 }
 
 /// A dependency on another plugin.
 #[derive(Clone, Debug)]
 struct PluginDependency {
-    kind: TypeId,
+    plugin_type: TypeId,
     name: &'static str,
     missing: MissingPluginAction,
 }
@@ -63,17 +63,17 @@ impl Order {
 
     /// Depends on `P`. If the service does not have this plugin, `P::default()` is added.
     pub fn after<P: Plugin + Default>(self) -> Self {
-        self.need::<P>(MissingPluginAction::Create(|| Arc::new(P::default())))
+        self.with_dependency::<P>(MissingPluginAction::Create(|| Arc::new(P::default())))
     }
 
     /// Depends on `P`. If the service does not have this plugin, the service is rejected.
     pub fn after_listed<P: Plugin>(self) -> Self {
-        self.need::<P>(MissingPluginAction::Reject)
+        self.with_dependency::<P>(MissingPluginAction::Reject)
     }
 
     /// Depends on `P`, if the service has this plugin.
     pub fn after_optional<P: Plugin>(self) -> Self {
-        self.need::<P>(MissingPluginAction::Ignore)
+        self.with_dependency::<P>(MissingPluginAction::Ignore)
     }
 
     /// Adds the plugin to a group. Within a group, each listed plugin is placed outside those
@@ -84,14 +84,14 @@ impl Order {
     }
 
     /// Whether this order requires a plugin of this type, which may be listed or added.
-    pub(crate) fn needs(&self, kind: TypeId) -> bool {
+    pub(crate) fn requires(&self, plugin_type: TypeId) -> bool {
         let is_required = |missing| !matches!(missing, MissingPluginAction::Ignore);
-        self.needs.iter().any(|need| need.kind == kind && is_required(need.missing))
+        self.dependencies.iter().any(|dependency| dependency.plugin_type == plugin_type && is_required(dependency.missing))
     }
 
-    fn need<P: Plugin>(mut self, missing: MissingPluginAction) -> Self {
+    fn with_dependency<P: Plugin>(mut self, missing: MissingPluginAction) -> Self {
         let name = super::type_name::<P>();
-        self.needs.push(PluginDependency { kind: TypeId::of::<P>(), name, missing });
+        self.dependencies.push(PluginDependency { plugin_type: TypeId::of::<P>(), name, missing });
         self
     }
 }
@@ -137,19 +137,19 @@ pub(crate) fn resolve(
     let mut index = 0;
     while let Some(plugin) = plugins.get(index).cloned() {
         let order = plugin.order();
-        for need in &order.needs {
-            if plugins.iter().any(|other| other.kind() == need.kind) {
+        for dependency in &order.dependencies {
+            if plugins.iter().any(|other| other.plugin_type() == dependency.plugin_type) {
                 continue;
             }
-            match need.missing {
+            match dependency.missing {
                 MissingPluginAction::Create(make) => {
-                    let installed = existing.iter().find(|installed| installed.kind() == need.kind);
+                    let installed = existing.iter().find(|installed| installed.plugin_type() == dependency.plugin_type);
                     plugins.push(installed.cloned().unwrap_or_else(make));
                 }
                 MissingPluginAction::Ignore => {}
                 MissingPluginAction::Reject => {
                     let plugin = plugin.name().into_owned();
-                    return Err(OrderError::Missing { plugin, missing: need.name.to_owned() });
+                    return Err(OrderError::Missing { plugin, missing: dependency.name.to_owned() });
                 }
             }
         }
@@ -167,10 +167,10 @@ pub(crate) fn resolve(
     let mut dependencies: Vec<Vec<usize>> = vec![Vec::new(); plugins.len()];
     let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, order) in orders.iter().enumerate() {
-        for need in &order.needs {
+        for dependency in &order.dependencies {
             let needed = plugins.iter().enumerate();
             let needed =
-                needed.filter(|(other, plugin)| *other != index && plugin.kind() == need.kind);
+                needed.filter(|(other, plugin)| *other != index && plugin.plugin_type() == dependency.plugin_type);
             dependencies[index].extend(needed.map(|(other, _)| other));
         }
         // Only listed plugins: an added plugin has no defined position in a group.

@@ -79,7 +79,7 @@ async fn run_call(method: u16, args: Vec<u8>) -> Result<Vec<u8>, HandlerError> {
     let answer = match start_call(
         (served, method),
         cx(),
-        (CallEncoding::OldRelease, &args.into()),
+        (CallEncoding::LegacyPositional, &args.into()),
         Some(Waker::noop()),
     )? {
         Handled::Done(answer) => answer,

@@ -69,7 +69,7 @@ impl ReplicatedHub {
         });
         if is_new {
             let stop = StopHook::new("CloseOnStop", &hub, finish);
-            let service = Service::new(ReplicaService(Arc::clone(&hub), node.weak())).plugin(stop);
+            let service = Service::new(ReplicaService(Arc::clone(&hub), node.downgrade())).plugin(stop);
             let client = ReplicaContractClient::new(node);
             let run = hub.with(|state| state.replica.writer());
             spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, run, client));

@@ -13,7 +13,7 @@ use crate::payload::sampled::SampledType;
 const MAX_DEFAULT: u64 = 1000;
 
 /// Common values, as text and in CBOR.
-const CONSTANTS: [(&str, u8); 8] = [
+const COMMON_VALUES: [(&str, u8); 8] = [
     ("none", 0xf6),
     ("0", 0),
     ("false", 0xf4),
@@ -25,7 +25,7 @@ const CONSTANTS: [(&str, u8); 8] = [
 ];
 
 /// How a type treats an entry of a map.
-pub(super) enum EntryUse {
+pub(super) enum EntryHandling {
     Ignored,
     /// The entry is read into the field of this name.
     Field(String),
@@ -55,19 +55,19 @@ impl SampleMap<'_> {
 
     /// Sends the entry `name` twice, because serde then names the duplicate field. That needs a
     /// valid value: the one in the sample, or else a guess.
-    pub(super) fn entry_use(&self, name: &str) -> EntryUse {
+    pub(super) fn entry_handling(&self, name: &str) -> EntryHandling {
         let matching = self.map.entries().iter().filter(|(key, _)| key.as_text() == Some(name));
         let matching = matching.filter(|(_, value)| !value.is_omitted());
-        let guesses = CONSTANTS.iter().map(|(_, byte)| vec![*byte]);
+        let guesses = COMMON_VALUES.iter().map(|(_, byte)| vec![*byte]);
         for value in matching.map(|(_, value)| value.to_bytes()).chain(guesses) {
             let Err(error) = self.round_trip(name, &[&value, &value]) else {
-                return EntryUse::Ignored;
+                return EntryHandling::Ignored;
             };
             if let Some((_, field)) = error.split_once("duplicate field `") {
-                return EntryUse::Field(field.trim_end_matches('`').to_owned());
+                return EntryHandling::Field(field.trim_end_matches('`').to_owned());
             }
         }
-        EntryUse::Other
+        EntryHandling::Other
     }
 
     /// Describes the field `name`, which is at `path`, except for its aliases. `names` includes the
@@ -75,7 +75,7 @@ impl SampleMap<'_> {
     pub(super) fn field(&self, path: &str, name: &str, names: &Names) -> Field {
         let required = Field { path: path.to_owned(), ..Field::default() };
         let Ok(defaulted) = self.round_trip(name, &[]) else { return required };
-        let tree = CborTree::take(&mut &defaulted[..]);
+        let tree = CborTree::parse(&mut &defaulted[..]);
         let omitted = tree.is_some_and(|tree| tree.at(path).is_some_and(CborTree::is_omitted));
         // An omitted value cannot be read, so search for a value that has the same effect.
         let default = simple_values(names).find(|(_, value)| {
@@ -95,7 +95,7 @@ pub(super) fn describe(
 ) -> BTreeSet<Field> {
     let mut fields = BTreeSet::new();
     let mut seen = BTreeSet::new();
-    for sample in samples.iter().filter_map(|sample| CborTree::take(&mut &sample[..])) {
+    for sample in samples.iter().filter_map(|sample| CborTree::parse(&mut &sample[..])) {
         for (path, map) in sample.descendants() {
             let keys =
                 BTreeSet::from_iter(map.entries().iter().filter_map(|(key, _)| key.as_text()));
@@ -103,9 +103,9 @@ pub(super) fn describe(
             if keys.is_empty() || !seen.insert(map.struct_id(&path)) {
                 continue;
             }
-            let position = SampleMap { ty, sample: &sample, map };
-            let alias = |name: &&str| match position.entry_use(name) {
-                EntryUse::Field(field) if field != *name => Some((field, (*name).to_owned())),
+            let sample_map = SampleMap { ty, sample: &sample, map };
+            let alias = |name: &&str| match sample_map.entry_handling(name) {
+                EntryHandling::Field(field) if field != *name => Some((field, (*name).to_owned())),
                 _ => None,
             };
             let struct_names = names.iter().filter(|it| keys.iter().all(|key| it.contains(key)));
@@ -115,10 +115,10 @@ pub(super) fn describe(
             let aliases = Vec::from_iter(unused.into_iter().filter_map(alias));
             for (key, value) in map.entries() {
                 let Some(name) = key.as_text() else { continue };
-                if value.is_omitted() || matches!(position.entry_use(name), EntryUse::Field(_)) {
+                if value.is_omitted() || matches!(sample_map.entry_handling(name), EntryHandling::Field(_)) {
                     let matching = aliases.iter().filter(|(field, _)| field == name);
                     let aliases = matching.map(|(_, alias)| alias.clone()).collect();
-                    let field = position.field(&key.entry_path(&path), name, names);
+                    let field = sample_map.field(&key.entry_path(&path), name, names);
                     fields.insert(Field { aliases, ..field });
                 }
             }
@@ -139,6 +139,6 @@ fn simple_values(names: &Names) -> impl Iterator<Item = (String, Vec<u8>)> {
         put_head(cbor::UNSIGNED, number, &mut bytes);
         (number.to_string(), bytes)
     });
-    let constants = CONSTANTS.into_iter().map(|(text, byte)| (text.to_owned(), vec![byte]));
+    let constants = COMMON_VALUES.into_iter().map(|(text, byte)| (text.to_owned(), vec![byte]));
     constants.chain(texts).chain(numbers)
 }

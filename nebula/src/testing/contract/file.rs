@@ -14,13 +14,13 @@ const HEADER: &str = "\
 ";
 
 /// The line in which the user accepts changes.
-const INTENDED: &str = "\
+const ACCEPTED_CHANGES_TEMPLATE: &str = "\
 # Pairs of a removed and an added field that lose no value, as \"old -> new\".
 intended = []
 ";
 
 /// The only version of the format so far. Readers ignore the keys that they do not know.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct ContractFile {
@@ -92,7 +92,7 @@ impl ContractFile {
     pub(super) fn new(service: &str, global: bool) -> Self {
         let service = service.to_owned();
         Self {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             service,
             global,
             intended: Vec::new(),
@@ -113,10 +113,10 @@ impl ContractFile {
             format!("invalid contract file {}: {error}\n{advice}", path.display())
         })?;
         match file.format {
-            FORMAT => Ok(Some(file)),
+            FORMAT_VERSION => Ok(Some(file)),
             other => Err(format!(
                 "cannot read {}: it has format {other}, but this release of nebula supports \
-                 {FORMAT}; upgrade nebula",
+                 {FORMAT_VERSION}; upgrade nebula",
                 path.display()
             )),
         }
@@ -132,12 +132,12 @@ impl ContractFile {
 
     fn to_toml(&self) -> String {
         let Self { format, service, global, event, methods, .. } = self;
-        let service = text(service);
+        let service = toml_string(service);
         let head = format!("{HEADER}format = {format}\nservice = {service}\nglobal = {global}\n");
         let event = event.as_ref().map(|event| event.to_toml("event")).unwrap_or_default();
         methods
             .iter()
-            .fold(head + INTENDED + &event, |file, method| file + "\n" + &method.to_toml())
+            .fold(head + ACCEPTED_CHANGES_TEMPLATE + &event, |file, method| file + "\n" + &method.to_toml())
     }
 }
 
@@ -146,8 +146,8 @@ impl MethodFile {
         let Self { name, signature, keys, arguments, input, reply } = self;
         format!(
             "[[method]]\nname = {}\nsignature = {}\nkeys = {}\n{}{}{}",
-            text(name),
-            text(signature),
+            toml_string(name),
+            toml_string(signature),
             list(keys),
             arguments.to_toml("arguments"),
             input.as_ref().map(|input| input.to_toml("input")).unwrap_or_default(),
@@ -174,24 +174,24 @@ impl TypeFile {
     fn to_toml(&self) -> String {
         let fields = array(&Vec::from_iter(self.fields.iter().map(Field::to_toml)));
         let samples = list(&self.samples);
-        format!("{{ path = {}, samples = {samples}, fields = {fields} }}", text(&self.path))
+        format!("{{ path = {}, samples = {samples}, fields = {fields} }}", toml_string(&self.path))
     }
 }
 
 impl Field {
     fn to_toml(&self) -> String {
-        let mut keys = vec![format!("path = {}", text(&self.path))];
+        let mut keys = vec![format!("path = {}", toml_string(&self.path))];
         keys.extend(
             (!self.aliases.is_empty()).then(|| format!("aliases = {}", list(&self.aliases))),
         );
-        keys.extend(self.default.iter().map(|default| format!("default = {}", text(default))));
+        keys.extend(self.default.iter().map(|default| format!("default = {}", toml_string(default))));
         keys.extend(self.omitted.then(|| "omitted = true".to_owned()));
         format!("{{ {} }}", keys.join(", "))
     }
 }
 
 /// Formats a TOML basic string.
-fn text(text: &str) -> String {
+fn toml_string(text: &str) -> String {
     let mut out = String::from("\"");
     for character in text.chars() {
         match character {
@@ -204,7 +204,7 @@ fn text(text: &str) -> String {
 }
 
 fn list(texts: &[String]) -> String {
-    array(&Vec::from_iter(texts.iter().map(|item| text(item))))
+    array(&Vec::from_iter(texts.iter().map(|item| toml_string(item))))
 }
 
 /// One line for each entry, so that changes are visible in a review.

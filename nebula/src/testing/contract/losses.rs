@@ -7,42 +7,42 @@ use std::collections::BTreeSet;
 
 use nebula_codec::shape::Names;
 
-use super::fields::{EntryUse, SampleMap};
+use super::fields::{EntryHandling, SampleMap};
 use super::file::{Field, TypeFile, from_hex};
 use super::tree::CborTree;
 use crate::payload::sampled::SampledType;
 
 /// What the user has declared about changes of fields.
 #[derive(Clone, Copy)]
-pub(super) struct Rules<'a> {
+pub(super) struct FieldChangeRules<'a> {
     /// The accepted pairs of fields, as `old -> new`.
     pub(super) intended: &'a [String],
     pub(super) denies_dropped_fields: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Losses {
+pub(super) struct Incompatibilities {
     pub(super) reasons: BTreeSet<String>,
     /// The old and the new paths of the fields that both releases read under either name.
     pub(super) safely_renamed: BTreeSet<String>,
 }
 
-impl Losses {
+impl Incompatibilities {
     /// Compares one type.
-    pub(super) fn compare(&mut self, released: &TypeFile, ty: &SampledType, rules: Rules<'_>) {
+    pub(super) fn compare(&mut self, released: &TypeFile, ty: &SampledType, rules: FieldChangeRules<'_>) {
         let names = &(ty.samples)().names;
         let seen = &mut BTreeSet::new();
         for text in &released.samples {
             let sample = from_hex(text).unwrap_or_default();
-            let Some(old) = &CborTree::take(&mut &sample[..]) else {
+            let Some(old) = &CborTree::parse(&mut &sample[..]) else {
                 self.reasons.insert(format!("invalid sample `{text}` in the file"));
                 continue;
             };
             match (ty.round_trip)(&old.to_bytes()) {
                 Ok(round_tripped) => {
-                    let Some(new) = &CborTree::take(&mut &round_tripped[..]) else { continue };
-                    Comparison { released, ty, names, seen, rules, old, new, losses: self }
-                        .values(("", old), ("", new));
+                    let Some(new) = &CborTree::parse(&mut &round_tripped[..]) else { continue };
+                    Comparison { released, ty, names, seen, rules, old, new, incompatibilities: self }
+                        .compare_values(("", old), ("", new));
                 }
                 Err(why) => {
                     self.reasons
@@ -54,7 +54,7 @@ impl Losses {
 }
 
 /// A part of a sample, with its path.
-type Part<'p, 'a> = (&'p str, &'a CborTree<'a>);
+type Subtree<'p, 'a> = (&'p str, &'a CborTree<'a>);
 
 struct Comparison<'a> {
     released: &'a TypeFile,
@@ -62,23 +62,23 @@ struct Comparison<'a> {
     names: &'a Names,
     /// The structs whose defaults were compared. Samples repeat most of them.
     seen: &'a mut BTreeSet<Vec<String>>,
-    rules: Rules<'a>,
+    rules: FieldChangeRules<'a>,
     old: &'a CborTree<'a>,
     new: &'a CborTree<'a>,
-    losses: &'a mut Losses,
+    incompatibilities: &'a mut Incompatibilities,
 }
 
 impl<'a> Comparison<'a> {
-    fn values(&mut self, old: Part<'_, 'a>, new: Part<'_, 'a>) {
+    fn compare_values(&mut self, old: Subtree<'_, 'a>, new: Subtree<'_, 'a>) {
         if let (CborTree::Map(_), CborTree::Map(_)) = (old.1, new.1) {
-            return self.maps(old, new);
+            return self.compare_maps(old, new);
         }
         for (old, new) in old.1.children(old.0).into_iter().zip(new.1.children(new.0)) {
-            self.values((&old.0, old.1), (&new.0, new.1));
+            self.compare_values((&old.0, old.1), (&new.0, new.1));
         }
     }
 
-    fn maps(&mut self, (old_path, old): Part<'_, 'a>, (new_path, new): Part<'_, 'a>) {
+    fn compare_maps(&mut self, (old_path, old): Subtree<'_, 'a>, (new_path, new): Subtree<'_, 'a>) {
         let sent = SampleMap { ty: self.ty, sample: self.old, map: old };
         let round_tripped = SampleMap { ty: self.ty, sample: self.new, map: new };
         let position = |name| new.entries().iter().position(|(key, _)| key.as_text() == name);
@@ -90,11 +90,11 @@ impl<'a> Comparison<'a> {
         for (key, value) in old.entries() {
             let path = key.entry_path(old_path);
             let name = key.as_text().unwrap_or_default();
-            let successor = position(key.as_text()).or_else(|| match sent.entry_use(name) {
-                EntryUse::Field(field) => {
+            let successor = position(key.as_text()).or_else(|| match sent.entry_handling(name) {
+                EntryHandling::Field(field) => {
                     let mut keys = new.entries().iter().map(|(key, _)| key.as_text());
                     let successor = keys.position(|key| key == Some(&field))?;
-                    self.renamed(
+                    self.check_renamed(
                         &path,
                         name,
                         &field,
@@ -103,8 +103,8 @@ impl<'a> Comparison<'a> {
                     Some(successor)
                 }
                 // A variant under an alias. Old nodes reject its new name, so nothing is lost.
-                EntryUse::Other if old.entries().len() == 1 && new.entries().len() == 1 => Some(0),
-                EntryUse::Ignored | EntryUse::Other => None,
+                EntryHandling::Other if old.entries().len() == 1 && new.entries().len() == 1 => Some(0),
+                EntryHandling::Ignored | EntryHandling::Other => None,
             });
             let Some((new_key, new_value)) = successor.map(|index| &new.entries()[index]) else {
                 removed.push((path, name));
@@ -117,20 +117,20 @@ impl<'a> Comparison<'a> {
             if is_first && self.old_fields(&path).next().is_some() {
                 self.compare_defaults(&path, &round_tripped.field(&new_path, new_name, self.names));
             }
-            self.values((&path, value), (&new_path, new_value));
+            self.compare_values((&path, value), (&new_path, new_value));
         }
         let unknown = added.first().or(removed.first().map(|(_, name)| name));
         let lacks_a_field = omits_a_field || !(added.is_empty() || removed.is_empty());
         if let Some(name) = unknown.filter(|_| self.rules.denies_dropped_fields && lacks_a_field) {
             let path = self.display_path(&format!("{old_path}/{name}"));
-            self.losses.reasons.insert(format!(
+            self.incompatibilities.reasons.insert(format!(
                 "one release does not know `{path}`, and another field of that struct may be \
                  missing, so `deny_dropped_fields` rejects the message; add and remove fields in \
                  separate releases, and not beside `skip_serializing_if`"
             ));
         }
         for (path, name) in removed {
-            self.removed(&path, name, &added);
+            self.check_removed(&path, name, &added);
         }
     }
 
@@ -149,14 +149,14 @@ impl<'a> Comparison<'a> {
     }
 
     /// Checks a field that the current type reads through an alias.
-    fn renamed(&mut self, path: &str, old: &str, new: &str, new_path: &str) {
+    fn check_renamed(&mut self, path: &str, old: &str, new: &str, new_path: &str) {
         let has_alias = self.old_fields(path).flat_map(|field| &field.aliases).any(|it| it == new);
         if has_alias || self.is_intended(old, new) {
             let paths = [path, new_path].map(|path| format!("{}{path}", self.released.path));
-            self.losses.safely_renamed.extend(paths);
+            self.incompatibilities.safely_renamed.extend(paths);
         } else {
             let path = self.display_path(path);
-            self.losses.reasons.insert(format!(
+            self.incompatibilities.reasons.insert(format!(
                 "`{path}` is now sent as `{new}`, which old nodes do not read; first release \
                  `#[serde(alias = \"{new}\")]` on `{old}`, or if all nodes have that alias, add \
                  \"{old} -> {new}\" to `intended` in the file"
@@ -164,15 +164,15 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn removed(&mut self, path: &str, old: &str, added: &BTreeSet<&str>) {
+    fn check_removed(&mut self, path: &str, old: &str, added: &BTreeSet<&str>) {
         let display_path = self.display_path(path);
         if self.old_fields(path).map(|field| field.default.is_none()).min() == Some(true) {
             let reason = format!("the old types require `{display_path}`, which is no longer sent");
-            self.losses.reasons.insert(reason);
+            self.incompatibilities.reasons.insert(reason);
         }
         for new in added {
             if !self.is_intended(old, new) {
-                self.losses.reasons.insert(format!(
+                self.incompatibilities.reasons.insert(format!(
                     "`{display_path}` was removed and `{new}` was added, so if that is a rename, its value \
                      is lost; rename it in two releases, or if the fields are unrelated, add \
                      \"{old} -> {new}\" to `intended` in the file"
@@ -192,7 +192,7 @@ impl<'a> Comparison<'a> {
                  changed from {old} to {new}; change a default only while both releases send it",
                 self.display_path(path)
             );
-            self.losses.reasons.insert(reason);
+            self.incompatibilities.reasons.insert(reason);
         }
     }
 }

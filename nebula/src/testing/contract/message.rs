@@ -8,7 +8,7 @@ use nebula_util::probing;
 
 use super::fields;
 use super::file::{Samples, TypeFile, from_hex, to_hex};
-use super::losses::{Losses, Rules};
+use super::losses::{Incompatibilities, FieldChangeRules};
 use super::tree::{CborTree, FieldPaths};
 use crate::payload::sampled::{SampledType, TypeSamples};
 
@@ -37,7 +37,7 @@ impl Message<'_> {
         let samples = BTreeSet::from_iter(&self.samples);
         let mut needs = BTreeSet::new();
         let mut closed = BTreeSet::new();
-        for tree in samples.iter().filter_map(|sample| CborTree::take(&mut &sample[..])) {
+        for tree in samples.iter().filter_map(|sample| CborTree::parse(&mut &sample[..])) {
             tree.for_each_removed_entry(|path, reduced| {
                 if self.read(reduced).is_err_and(|error| error.is_other_type()) {
                     needs.insert(path);
@@ -73,16 +73,16 @@ impl Message<'_> {
     }
 
     /// Lists the reasons why the two releases cannot exchange this message.
-    pub(super) fn compare(&self, released: &Samples, rules: Rules<'_>) -> Vec<String> {
-        let mut losses = Losses::default();
+    pub(super) fn compare(&self, released: &Samples, rules: FieldChangeRules<'_>) -> Vec<String> {
+        let mut incompatibilities = Incompatibilities::default();
         let old_types = released.types.clone().unwrap_or_else(|| self.split_samples(released));
         for (position, ty) in self.types.iter().enumerate() {
             let by_name = old_types.iter().find(|old| old.path == ty.path);
             if let Some(old) = by_name.or(old_types.get(position).filter(|_| self.is_positional)) {
-                losses.compare(old, ty, rules);
+                incompatibilities.compare(old, ty, rules);
             }
         }
-        let Losses { mut reasons, safely_renamed } = losses;
+        let Incompatibilities { mut reasons, safely_renamed } = incompatibilities;
         let mut old = FieldPaths::default();
         for sample in &released.samples {
             let Some(sample) = from_hex(sample) else {
@@ -117,7 +117,7 @@ impl Message<'_> {
     /// Extracts the samples of each type from a file that has only samples of whole messages.
     fn split_samples(&self, released: &Samples) -> Vec<TypeFile> {
         let samples = Vec::from_iter(released.samples.iter().filter_map(|sample| from_hex(sample)));
-        let trees = Vec::from_iter(samples.iter().filter_map(|it| CborTree::take(&mut &it[..])));
+        let trees = Vec::from_iter(samples.iter().filter_map(|it| CborTree::parse(&mut &it[..])));
         let paths: Vec<_> = match trees.first().filter(|_| self.is_positional) {
             Some(arguments) => arguments.children("").into_iter().map(|(path, _)| path).collect(),
             None => self.types.iter().map(|ty| ty.path.clone()).collect(),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use nebula_codec::shape::samples_of;
 
 use self::file::{ContractFile, MethodFile, from_hex};
-use self::losses::Rules;
+use self::losses::FieldChangeRules;
 use self::message::Message;
 use crate::bootstrap::serve::Servable;
 use crate::contract::MethodInfo;
@@ -123,7 +123,7 @@ pub fn assert_event_contract<E: Event>(path: impl AsRef<Path>) {
     let compare = |released: &ContractFile| match &released.event {
         Some(samples) if released.service == name => {
             let denies_dropped_fields = E::INFO.deny_dropped_fields;
-            event.compare(samples, Rules { intended: &released.intended, denies_dropped_fields })
+            event.compare(samples, FieldChangeRules { intended: &released.intended, denies_dropped_fields })
         }
         _ => vec![format!("the name or the version has changed from `{}`", released.service)],
     };
@@ -273,7 +273,7 @@ fn compare(released: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
         let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
         let messages = MethodMessages::new(current, &*values, key.unwrap_or_default());
         let denies_dropped_fields = current.denies_dropped_fields();
-        let rules = Rules { intended: &released.intended, denies_dropped_fields };
+        let rules = FieldChangeRules { intended: &released.intended, denies_dropped_fields };
         incompatibilities.extend(messages.arguments.compare(&method.arguments, rules));
         if let Some((input, old)) = messages.input.as_ref().zip(method.input.as_ref()) {
             incompatibilities.extend(input.compare(old, rules));

@@ -19,14 +19,14 @@ pub(super) enum CborTree<'b> {
 impl<'b> CborTree<'b> {
     /// Parses one value from the front of `bytes` and advances the slice. Returns `None` if the
     /// bytes are invalid.
-    pub(super) fn take(bytes: &mut &'b [u8]) -> Option<Self> {
+    pub(super) fn parse(bytes: &mut &'b [u8]) -> Option<Self> {
         let input = *bytes;
         match cbor::take(bytes).ok()? {
-            CborToken::Some => Some(Self::Some(Box::new(Self::take(bytes)?))),
-            CborToken::Array(length) => take_each(bytes, length, Self::take).map(Self::List),
+            CborToken::Some => Some(Self::Some(Box::new(Self::parse(bytes)?))),
+            CborToken::Array(length) => parse_items(bytes, length, Self::parse).map(Self::List),
             CborToken::Map(length) => {
-                let entry = |bytes: &mut &'b [u8]| Some((Self::take(bytes)?, Self::take(bytes)?));
-                take_each(bytes, length, entry).map(Self::Map)
+                let entry = |bytes: &mut &'b [u8]| Some((Self::parse(bytes)?, Self::parse(bytes)?));
+                parse_items(bytes, length, entry).map(Self::Map)
             }
             _ => input.get(..input.len() - bytes.len()).map(Self::Leaf),
         }
@@ -177,10 +177,10 @@ impl<'b> CborTree<'b> {
 
 /// Parses `length` items from the front of `bytes`. If the length is indefinite, parses up to the
 /// end marker.
-fn take_each<'b, T>(
+fn parse_items<'b, T>(
     bytes: &mut &'b [u8],
     length: Option<usize>,
-    take: impl Fn(&mut &'b [u8]) -> Option<T>,
+    parse: impl Fn(&mut &'b [u8]) -> Option<T>,
 ) -> Option<Vec<T>> {
     let mut items = Vec::new();
     while length != Some(items.len()) {
@@ -188,7 +188,7 @@ fn take_each<'b, T>(
             *bytes = rest;
             break;
         }
-        items.push(take(bytes)?);
+        items.push(parse(bytes)?);
     }
     Some(items)
 }
@@ -216,7 +216,7 @@ enum CborValueKind {
 impl FieldPaths {
     /// Records the fields of this encoded sample. An invalid sample is ignored.
     pub(super) fn add(&mut self, mut value: &[u8]) {
-        let Some(tree) = CborTree::take(&mut value) else { return };
+        let Some(tree) = CborTree::parse(&mut value) else { return };
         for (path, subtree) in &tree.descendants() {
             if let CborTree::Map(map) = subtree {
                 self.entries.extend(map.iter().map(|(key, _)| key.entry_path(path)));

@@ -12,7 +12,7 @@ use rand::RngExt;
 use super::world::{Event, KEYS, Local, MAX_LAG, NODES, Record, SHARDS, Scenario, World};
 use crate::logic::claims::Question;
 use crate::logic::mailbox::Waiter;
-use crate::logic::peers::Listing;
+use crate::logic::peers::DirectoryEntry;
 use crate::logic::table::{Availability, Settings, TICK, Table};
 
 #[derive(Clone, Copy)]
@@ -115,7 +115,7 @@ impl World {
         let mut table = Table::new((node as u8, record.incarnation));
         let settings = Settings {
             max_objects: KEYS.len(),
-            idle_after: Duration::from_millis([0, 600_000, 600_000][self.rng.random_range(0..3)]),
+            idle_timeout: Duration::from_millis([0, 600_000, 600_000][self.rng.random_range(0..3)]),
             is_exclusive: self.scenario == Scenario::Faults { is_exclusive: true },
             ..Settings::DEFAULT
         };
@@ -184,7 +184,7 @@ impl World {
 
     pub(super) fn read_directory(&mut self, node: usize) {
         let listed = self.views[node].iter().enumerate().filter(|(_, record)| record.is_member);
-        let listing = |(id, record): (usize, &Record)| Listing {
+        let listing = |(id, record): (usize, &Record)| DirectoryEntry {
             id: id as u8,
             incarnation: record.incarnation,
             serves: record.serves,

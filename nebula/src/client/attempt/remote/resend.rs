@@ -49,7 +49,7 @@ impl RemoteAttempt {
                         }
                         self.report_outcome(Outcome::Inconclusive);
                         let theirs = theirs.unwrap_or(NO_KEY);
-                        Err(self.failed_attempt(Failure::OtherReplies { theirs, why }, plan))
+                        Err(self.failed_attempt(Failure::IncompatibleReplies { theirs, why }, plan))
                     }
                 }
             }

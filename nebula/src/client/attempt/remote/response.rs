@@ -68,12 +68,12 @@ impl RemoteAttempt {
             (RpcError::Overloaded { retry_after }, _) if !has_replied => {
                 Failure::TooManyStreams { retry_after }
             }
-            (RpcError::Malformed(why), _) if !has_replied => Failure::Unwritable(why),
+            (RpcError::Malformed(why), _) if !has_replied => Failure::Unencodable(why),
             // A node drops a queued call when at most half of the call's time is left.
             (RpcError::Deadline { phase: Phase::Queue }, _)
                 if self.began + 2 * self.began.elapsed() >= self.request.time_budget.deadline() =>
             {
-                Failure::Late(Phase::Queue, rpc::Executed::No)
+                Failure::TimedOut(Phase::Queue, rpc::Executed::No)
             }
             // A bridge times out at the same deadline, and its reply may arrive before the local
             // timer fires.
@@ -83,10 +83,10 @@ impl RemoteAttempt {
                 Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
             }
             (RpcError::Malformed(why), NegotiatedEncoding::FieldNames(theirs)) => {
-                Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
+                Failure::IncompatibleArguments { theirs: theirs.unwrap_or(NO_KEY), why }
             }
             (RpcError::Malformed(why), NegotiatedEncoding::Legacy(_)) => {
-                Failure::OtherArguments { theirs: NO_KEY, why }
+                Failure::IncompatibleArguments { theirs: NO_KEY, why }
             }
             (error, _) => Failure::Rpc(error),
         }

@@ -135,7 +135,7 @@ impl World {
                         turn.asked_at = self.now;
                     }
                 }
-                Claim::Ask(peers, question) => {
+                Claim::Query(peers, question) => {
                     (turn.round, turn.asked_at) = (turn.round + 1, self.now);
                     turn.pending = peers.into_iter().map(usize::from).collect();
                     for to in &turn.pending {
