@@ -129,7 +129,7 @@ mod tests {
             std::thread::scope(|scope| scope.spawn(|| cx.reply_header("k", "v")).join().unwrap())
         };
         assert_eq!(elsewhere(&cx), Err(ReplyHeaderError::Elsewhere));
-        let is_detached_clone = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
+        let off_thread = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
         let mut scope = cx.scope();
         let entered = scope.enter(|| {
             assert!(cx.reply_headers().is_empty(), "no reply header was set yet");
@@ -139,8 +139,8 @@ mod tests {
         });
         let (twin, clone) = entered.unwrap();
         assert_eq!(elsewhere(&clone), Ok(()), "a clone must work on any thread");
-        assert_eq!(is_detached_clone.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
-        assert!(is_detached_clone.reply_headers().is_empty());
+        assert_eq!(off_thread.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
+        assert!(off_thread.reply_headers().is_empty());
         let sent = scope.end();
         assert_eq!(sent.iter().collect::<Vec<_>>(), [("k", "v"), ("twin", "1")]);
         assert_eq!(twin.reply_headers(), sent);
