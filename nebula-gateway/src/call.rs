@@ -54,7 +54,7 @@ pub(crate) struct ExposedMethod {
 pub(crate) enum MethodOutput {
     Value(Box<RawValue>),
     /// A stream, and the timeout of its call.
-    Items(Streaming<Box<RawValue>, Box<RawValue>>, Duration),
+    Stream(Streaming<Box<RawValue>, Box<RawValue>>, Duration),
 }
 
 pub(crate) async fn handle(
@@ -65,7 +65,7 @@ pub(crate) async fn handle(
     let (request, body) = reader.read(request).await?;
     match method.call(arguments(body)?, &request).await? {
         MethodOutput::Value(value) => Ok(json_response(200, Box::<str>::from(value).into())),
-        MethodOutput::Items(items, _) => response::respond(items, &request.parts).await,
+        MethodOutput::Stream(items, _) => response::respond(items, &request.parts).await,
     }
 }
 
@@ -73,7 +73,7 @@ impl ExposedMethod {
     pub(crate) async fn call(
         &self,
         arguments: Box<RawValue>,
-        request: &AdmittedRequest,
+        request: &AuthorizedRequest,
     ) -> Result<MethodOutput, CallFailure> {
         self.authorize(request).await?;
         let service = self.descriptions.get(&self.service).await;
@@ -86,7 +86,7 @@ impl ExposedMethod {
         };
         // The method is missing from the cached description. The call may have been rejected
         // because the method returns a stream, so refresh the description and check.
-        let service = self.descriptions.update(&self.service, SCHEMAS_TIMEOUT).await;
+        let service = self.descriptions.refresh(&self.service, SCHEMAS_TIMEOUT).await;
         match self.find(service.as_deref()) {
             Some(method) if method.returns_stream => {
                 self.send(arguments, service.as_deref(), Some(method), request).await
@@ -123,7 +123,7 @@ impl ExposedMethod {
         arguments: Box<RawValue>,
         service: Option<&ServiceDescription>,
         method: Option<&MethodDescription>,
-        request: &AdmittedRequest,
+        request: &AuthorizedRequest,
     ) -> Result<MethodOutput, CallFailure> {
         let call = self.node.call_json(&*self.service, &*self.method, arguments);
         let mut call = call.public_errors().continue_trace();
@@ -147,7 +147,7 @@ impl ExposedMethod {
         }
         match method.zip(timeout) {
             Some((method, timeout)) if method.returns_stream => {
-                Ok(MethodOutput::Items(call.stream().await?, timeout))
+                Ok(MethodOutput::Stream(call.stream().await?, timeout))
             }
             _ => Ok(MethodOutput::Value(call.await?)),
         }
@@ -162,7 +162,7 @@ pub(crate) struct RequestReader {
 }
 
 /// A request from an authorized caller.
-pub(crate) struct AdmittedRequest {
+pub(crate) struct AuthorizedRequest {
     pub(crate) parts: Parts,
     /// The client's timeout.
     timeout: Option<Duration>,
@@ -171,7 +171,7 @@ pub(crate) struct AdmittedRequest {
     pub(crate) scope: Scope,
 }
 
-impl AdmittedRequest {
+impl AuthorizedRequest {
     /// Sets the trace context of the call, if it is valid and none is set yet.
     pub(crate) fn continue_trace(&mut self, parent: &str, state: &str) {
         if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACEPARENT_HEADER).is_none()
@@ -190,12 +190,12 @@ impl RequestReader {
     pub(crate) async fn read(
         &self,
         request: Request,
-    ) -> Result<(AdmittedRequest, Vec<u8>), Status> {
+    ) -> Result<(AuthorizedRequest, Vec<u8>), Status> {
         let (parts, body) = request.into_parts();
         check_content_type(&parts.headers, body.is_end_stream())?;
         let is_gzip_encoded = gzip::is_gzip_encoded(&parts.headers)?;
         let timeout = requested_timeout(&parts.headers)?;
-        let (mut headers, scope) = self.access.admit(&parts).await?;
+        let (mut headers, scope) = self.access.authorize_request(&parts).await?;
         // An actor key that the gateway chose for this caller takes precedence.
         if headers.get(KEY_HEADER).is_none() {
             copy_key(&parts.headers, &mut headers)?;
@@ -207,7 +207,7 @@ impl RequestReader {
             let states: Vec<_> = states.filter_map(|state| state.to_str().ok()).collect();
             (trace.to_owned(), states.join(","))
         });
-        let mut request = AdmittedRequest { parts, timeout, headers, scope };
+        let mut request = AuthorizedRequest { parts, timeout, headers, scope };
         if let Some((parent, state)) = trace {
             request.continue_trace(&parent, &state);
         }

@@ -50,10 +50,10 @@ impl DescriptionCache {
                 self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
                 let descriptions = Arc::clone(self);
                 let service = service.to_owned();
-                tokio::spawn(async move { descriptions.update(&service, DESCRIBE_TIMEOUT).await });
+                tokio::spawn(async move { descriptions.refresh(&service, DESCRIBE_TIMEOUT).await });
                 Some(old)
             }
-            _ => self.update(service, DESCRIBE_TIMEOUT).await,
+            _ => self.refresh(service, DESCRIBE_TIMEOUT).await,
         }
     }
 
@@ -64,14 +64,14 @@ impl DescriptionCache {
     ) -> Option<Arc<ServiceDescription>> {
         match self.get(service).await {
             None if !self.node.cluster().instances(service).is_empty() => {
-                self.update(service, SCHEMAS_TIMEOUT).await
+                self.refresh(service, SCHEMAS_TIMEOUT).await
             }
             cached => cached,
         }
     }
 
     /// Fetches the description now.
-    pub(crate) async fn update(
+    pub(crate) async fn refresh(
         &self,
         service: &str,
         max_wait: Duration,

@@ -27,7 +27,7 @@ const NO_JSON_FEATURE_PREFIX: &str = "they are JSON, and the program of this nod
 
 /// The error message from a node that cannot serialize a number in a result. The same in all
 /// releases.
-const NOT_A_NUMBER: &str = "JSON has no form for NaN and infinite numbers";
+const NON_FINITE_NUMBER_MESSAGE: &str = "JSON has no form for NaN and infinite numbers";
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 Some(Outcome::Untaken(reason) | Outcome::Unwritable(reason)) => {
                     Status::bad_request(reason.to_string())
                 }
-                Some(Outcome::ReplyUnwritable(reason)) if reason.contains(NOT_A_NUMBER) => {
+                Some(Outcome::ReplyUnwritable(reason)) if reason.contains(NON_FINITE_NUMBER_MESSAGE) => {
                     let message =
                         "cannot serialize the result as JSON: it contains a NaN or infinite number";
                     Status::new("result_not_json", 500, message)
@@ -136,7 +136,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
             },
             CallError::Incompatible { .. } => bad_gateway(&error.status()),
             // 408 would imply that the client was slow.
-            CallError::Deadline(_) => with_http(error.status(), 504),
+            CallError::Deadline(_) => with_http_status(error.status(), 504),
             _ => error.status(),
         };
         Self::Failed(status, executed)
@@ -160,7 +160,7 @@ fn bad_gateway(internal: &Status) -> Status {
 }
 
 /// The same status with another HTTP status code.
-fn with_http(status: Status, http: u16) -> Status {
+fn with_http_status(status: Status, http: u16) -> Status {
     let mut changed = Status::new(status.code().to_owned(), http, status.message().to_owned());
     for (key, value) in status.data() {
         changed = changed.with(key, value);
@@ -257,7 +257,7 @@ pub(crate) async fn respond(
     let mut response = Response::new(Body::from_stream(lines.boxed()));
     let content_type = HeaderValue::from_static("application/x-ndjson");
     response.headers_mut().insert(CONTENT_TYPE, content_type);
-    Ok(unbuffered(response))
+    Ok(disable_proxy_buffering(response))
 }
 
 /// Puts JSON on one line. Replacing raw newlines is safe, because they cannot occur inside JSON
@@ -270,7 +270,7 @@ fn line(json: &str) -> Bytes {
 
 /// Disables proxy buffering: for nginx with its own header, and for other proxies by forbidding
 /// compression.
-pub(crate) fn unbuffered(mut response: Response) -> Response {
+pub(crate) fn disable_proxy_buffering(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));

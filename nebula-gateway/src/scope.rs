@@ -100,7 +100,7 @@ impl Scope {
     }
 
     /// Whether the client may call the method for any actor.
-    pub(crate) fn lists(&self, service: &str, method: &str) -> bool {
+    pub(crate) fn allows_method(&self, service: &str, method: &str) -> bool {
         self.is_unrestricted || self.actor_keys(service, method).next().is_some()
     }
 

@@ -116,7 +116,7 @@ impl JobDraft {
             is_debounced: false,
             flow,
             at: (self.at).map(|at| {
-                SystemTime::UNIX_EPOCH + storable_duration(since_epoch(at).unwrap_or_default())
+                SystemTime::UNIX_EPOCH + clamp_to_millis(since_epoch(at).unwrap_or_default())
             }),
             after: Duration::ZERO,
         })
@@ -124,7 +124,7 @@ impl JobDraft {
 }
 
 /// Caps a duration, and rounds it down to whole milliseconds.
-pub(crate) fn storable_duration(time: Duration) -> Duration {
+pub(crate) fn clamp_to_millis(time: Duration) -> Duration {
     Duration::from_millis(time.min(MAX_DURATION).as_millis() as u64)
 }
 
@@ -181,7 +181,7 @@ pub struct AddJob<'a> {
     key: Option<String>,
     unique_key: Option<(Uniqueness, String)>,
     unique_for: Option<Duration>,
-    within: Option<Transaction<'a>>,
+    transaction: Option<Transaction<'a>>,
 }
 
 impl<'a> AddJob<'a> {
@@ -193,7 +193,7 @@ impl<'a> AddJob<'a> {
             key: None,
             unique_key: None,
             unique_for: None,
-            within: None,
+            transaction: None,
         }
     }
 
@@ -214,7 +214,7 @@ impl<'a> AddJob<'a> {
     ///
     /// The transaction must be on the queue's database. Its `search_path` does not matter.
     pub fn within(mut self, transaction: impl Into<Transaction<'a>>) -> Self {
-        self.within = Some(transaction.into());
+        self.transaction = Some(transaction.into());
         self
     }
 
@@ -328,7 +328,7 @@ impl<'a> AddJob<'a> {
     }
 
     fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
-        let Self { queue, draft, after, key, unique_key, unique_for, within } = self;
+        let Self { queue, draft, after, key, unique_key, unique_for, transaction } = self;
         key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
         unique_key.as_ref().map_or(Ok(()), |(_, key)| check_name("unique key", key))?;
         if unique_key.is_none() && unique_for.is_some() {
@@ -343,11 +343,11 @@ impl<'a> AddJob<'a> {
         let unique_key =
             unique_key.map(|(kind, key)| kind.stored_key(key, actor.unwrap_or_default()));
         let default_window = if is_debounced { Duration::ZERO } else { DEFAULT_UNIQUE_FOR };
-        let unique_for = storable_duration(unique_for.unwrap_or(default_window));
-        let after = storable_duration(after);
+        let unique_for = clamp_to_millis(unique_for.unwrap_or(default_window));
+        let after = clamp_to_millis(after);
         Ok((
             NewJob { key, unique_key, unique_for, is_debounced, after, ..draft.encode(queue)? },
-            within,
+            transaction,
         ))
     }
 }
@@ -359,9 +359,9 @@ impl<'a> IntoFuture for AddJob<'a> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let queue = self.queue;
-            let (job, within) = self.encode()?;
+            let (job, transaction) = self.encode()?;
             let missing = || JobsError::Unconfirmed("the statement returned no job id".into());
-            insert(queue, vec![job], within).await?.pop().ok_or_else(missing)
+            insert(queue, vec![job], transaction).await?.pop().ok_or_else(missing)
         })
     }
 }
@@ -376,7 +376,7 @@ impl<'a> IntoFuture for AddJob<'a> {
 pub struct AddJobs<'a> {
     queue: &'a Queue,
     jobs: Result<Vec<NewJob>, JobsError>,
-    within: Option<Transaction<'a>>,
+    transaction: Option<Transaction<'a>>,
 }
 
 impl<'a> AddJobs<'a> {
@@ -385,7 +385,7 @@ impl<'a> AddJobs<'a> {
         let encode = |(index, job): (usize, AddJob<'_>)| {
             let invalid =
                 |reason: String| JobsError::Invalid(format!("job at index {index}: {reason}"));
-            if !std::ptr::eq(job.queue, queue) || job.within.is_some() {
+            if !std::ptr::eq(job.queue, queue) || job.transaction.is_some() {
                 let reason = "must be of the same `Jobs`, and `within` must be set on `add_all`";
                 return Err(invalid(reason.into()));
             }
@@ -399,12 +399,12 @@ impl<'a> AddJobs<'a> {
             }
             Ok(job)
         };
-        Self { queue, jobs: jobs.enumerate().map(encode).collect(), within: None }
+        Self { queue, jobs: jobs.enumerate().map(encode).collect(), transaction: None }
     }
 
     /// Enqueues the jobs in your own transaction: see [`AddJob::within`].
     pub fn within(mut self, transaction: impl Into<Transaction<'a>>) -> Self {
-        self.within = Some(transaction.into());
+        self.transaction = Some(transaction.into());
         self
     }
 }
@@ -414,14 +414,14 @@ impl<'a> IntoFuture for AddJobs<'a> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { insert(self.queue, self.jobs?, self.within).await })
+        Box::pin(async move { insert(self.queue, self.jobs?, self.transaction).await })
     }
 }
 
 async fn insert(
     queue: &Queue,
     jobs: Vec<NewJob>,
-    within: Option<Transaction<'_>>,
+    transaction: Option<Transaction<'_>>,
 ) -> Result<Vec<JobId>, JobsError> {
     if jobs.is_empty() {
         return Ok(Vec::new());
@@ -432,7 +432,7 @@ async fn insert(
         store.require_functions().boxed().await?;
     }
     let jobs: Arc<[NewJob]> = jobs.into();
-    let inserted = match within {
+    let inserted = match transaction {
         None => queue.writer.add(&jobs).await?,
         Some(transaction) => {
             let (inserted, transaction) =

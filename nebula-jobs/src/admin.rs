@@ -24,7 +24,7 @@ use crate::JobId;
 /// A runner serves [`JobAdmin`] under this prefix followed by its queue name.
 pub(crate) const SERVICE_PREFIX: &str = "nebula.jobs.";
 /// The metadata key of the admin service whose value identifies the table.
-pub(crate) const IDENTITY_KEY: &str = "table";
+pub(crate) const TABLE_ID_METADATA_KEY: &str = "table";
 /// Maximum number of rows in a response.
 pub const MAX_ROWS: u32 = 1000;
 
@@ -77,7 +77,7 @@ pub struct KnownQueue {
     pub name: String,
     /// The names of the queue's runner nodes.
     pub runners: Vec<String>,
-    tables: usize,
+    table_count: usize,
 }
 
 impl KnownQueue {
@@ -88,10 +88,10 @@ impl KnownQueue {
     /// Returns an error message if the runners use different tables, because job ids would be
     /// ambiguous.
     pub fn client(&self, node: &Node) -> Result<JobAdminClient, String> {
-        let Self { name, tables, .. } = self;
-        if *tables > 1 {
+        let Self { name, table_count, .. } = self;
+        if *table_count > 1 {
             return Err(format!(
-                "the runners of queue `{name}` use {tables} different tables; give each \
+                "the runners of queue `{name}` use {table_count} different tables; give each \
                  table its own queue name with `Jobs::connect(..).name(..)`"
             ));
         }
@@ -105,10 +105,10 @@ pub fn queues(node: &Node) -> Vec<KnownQueue> {
     let queue = |service: String| {
         let name = service.strip_prefix(SERVICE_PREFIX)?.to_owned();
         let instances = node.cluster().instances(&service);
-        let tables = instances.iter().map(|instance| instance.metadata.get(IDENTITY_KEY));
-        let tables = BTreeSet::from_iter(tables).len();
+        let tables = instances.iter().map(|instance| instance.metadata.get(TABLE_ID_METADATA_KEY));
+        let table_count = BTreeSet::from_iter(tables).len();
         let runners = instances.into_iter().map(|instance| instance.node_name).collect();
-        Some(KnownQueue { name, runners, tables })
+        Some(KnownQueue { name, runners, table_count })
     };
     let mut queues = Vec::from_iter(node.cluster().services().into_iter().filter_map(queue));
     queues.sort_by(|a, b| a.name.cmp(&b.name));

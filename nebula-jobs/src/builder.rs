@@ -9,7 +9,7 @@ use nebula::{Headers, Node};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
-use crate::add::{check_method, check_name, storable_duration};
+use crate::add::{check_method, check_name, clamp_to_millis};
 use crate::error::JobsError;
 use crate::health::Health;
 use crate::jobs::{Jobs, Queue};
@@ -20,11 +20,11 @@ use crate::store::Store;
 use crate::writer::Writer;
 
 /// Maximum length of a queue name in bytes, the same as for a database name.
-const MAX_QUEUE_NAME: usize = 63;
+const MAX_QUEUE_NAME_BYTES: usize = 63;
 const MAX_CONCURRENCY: usize = 4096;
 const MIN_LEASE: Duration = Duration::from_secs(2);
 
-pub(crate) enum Source {
+pub(crate) enum Backend {
     Postgres(String),
     #[cfg(feature = "testing")]
     Memory(crate::testing::MemoryStore),
@@ -39,7 +39,7 @@ pub(crate) enum Source {
 #[must_use = "the builder does not connect until it is awaited"]
 pub struct JobsBuilder {
     node: Node,
-    source: Source,
+    backend: Backend,
     connector: Option<Arc<dyn Transport>>,
     password: Option<PasswordSource>,
     schema: Option<String>,
@@ -48,10 +48,10 @@ pub struct JobsBuilder {
 }
 
 impl JobsBuilder {
-    pub(crate) fn new(node: &Node, source: Source) -> Self {
+    pub(crate) fn new(node: &Node, backend: Backend) -> Self {
         let node = node.clone();
         let settings = Settings::default();
-        Self { node, source, connector: None, password: None, schema: None, name: None, settings }
+        Self { node, backend, connector: None, password: None, schema: None, name: None, settings }
     }
 
     /// Uses a tokio-postgres connector for TLS, instead of the TLS of the feature `tls`.
@@ -203,7 +203,7 @@ impl JobsBuilder {
     /// notice that the runner is lost, or be partitioned from a runner that then stops. It notices
     /// within the connection's `idle_timeout` of 30 s, so a lease of 35 s rules out the former.
     pub fn lease(mut self, time: Duration) -> Self {
-        self.settings.lease = storable_duration(time);
+        self.settings.lease = clamp_to_millis(time);
         self
     }
 
@@ -229,7 +229,7 @@ impl JobsBuilder {
     }
 
     async fn connect(self) -> Result<Jobs, JobsError> {
-        let Self { node, source, connector, password, schema, name, settings } = self;
+        let Self { node, backend, connector, password, schema, name, settings } = self;
         let check = |is_valid, message: &str| {
             if is_valid { Ok(()) } else { Err(JobsError::Invalid(message.to_owned())) }
         };
@@ -252,22 +252,22 @@ impl JobsBuilder {
         schema.as_deref().map_or(Ok(()), |schema| check_name("schema name", schema))?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         let is_valid_name =
-            |name: &str| (1..=MAX_QUEUE_NAME).contains(&name.len()) && name.chars().all(is_allowed);
+            |name: &str| (1..=MAX_QUEUE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed);
         check(
             name.as_deref().is_none_or(is_valid_name),
             "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`",
         )?;
 
         let health = Arc::new(Health::default());
-        let (store, database, identity) = match source {
-            Source::Postgres(url) => {
+        let (store, database, identity) = match backend {
+            Backend::Postgres(url) => {
                 let database =
                     Database::new(&node, &url, connector, password, Arc::clone(&health))?;
                 let (store, table) = PostgresStore::open(&database, schema.as_deref()).await?;
                 (Store::Postgres(Box::new(store)), table.database, table.identity)
             }
             #[cfg(feature = "testing")]
-            Source::Memory(store) => {
+            Backend::Memory(store) => {
                 let identity = store.identity();
                 (Store::Memory(store), "memory".to_owned(), identity)
             }

@@ -11,7 +11,7 @@ use crate::JobId;
 
 pub(crate) const JOB_HEADER: &str = "nebula-job";
 pub(crate) const DISCARD: &str = "discard";
-pub(crate) const SNOOZE: &str = "snooze ";
+pub(crate) const SNOOZE_PREFIX: &str = "snooze ";
 
 /// The background job for which a handler runs.
 ///
@@ -75,16 +75,16 @@ impl<'a> CurrentJob<'a> {
     /// Of several calls of `discard` and [`snooze`](Self::snooze), the last one applies. Neither
     /// has an effect if the method panics or times out.
     pub fn discard(&self) {
-        self.reply(DISCARD);
+        self.send_decision(DISCARD);
     }
 
     /// Runs the job again `delay` after the method returns, whatever it returns. This uses no
     /// attempt, so a job can snooze indefinitely.
     pub fn snooze(&self, delay: Duration) {
-        self.reply(&format!("{SNOOZE}{}", u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)));
+        self.send_decision(&format!("{SNOOZE_PREFIX}{}", u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)));
     }
 
-    fn reply(&self, decision: &str) {
+    fn send_decision(&self, decision: &str) {
         if let Err(error) = self.cx.reply_header(JOB_HEADER, decision) {
             tracing::warn!(
                 target: "nebula_jobs::handler",

@@ -8,9 +8,9 @@ use futures_util::FutureExt as _;
 use nebula::call::{StoreError, StoredCall};
 use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
 
-use crate::add::{AddJob, AddJobs, JobDraft, check_name, storable_duration};
-use crate::admin::{IDENTITY_KEY, SERVICE_PREFIX};
-use crate::builder::{JobsBuilder, Source};
+use crate::add::{AddJob, AddJobs, JobDraft, check_name, clamp_to_millis};
+use crate::admin::{TABLE_ID_METADATA_KEY, SERVICE_PREFIX};
+use crate::builder::{JobsBuilder, Backend};
 use crate::error::JobsError;
 use crate::health::Health;
 use crate::operate::AdminService;
@@ -69,7 +69,7 @@ impl Jobs {
     /// UTF-8, the user may not create the table, or the table has [a newer
     /// format](JobsError::LaterFormat).
     pub fn connect(node: &Node, url: impl Into<String>) -> JobsBuilder {
-        JobsBuilder::new(node, Source::Postgres(url.into()))
+        JobsBuilder::new(node, Backend::Postgres(url.into()))
     }
 
     /// Enqueues a call as a background job when awaited, and returns the job id.
@@ -153,7 +153,7 @@ impl Jobs {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        let rule = Rule::Period(storable_duration(period));
+        let rule = Rule::Period(clamp_to_millis(period));
         AddRecurring::new(&self.0, JobDraft::new(call.try_into()), name.into(), rule)
     }
 
@@ -276,7 +276,7 @@ impl Jobs {
         let Queue { name, identity, .. } = &*self.0;
         Service::new(AdminService(self.clone()))
             .name(format!("{SERVICE_PREFIX}{name}"))
-            .metadata(IDENTITY_KEY, identity)
+            .metadata(TABLE_ID_METADATA_KEY, identity)
             .plugin(RunnerPlugin(self.clone()))
     }
 

@@ -74,7 +74,7 @@ impl<'a> IntoFuture for AddRecurring<'a> {
             }
             let job = draft.encode(queue)?;
             if let (Rule::Cron { .. }, Some(store)) = (&rule, queue.store.postgres()) {
-                store.require_columns().await?;
+                store.require_cron_columns().await?;
             }
             let (now, stored_origin) = queue.store.origin(&name).await?;
             let schedule = Schedule::replace(rule, job.at, stored_origin, now);

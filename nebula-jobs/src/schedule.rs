@@ -22,7 +22,7 @@ pub(crate) struct Schedule {
 }
 
 /// A schedule that is about to be stored.
-pub(crate) struct Rescheduled {
+pub(crate) struct ScheduleUpdate {
     pub(crate) schedule: Schedule,
     /// When the job is due if it is new.
     pub(crate) first: SystemTime,
@@ -53,14 +53,14 @@ impl Schedule {
         at: Option<SystemTime>,
         stored_origin: Option<SystemTime>,
         now: SystemTime,
-    ) -> Result<Rescheduled, String> {
+    ) -> Result<ScheduleUpdate, String> {
         let starts_now = at.is_none() && matches!(rule, Rule::Period(_));
         // A restart keeps the phase, but a start time that was dropped must not delay the job.
         let was_postponed = stored_origin.is_some_and(|origin| origin > now);
         let origin = at.or(stored_origin.filter(|_| !was_postponed)).unwrap_or(now);
         let schedule = Self { rule, origin };
         let next = schedule.next_after(now)?;
-        Ok(Rescheduled {
+        Ok(ScheduleUpdate {
             schedule,
             first: if starts_now { now } else { next },
             next: if starts_now && was_postponed { now } else { next },

@@ -12,15 +12,15 @@ use crate::admin::{Change, Job, JobCount, JobFilter, LogEntry};
 use crate::error::JobsError;
 use crate::flow::Flow;
 use crate::postgres::PostgresStore;
-use crate::runner::logic::{History, Verdict};
-use crate::schedule::{Rescheduled, Schedule};
+use crate::runner::logic::{RetryHistory, Verdict};
+use crate::schedule::{ScheduleUpdate, Schedule};
 #[cfg(feature = "testing")]
 use crate::testing::MemoryStore;
 
 /// The SQLSTATE with which [`Store::insert`] reports a unique key that an open transaction holds.
 pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// The most that a cancelled job keeps of its lease, for its runner to notice the cancellation.
-pub(crate) const CANCELLED_LEASE: Duration = Duration::from_secs(15);
+pub(crate) const MAX_LEASE_AFTER_CANCEL: Duration = Duration::from_secs(15);
 pub(crate) const CANCELLED_BY_OPERATOR: &str = "cancelled by an operator";
 
 pub(crate) type TransactionId = i64;
@@ -99,9 +99,9 @@ pub(crate) struct Quota {
 pub(crate) struct Claim<'a> {
     pub(crate) quotas: &'a [Quota],
     /// The maximum size of the calls of each quota, which its first job may exceed.
-    pub(crate) quota_bytes: usize,
+    pub(crate) max_bytes_per_quota: usize,
     /// What is left of the runner's budget for [suspects](crate::runner::isolation).
-    pub(crate) spare_weight: u32,
+    pub(crate) suspect_budget: u32,
     /// Each job's token is this random seed XOR the job id. Its last two bits decide whether other
     /// jobs overtake those that no node accepts: see `nebula_jobs_claim`.
     pub(crate) seed: i64,
@@ -112,17 +112,17 @@ pub(crate) struct Claim<'a> {
 
 pub(crate) struct ClaimedJob {
     /// The index in [`Claim::quotas`].
-    pub(crate) quota: usize,
+    pub(crate) quota_index: usize,
     pub(crate) id: JobId,
     pub(crate) token: Token,
     pub(crate) call: Vec<u8>,
     pub(crate) timeout: Duration,
-    pub(crate) history: History,
-    pub(crate) has_key: bool,
+    pub(crate) history: RetryHistory,
+    pub(crate) has_ordering_key: bool,
     /// How long the job was overdue.
     pub(crate) overdue: Duration,
     /// The store's time of the claim.
-    pub(crate) claimed: SystemTime,
+    pub(crate) claimed_at: SystemTime,
     pub(crate) schedule: Option<Schedule>,
 }
 
@@ -135,9 +135,9 @@ pub(crate) struct Renewal {
 pub(crate) struct AttemptResult {
     pub(crate) id: JobId,
     pub(crate) token: Token,
-    pub(crate) has_key: bool,
+    pub(crate) has_ordering_key: bool,
     /// The job is to be deleted.
-    pub(crate) is_finished: bool,
+    pub(crate) deletes_job: bool,
     pub(crate) error: String,
     pub(crate) verdict: Verdict,
     pub(crate) next_run: Option<SystemTime>,
@@ -185,7 +185,7 @@ operations! {
     fn finished_transactions(transactions: &[TransactionId]) -> Vec<TransactionId>;
     /// Returns the store's time, and the origin of the recurring job's schedule.
     fn origin(name: &str) -> (SystemTime, Option<SystemTime>);
-    fn upsert(name: &str, job: &NewJob, schedule: &Rescheduled) -> JobId;
+    fn upsert(name: &str, job: &NewJob, schedule: &ScheduleUpdate) -> JobId;
     /// Deletes a recurring job, even while it runs. Returns whether it existed.
     fn remove_recurring(name: &str) -> bool;
     fn peek_heads() -> QueueHeads;

@@ -31,11 +31,11 @@ impl Transaction<'_> {
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
         match (store, self.0) {
             (Store::Postgres(store), Driver::TokioPostgres(client)) => {
-                Insert::new(store, jobs, None).on_client(client).await
+                Insert::new(store, jobs, None).execute_on_client(client).await
             }
             #[cfg(feature = "sqlx")]
             (Store::Postgres(store), Driver::Sqlx(connection)) => {
-                Insert::new(store, jobs, None).on_sqlx(connection).await
+                Insert::new(store, jobs, None).execute_on_sqlx(connection).await
             }
             #[cfg(feature = "testing")]
             (Store::Memory(store), Driver::Memory(open)) if open.belongs_to(store) => {

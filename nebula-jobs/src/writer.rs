@@ -89,16 +89,16 @@ pub(crate) struct Writer {
 
 struct Shared {
     store: Arc<Store>,
-    changed: Notify,
-    open: Mutex<BTreeSet<TransactionId>>,
-    opened: Notify,
+    jobs_changed: Notify,
+    open_transactions: Mutex<BTreeSet<TransactionId>>,
+    transaction_opened: Notify,
 }
 
 impl Writer {
     pub(crate) fn start(node: &Node, queue: &str, store: Arc<Store>) -> Self {
-        let changed = Notify::new();
-        let opened = Notify::new();
-        let shared = Arc::new(Shared { store, changed, open: Mutex::default(), opened });
+        let jobs_changed = Notify::new();
+        let transaction_opened = Notify::new();
+        let shared = Arc::new(Shared { store, jobs_changed, open_transactions: Mutex::default(), transaction_opened });
         let mut receivers = Vec::new();
         let kinds = [InsertKind::Batch, InsertKind::Isolated, InsertKind::Retry, InsertKind::Bulk];
         let queues = kinds.map(|kind| {
@@ -130,7 +130,7 @@ impl Writer {
         let mut polling = None;
         loop {
             if polling.is_none()
-                && let Some(done) = self.polled_keys.poller(jobs)
+                && let Some(done) = self.polled_keys.poller_done_token(jobs)
             {
                 // After a timeout, the last try returns the database's error.
                 let _ = timeout_at(deadline, done.cancelled()).await;
@@ -140,7 +140,7 @@ impl Writer {
                 return inserted;
             }
             if kind == InsertKind::Batch {
-                polling = self.polled_keys.try_poll(jobs);
+                polling = self.polled_keys.try_start_polling(jobs);
                 if polling.is_some() {
                     kind = InsertKind::Isolated;
                 }
@@ -169,15 +169,15 @@ impl Writer {
 
     /// Notifies the runners of a committed change.
     pub(crate) fn notify_runners(&self) {
-        self.shared.changed.notify_one();
+        self.shared.jobs_changed.notify_one();
     }
 
     pub(crate) fn notify_runners_on_commit(&self, transaction: TransactionId) {
-        let mut open = self.shared.open.lock();
-        if open.len() < MAX_WATCHED_TRANSACTIONS {
-            open.insert(transaction);
+        let mut open_transactions = self.shared.open_transactions.lock();
+        if open_transactions.len() < MAX_WATCHED_TRANSACTIONS {
+            open_transactions.insert(transaction);
         }
-        self.shared.opened.notify_one();
+        self.shared.transaction_opened.notify_one();
     }
 }
 
@@ -218,12 +218,12 @@ impl Shared {
     async fn insert(&self, kind: InsertKind, mut batch: Vec<Request>) -> Vec<Request> {
         let jobs = Vec::from_iter(batch.iter().flat_map(|request| request.jobs.iter()));
         let mut inserted = self.store.insert(kind, &jobs).await.map(Vec::into_iter);
-        let has_key = |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
+        let has_unique_key = |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
         let mut unaffected = Vec::new();
         if inserted.is_ok() {
-            self.changed.notify_one();
-        } else if is_locked(&inserted) && batch.iter().any(has_key) {
-            (batch, unaffected) = batch.into_iter().partition(has_key);
+            self.jobs_changed.notify_one();
+        } else if is_locked(&inserted) && batch.iter().any(has_unique_key) {
+            (batch, unaffected) = batch.into_iter().partition(has_unique_key);
         }
         for Request { jobs, reply, .. } in batch {
             let result = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
@@ -234,37 +234,37 @@ impl Shared {
     }
 
     async fn watch_commits(&self) {
-        let (first, max_interval) = COMMIT_POLL_INTERVALS;
-        let mut interval = first;
+        let (min_interval, max_interval) = COMMIT_POLL_INTERVALS;
+        let mut interval = min_interval;
         loop {
-            let is_idle = self.open.lock().is_empty();
+            let is_idle = self.open_transactions.lock().is_empty();
             let is_new = if is_idle {
-                self.opened.notified().map(|()| true).await
+                self.transaction_opened.notified().map(|()| true).await
             } else {
-                timeout(interval, self.opened.notified()).await.is_ok()
+                timeout(interval, self.transaction_opened.notified()).await.is_ok()
             };
             if is_new {
-                sleep(first).await;
+                sleep(min_interval).await;
             }
-            interval = if is_new { first } else { max_interval.min(interval + interval / 4) };
+            interval = if is_new { min_interval } else { max_interval.min(interval + interval / 4) };
             self.poll_commits().await;
         }
     }
 
     async fn poll_commits(&self) {
-        let watched = Vec::from_iter(self.open.lock().iter().copied());
+        let watched = Vec::from_iter(self.open_transactions.lock().iter().copied());
         // After an error, the runners find these jobs by polling.
         let finished = self.store.finished_transactions(&watched).await.unwrap_or(watched);
-        let mut open = self.open.lock();
+        let mut open_transactions = self.open_transactions.lock();
         for transaction in &finished {
-            open.remove(transaction);
-            self.changed.notify_one();
+            open_transactions.remove(transaction);
+            self.jobs_changed.notify_one();
         }
     }
 
     async fn publish(&self, node: &Node, queue: &str) {
         loop {
-            self.changed.notified().await;
+            self.jobs_changed.notified().await;
             // Runners also poll, since events may be lost.
             if let Err(error) = node.publish(JobsChanged { queue: queue.to_owned() }).await {
                 tracing::debug!(

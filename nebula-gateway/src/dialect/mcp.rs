@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{
-    ALIASES, Keywords, SERIALIZED, add_items, append_description, each_subschema, has_type,
+    ALIASES_KEYWORD, Keywords, ALWAYS_SERIALIZED_KEYWORD, add_items, append_description, for_each_subschema, has_type,
     ref_name,
 };
 
@@ -35,7 +35,7 @@ pub(crate) fn output(schema: Value) -> Value {
 
 fn convert(schema: Value, adapt: &dyn Fn(&mut Keywords)) -> Value {
     fn visit(schema: &mut Value, adapt: &dyn Fn(&mut Keywords)) {
-        each_subschema(schema, &mut |_, subschema| visit(subschema, adapt));
+        for_each_subschema(schema, &mut |_, subschema| visit(subschema, adapt));
         if let Value::Object(keywords) = schema {
             adapt_common(keywords);
             adapt(keywords);
@@ -51,7 +51,7 @@ fn adapt_common(keywords: &mut Keywords) {
         "minimum" | "maximum" | "exclusiveMinimum" | "exclusiveMaximum" => {
             value.as_f64().is_some_and(|bound| bound.abs() <= MAX_SAFE_INTEGER)
         }
-        keyword => ![ALIASES, SERIALIZED].contains(&keyword),
+        keyword => ![ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD].contains(&keyword),
     });
     let is_unknown = |format: &Value| !FORMATS.iter().any(|known| format == known);
     if keywords.get("format").is_some_and(is_unknown)
@@ -158,7 +158,7 @@ struct Inliner<'d> {
 
 impl Inliner<'_> {
     fn expand(&mut self, schema: &mut Value, depth: usize) {
-        each_subschema(schema, &mut |_, subschema| self.expand(subschema, depth + 1));
+        for_each_subschema(schema, &mut |_, subschema| self.expand(subschema, depth + 1));
         let definitions = self.definitions;
         let found = ref_name(schema).and_then(|name| definitions.get_key_value(name));
         let (Some((name, definition)), Value::Object(keywords)) = (found, schema) else { return };

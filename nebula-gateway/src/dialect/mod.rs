@@ -15,9 +15,9 @@ use serde_json::{Map, Value, json};
 use crate::openapi::DEFS_PREFIX;
 
 /// The keyword that lists the other names under which a struct accepts its fields.
-pub(crate) const ALIASES: &str = "x-aliases";
+pub(crate) const ALIASES_KEYWORD: &str = "x-aliases";
 /// The keyword that lists the optional fields that a struct always serializes.
-const SERIALIZED: &str = "x-serialized";
+const ALWAYS_SERIALIZED_KEYWORD: &str = "x-serialized";
 /// Marks the `description` of a schema that accepts more values than its type.
 pub(crate) const UNDESCRIBED_MARKER: &str = "Not described: ";
 
@@ -30,7 +30,7 @@ pub(crate) fn ref_name(schema: &Value) -> Option<&str> {
 
 /// Calls `visit` with each direct subschema and the keyword that holds it. A property that is named
 /// like a keyword is not mistaken for one, nor is an example for a schema.
-fn each_subschema(schema: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
+fn for_each_subschema(schema: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
     for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
         match (keyword.as_str(), value) {
             ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(children)) => {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    ALIASES, Keywords, SERIALIZED, add_items, append_description, each_subschema, has_type,
+    ALIASES_KEYWORD, Keywords, ALWAYS_SERIALIZED_KEYWORD, add_items, append_description, for_each_subschema, has_type,
     ref_name,
 };
 use crate::openapi::COMPONENTS_PREFIX;
@@ -58,11 +58,11 @@ fn values_of(object: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 fn convert(schema: &mut Value, is_variant: bool) {
-    each_subschema(schema, &mut |keyword, subschema| {
+    for_each_subschema(schema, &mut |keyword, subschema| {
         convert(subschema, ["anyOf", "oneOf"].contains(&keyword))
     });
     let Value::Object(keywords) = schema else { return };
-    keywords.remove(ALIASES);
+    keywords.remove(ALIASES_KEYWORD);
     require_serialized(keywords);
     if has_type(keywords, "integer") {
         set_integer_format(keywords);
@@ -77,7 +77,7 @@ fn convert(schema: &mut Value, is_variant: bool) {
 
 /// Requires the fields with a default of a struct that only responses contain.
 fn require_serialized(keywords: &mut Keywords) {
-    if let Some(Value::Array(serialized)) = keywords.remove(SERIALIZED)
+    if let Some(Value::Array(serialized)) = keywords.remove(ALWAYS_SERIALIZED_KEYWORD)
         && let Value::Array(required) = keywords.entry("required").or_insert_with(|| json!([]))
     {
         required.extend(serialized);

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::filter::{EventKey, Filter};
-use super::log::{Entry, MAX_BYTES, Message, ReplayLog, Retained, SLOT_BYTES};
+use super::log::{Entry, MAX_BYTES, Message, ReplayLog, Retained, ENTRY_REF_BYTES};
 
 /// How long a channel is kept without a client.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,8 +56,8 @@ pub(super) struct Cursor {
     pub(super) changes: watch::Receiver<()>,
 }
 
-fn passes(filter: &Filter, entry: &Entry) -> bool {
-    entry.key.as_ref().is_none_or(|key| filter.passes(key))
+fn matches(filter: &Filter, entry: &Entry) -> bool {
+    entry.key.as_ref().is_none_or(|key| filter.matches(key))
 }
 
 impl Fanout {
@@ -88,25 +88,25 @@ impl Fanout {
     }
 
     fn next_entry(&self, key: Option<EventKey>, message: Message) -> Entry {
-        Entry { position: self.position.saturating_add(message.events()), key, message }
+        Entry { position: self.position.saturating_add(message.event_count()), key, message }
     }
 
     fn append(&mut self, entry: Entry) {
         let entry = Arc::new(entry);
         self.position = entry.position;
         self.recent.push(&entry);
-        self.bytes += entry.bytes() + SLOT_BYTES;
+        self.bytes += entry.bytes() + ENTRY_REF_BYTES;
         self.bytes -= self.recent.trim(MAX_RECENT_ENTRIES, MAX_BYTES);
         for id in self.candidates(entry.key.as_ref()) {
-            let channel = self.channels.get_mut(&id).filter(|it| passes(&it.filter, &entry));
+            let channel = self.channels.get_mut(&id).filter(|it| matches(&it.filter, &entry));
             let Some(channel) = channel else { continue };
             channel.log.push(&entry);
-            self.bytes += SLOT_BYTES;
+            self.bytes += ENTRY_REF_BYTES;
             self.bytes -= channel.log.trim(MAX_CHANNEL_ENTRIES, MAX_BYTES);
             channel.changed.send_replace(());
         }
         drop(entry);
-        self.enforce_total();
+        self.enforce_memory_limit();
     }
 
     /// The channels whose filter may pass this key.
@@ -118,7 +118,7 @@ impl Fanout {
         prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied().collect()
     }
 
-    fn enforce_total(&mut self) {
+    fn enforce_memory_limit(&mut self) {
         if self.bytes <= MAX_TOTAL_BYTES {
             return;
         }
@@ -133,20 +133,20 @@ impl Fanout {
     }
 
     pub(super) fn retained(&self, filter: &Filter) -> impl Iterator<Item = Message> {
-        self.retained.iter().filter(|it| passes(filter, it)).map(|entry| entry.message.clone())
+        self.retained.iter().filter(|it| matches(filter, it)).map(|entry| entry.message.clone())
     }
 
     /// Adds a client that has everything up to `position`.
     pub(super) fn join(&mut self, filter: Filter, position: u64) -> Cursor {
-        self.enforce_total();
+        self.enforce_memory_limit();
         let id = *self.by_filter.entry(filter.clone()).or_insert(self.next_channel);
         let channel = self.channels.entry(id).or_insert_with(|| {
             self.next_channel += 1;
             for prefix in filter.prefixes() {
                 self.by_prefix.entry(prefix).or_default().insert(id);
             }
-            let log = self.recent.filtered(|entry| passes(&filter, entry));
-            self.bytes += log.len() * SLOT_BYTES;
+            let log = self.recent.filtered(|entry| matches(&filter, entry));
+            self.bytes += log.len() * ENTRY_REF_BYTES;
             Channel { filter, log, changed: watch::Sender::new(()), idle_since: None }
         });
         channel.idle_since = None;

@@ -19,7 +19,7 @@ impl EventKey {
     pub(super) fn from_json(json: String) -> Self {
         match serde_json::from_str(&json) {
             Ok(text) => Self::Text(text),
-            Err(_) if integer(&json).is_some() => Self::Integer(json),
+            Err(_) if canonical_integer(&json).is_some() => Self::Integer(json),
             Err(_) => Self::Other(json),
         }
     }
@@ -31,7 +31,7 @@ impl EventKey {
 }
 
 /// The canonical form of an integer.
-fn integer(text: &str) -> Option<String> {
+fn canonical_integer(text: &str) -> Option<String> {
     let signed = text.parse::<i128>().map(|number| number.to_string());
     signed.or_else(|_| text.parse::<u128>().map(|number| number.to_string())).ok()
 }
@@ -59,7 +59,7 @@ impl Filter {
         self.requested.as_ref().filter(|it| !it.has_wildcards()).map(Pattern::as_str)
     }
 
-    pub(super) fn passes(&self, key: &EventKey) -> bool {
+    pub(super) fn matches(&self, key: &EventKey) -> bool {
         let Self { granted, requested } = self;
         let requested = requested.as_ref();
         match key {
@@ -68,7 +68,7 @@ impl Filter {
             }
             EventKey::Integer(key) => {
                 (granted.is_all || granted.exact.contains(key))
-                    && requested.is_none_or(|it| integer(it.as_str()).as_ref() == Some(key))
+                    && requested.is_none_or(|it| canonical_integer(it.as_str()).as_ref() == Some(key))
             }
             EventKey::Other(_) => granted.is_all && requested.is_none(),
         }
@@ -77,7 +77,7 @@ impl Filter {
     /// Every key that passes starts with one of these strings.
     pub(super) fn prefixes(&self) -> Vec<String> {
         if let Some(key) = self.requested_key() {
-            integer(key).into_iter().chain([key.to_owned()]).collect()
+            canonical_integer(key).into_iter().chain([key.to_owned()]).collect()
         } else if self.granted.is_all {
             let literal =
                 self.requested.as_ref().and_then(|it| it.as_str().split(['*', '#']).next());

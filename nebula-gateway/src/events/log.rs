@@ -11,7 +11,7 @@ pub(super) const MAX_BYTES: usize = 16 << 20;
 /// The maximum number of keys whose last event is retained.
 const MAX_KEYS: usize = 16_384;
 /// The memory that a log needs to refer to an entry.
-pub(super) const SLOT_BYTES: usize = size_of::<(u64, Arc<Entry>)>();
+pub(super) const ENTRY_REF_BYTES: usize = size_of::<(u64, Arc<Entry>)>();
 
 /// What a client receives.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -24,7 +24,7 @@ pub(super) enum Message {
 
 impl Message {
     /// The number of events that the message stands for. Capped, because it comes from a peer.
-    pub(super) fn events(&self) -> u64 {
+    pub(super) fn event_count(&self) -> u64 {
         match self {
             Self::Missed(Some(count)) => (*count).clamp(1, u32::MAX.into()),
             Self::Missed(None) | Self::Event(_) => 1,
@@ -61,9 +61,9 @@ pub(super) struct ReplayLog {
 
 impl ReplayLog {
     /// A copy with only some entries. All evicted events count as its own.
-    pub(super) fn filtered(&self, passes: impl Fn(&Entry) -> bool) -> Self {
+    pub(super) fn filtered(&self, matches: impl Fn(&Entry) -> bool) -> Self {
         let mut copy = Self { entries: VecDeque::new(), bytes: 0, ..*self };
-        self.entries.iter().filter(|(_, it)| passes(it)).for_each(|(_, entry)| copy.push(entry));
+        self.entries.iter().filter(|(_, it)| matches(it)).for_each(|(_, entry)| copy.push(entry));
         copy
     }
 
@@ -74,7 +74,7 @@ impl ReplayLog {
     pub(super) fn push(&mut self, entry: &Arc<Entry>) {
         let end = self.entries.back().map_or(self.start_offset, |(offset, _)| *offset);
         self.bytes += entry.bytes();
-        self.entries.push_back((end.saturating_add(entry.message.events()), Arc::clone(entry)));
+        self.entries.push_back((end.saturating_add(entry.message.event_count()), Arc::clone(entry)));
     }
 
     /// Evicts the oldest entries beyond the limits. Returns the bytes that this has freed, which
@@ -87,7 +87,7 @@ impl ReplayLog {
             self.start_offset = offset;
             self.start_position = entry.position;
             self.bytes -= entry.bytes();
-            freed += SLOT_BYTES + Arc::into_inner(entry).map_or(0, |entry| entry.bytes());
+            freed += ENTRY_REF_BYTES + Arc::into_inner(entry).map_or(0, |entry| entry.bytes());
         }
         if self.entries.capacity() / 4 > self.len() {
             self.entries.shrink_to_fit();

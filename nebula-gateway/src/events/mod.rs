@@ -27,7 +27,7 @@ use self::fanout::{Cursor, Fanout, IDLE_TIMEOUT};
 use self::filter::{EventKey, Filter};
 use self::log::Message;
 use crate::access::AccessControl;
-use crate::response::{CallFailure, unbuffered};
+use crate::response::{CallFailure, disable_proxy_buffering};
 
 /// The header in which a reconnecting browser sends the id of the last event it received.
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
@@ -60,16 +60,16 @@ pub(crate) async fn handle(
     Query(EventQuery { key }): Query<EventQuery>,
     request: Parts,
 ) -> Result<Response, CallFailure> {
-    let (_, scope) = route.access.admit(&request).await?;
+    let (_, scope) = route.access.authorize_request(&request).await?;
     let forbidden = || Status::forbidden("this client may not read these events");
     let filter = Filter::new(scope.event_keys(&route.name).ok_or_else(forbidden)?, key.as_deref())?;
-    let feed = route.running();
+    let feed = route.get_or_start_feed();
     // If the node has stopped, the stream is empty. After an error, a browser would not reconnect.
     let _ = feed.is_subscribed.clone().wait_for(|is_subscribed| *is_subscribed).await;
     let last_id = request.headers.get(LAST_EVENT_ID_HEADER).and_then(|id| id.to_str().ok());
     let events = feed.stream(filter, last_id).take_until(scope.into_revoked());
     let events = Sse::new(events.map(Ok::<_, Infallible>));
-    Ok(unbuffered(events.keep_alive(KeepAlive::default()).into_response()))
+    Ok(disable_proxy_buffering(events.keep_alive(KeepAlive::default()).into_response()))
 }
 
 impl ExposedEvents {
@@ -78,20 +78,20 @@ impl ExposedEvents {
     }
 
     /// Returns the running feed, starting it if necessary.
-    fn running(self: &Arc<Self>) -> Arc<RunningFeed> {
+    fn get_or_start_feed(self: &Arc<Self>) -> Arc<RunningFeed> {
         let mut running = self.running.lock();
         let current = running.get_or_insert_with(|| {
             let (subscribed, is_subscribed) = watch::channel(false);
             let run_id = RandomState::new().build_hasher().finish();
             let running = Arc::new(RunningFeed { run_id, fanout: Mutex::default(), is_subscribed });
-            tokio::spawn(Arc::clone(self).collect(Arc::clone(&running), subscribed));
+            tokio::spawn(Arc::clone(self).run_feed(Arc::clone(&running), subscribed));
             running
         });
         Arc::clone(current)
     }
 
     /// Buffers events until the node stops, or no client can resume any more.
-    async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, subscribed: watch::Sender<bool>) {
+    async fn run_feed(self: Arc<Self>, running: Arc<RunningFeed>, subscribed: watch::Sender<bool>) {
         let mut feed = event_feed(&self.node, &self.name);
         let mut sweeps = interval(IDLE_TIMEOUT / 4);
         loop {
@@ -143,7 +143,7 @@ impl RunningFeed {
         last_id: Option<&str>,
     ) -> impl Stream<Item = Event> + use<> {
         let mut fanout = self.fanout.lock();
-        let resume_at = last_id.and_then(|id| self.position(id));
+        let resume_at = last_id.and_then(|id| self.parse_position(id));
         let resume_at = resume_at.filter(|position| *position <= fanout.position());
         let mut first = Vec::new();
         if resume_at.is_none() {
@@ -183,7 +183,7 @@ impl RunningFeed {
     }
 
     /// The position in an SSE id, if the id belongs to this feed.
-    fn position(&self, id: &str) -> Option<u64> {
+    fn parse_position(&self, id: &str) -> Option<u64> {
         let (run_id, position) = id.split_once('-')?;
         position.parse().ok().filter(|_| u64::from_str_radix(run_id, 16) == Ok(self.run_id))
     }

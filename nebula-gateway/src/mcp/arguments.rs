@@ -22,21 +22,21 @@ use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::dialect::{ALIASES, UNDESCRIBED_MARKER, ref_name};
+use crate::dialect::{ALIASES_KEYWORD, UNDESCRIBED_MARKER, ref_name};
 
 /// The maximum number of comparisons of a value with a subschema.
 const MAX_STEPS: usize = 100_000;
 /// The maximum nesting depth that is checked. Each level parses its content again.
 const MAX_DEPTH: usize = 16;
 /// The maximum number of unknown fields that are reported, and the length of each in bytes.
-const MAX_REPORTED: usize = 8;
+const MAX_REPORTED_FIELDS: usize = 8;
 const MAX_PATH_BYTES: usize = 200;
 
 /// Arguments that may be passed to the method.
-pub(super) struct Checked {
+pub(super) struct CheckedArguments {
     pub(super) arguments: Box<RawValue>,
     /// A warning for the model.
-    pub(super) note: Option<String>,
+    pub(super) warning: Option<String>,
 }
 
 /// Checks an object of arguments. Fails if a field is misspelled.
@@ -44,19 +44,19 @@ pub(super) fn check(
     provided: Box<RawValue>,
     schema: &Value,
     definitions: &SchemaDefinitions,
-) -> Result<Checked, Status> {
+) -> Result<CheckedArguments, Status> {
     let mut checker =
         Checker { definitions, steps: 0, misspelled: Vec::new(), unknown: Vec::new() };
-    let changed = checker.value(&provided, vec![schema], "", 0);
+    let changed = checker.check_value(&provided, vec![schema], "", 0);
     if !checker.misspelled.is_empty() {
         return Err(Status::bad_request(checker.misspelled.join("; ")));
     }
-    let note = (!checker.unknown.is_empty()).then(|| {
+    let warning = (!checker.unknown.is_empty()).then(|| {
         let fields = checker.unknown.join("`, `");
         format!("Warning: not in the input schema, and probably ignored: `{fields}`")
     });
     let arguments = changed.and_then(|json| RawValue::from_string(json).ok()).unwrap_or(provided);
-    Ok(Checked { arguments, note })
+    Ok(CheckedArguments { arguments, warning })
 }
 
 struct Checker<'s> {
@@ -68,7 +68,7 @@ struct Checker<'s> {
 
 impl<'s> Checker<'s> {
     /// Checks a value that should match one of `schemas`. Returns its JSON if that has changed.
-    fn value(
+    fn check_value(
         &mut self,
         value: &RawValue,
         schemas: Vec<&'s Value>,
@@ -80,7 +80,7 @@ impl<'s> Checker<'s> {
         }
         let variants = self.variants(schemas)?;
         if !value.get().starts_with('"') {
-            return self.container(value, &variants, path, depth);
+            return self.check_container(value, &variants, path, depth);
         }
         if variants.iter().any(|variant| accepts(variant, value)) {
             return None;
@@ -88,7 +88,7 @@ impl<'s> Checker<'s> {
         let text: String = serde_json::from_str(value.get()).ok()?;
         let inner: &RawValue = serde_json::from_str(&text).ok()?;
         variants.iter().find(|variant| accepts(variant, inner))?;
-        self.container(inner, &variants, path, depth).or_else(|| Some(inner.get().to_owned()))
+        self.check_container(inner, &variants, path, depth).or_else(|| Some(inner.get().to_owned()))
     }
 
     /// Resolves references and unions. Returns `None` if any value may match.
@@ -96,7 +96,7 @@ impl<'s> Checker<'s> {
         let mut variants = Vec::new();
         let mut seen = BTreeSet::new();
         while let Some(schema) = pending.pop() {
-            self.step()?;
+            self.consume_step()?;
             let union = ["anyOf", "oneOf", "allOf"].map(|it| schema.get(it)?.as_array());
             pending.extend(union.into_iter().flatten().flatten());
             let name = ref_name(schema);
@@ -112,12 +112,12 @@ impl<'s> Checker<'s> {
         Some(variants)
     }
 
-    fn step(&mut self) -> Option<()> {
+    fn consume_step(&mut self) -> Option<()> {
         self.steps += 1;
         (self.steps <= MAX_STEPS).then_some(())
     }
 
-    fn container(
+    fn check_container(
         &mut self,
         value: &RawValue,
         variants: &[&'s Value],
@@ -126,13 +126,13 @@ impl<'s> Checker<'s> {
     ) -> Option<String> {
         let variants = variants.iter().copied().filter(|variant| accepts(variant, value));
         match value.get().as_bytes().first()? {
-            b'[' => self.array(value, &Vec::from_iter(variants), path, depth + 1),
-            b'{' => self.object(value, variants.collect(), path, depth + 1),
+            b'[' => self.check_array(value, &Vec::from_iter(variants), path, depth + 1),
+            b'{' => self.check_object(value, variants.collect(), path, depth + 1),
             _ => None,
         }
     }
 
-    fn array(
+    fn check_array(
         &mut self,
         value: &RawValue,
         variants: &[&'s Value],
@@ -141,11 +141,11 @@ impl<'s> Checker<'s> {
     ) -> Option<String> {
         let items: Vec<&RawValue> = serde_json::from_str(value.get()).ok()?;
         let changed = items.iter().enumerate().map(|(index, item)| {
-            self.step()?;
+            self.consume_step()?;
             let schemas = variants.iter().map(|array| {
                 array.get("prefixItems").and_then(|list| list.get(index)).or(array.get("items"))
             });
-            self.value(item, schemas.collect::<Option<_>>()?, &format!("{path}[{index}]"), depth)
+            self.check_value(item, schemas.collect::<Option<_>>()?, &format!("{path}[{index}]"), depth)
         });
         let changed: Vec<_> = changed.collect();
         changed.iter().find(|item| item.is_some())?;
@@ -154,7 +154,7 @@ impl<'s> Checker<'s> {
         Some(format!("[{}]", Vec::from_iter(items).join(",")))
     }
 
-    fn object(
+    fn check_object(
         &mut self,
         value: &RawValue,
         mut variants: Vec<&'s Value>,
@@ -166,7 +166,7 @@ impl<'s> Checker<'s> {
         let mut changed = Vec::new();
         for (name, field) in &entries {
             self.steps += variants.len();
-            self.step()?;
+            self.consume_step()?;
             // Drop the variants with another tag.
             variants.retain(|variant| property(variant, name).is_none_or(|it| has_tag(it, field)));
         }
@@ -179,9 +179,9 @@ impl<'s> Checker<'s> {
             });
             let schemas: Vec<_> = schemas.collect();
             if schemas.is_empty() {
-                self.report(name, path, &variants, &entries);
+                self.record_unknown_field(name, path, &variants, &entries);
             }
-            changed.push(self.value(field, schemas, path, depth));
+            changed.push(self.check_value(field, schemas, path, depth));
         }
         changed.iter().find(|field| field.is_some())?;
         let entries = entries.iter().zip(&changed).map(|((name, old), new)| {
@@ -191,9 +191,9 @@ impl<'s> Checker<'s> {
     }
 
     /// Records a field that no variant lists, if the service would silently ignore it.
-    fn report(&mut self, name: &str, path: &str, variants: &[&Value], provided: &[Entry<'_>]) {
+    fn record_unknown_field(&mut self, name: &str, path: &str, variants: &[&Value], provided: &[Entry<'_>]) {
         let may_accept = |variant: &&Value| {
-            let aliases = variant.get(ALIASES).and_then(Value::as_array);
+            let aliases = variant.get(ALIASES_KEYWORD).and_then(Value::as_array);
             let text = variant.get("description").and_then(Value::as_str);
             aliases.is_some_and(|list| list.iter().any(|alias| alias == name))
                 || text.is_some_and(|text| text.contains(UNDESCRIBED_MARKER))
@@ -203,7 +203,7 @@ impl<'s> Checker<'s> {
         };
         // The service rejects an unknown field of a closed object, and lists the known ones.
         let is_closed = |it: &&Value| it.get("additionalProperties") == Some(&Value::Bool(false));
-        let is_full = self.misspelled.len() + self.unknown.len() >= MAX_REPORTED;
+        let is_full = self.misspelled.len() + self.unknown.len() >= MAX_REPORTED_FIELDS;
         if is_full || variants.iter().any(may_accept) || variants.iter().all(is_closed) {
             return;
         }

@@ -60,7 +60,7 @@ impl<'j> Fields<'j> {
         self.0.get(name).copied().filter(|value| value.get() != "null")
     }
 
-    pub(super) fn text(&self, name: &str) -> Option<String> {
+    pub(super) fn string(&self, name: &str) -> Option<String> {
         serde_json::from_str(self.get(name)?.get()).ok()
     }
 
@@ -89,10 +89,10 @@ impl<'j> Message<'j> {
         let invalid = |text: &str| RpcError::new(400, INVALID_REQUEST, text);
         let fields = Fields::from_object(json)
             .ok_or_else(|| invalid("the body must be one object, not a batch"))?;
-        if fields.text("jsonrpc").as_deref() != Some("2.0") {
+        if fields.string("jsonrpc").as_deref() != Some("2.0") {
             return Err(invalid("`jsonrpc` must be \"2.0\""));
         }
-        let method = fields.text("method").ok_or_else(|| invalid("`method` must be a string"))?;
+        let method = fields.string("method").ok_or_else(|| invalid("`method` must be a string"))?;
         let id = fields.0.get("id").copied();
         if id.is_some_and(|id| !is_id(id)) {
             return Err(invalid("`id` must be a string or an integer"));
@@ -111,7 +111,7 @@ impl<'j> Message<'j> {
     /// Validates the protocol version of a request, and the requirements of that version.
     pub(super) fn protocol_family(&self, headers: &HeaderMap) -> Result<ProtocolFamily, RpcError> {
         const VERSION_HEADER: &str = "mcp-protocol-version";
-        let declared = self.meta.text(META_VERSION);
+        let declared = self.meta.string(META_VERSION);
         if declared.is_some() {
             check_header(headers, VERSION_HEADER, declared.as_deref())?;
         } else if self.method == "initialize" {
@@ -138,7 +138,7 @@ impl<'j> Message<'j> {
         }
         check_header(headers, "mcp-method", Some(&self.method))?;
         if self.method == "tools/call" {
-            check_header(headers, NAME_HEADER, self.params.text("name").as_deref())?;
+            check_header(headers, NAME_HEADER, self.params.string("name").as_deref())?;
         }
         Ok(ProtocolFamily::Stateless)
     }

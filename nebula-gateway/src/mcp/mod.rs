@@ -21,11 +21,11 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use self::arguments::Checked;
+use self::arguments::CheckedArguments;
 use self::message::{HANDSHAKE_VERSIONS, Message, ProtocolFamily, RpcError, versions};
 pub use self::options::Tool;
 use crate::call::{
-    AdmittedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER,
+    AuthorizedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER,
 };
 use crate::descriptions::MAX_AGE;
 use crate::gateway::ApiSettings;
@@ -108,13 +108,13 @@ impl McpServer {
     async fn dispatch(
         &self,
         message: &Message<'_>,
-        request: AdmittedRequest,
+        request: AuthorizedRequest,
     ) -> Result<RpcResult, RpcError> {
         let protocol_family = message.protocol_family(&request.parts.headers)?;
         let capabilities = json!({ "tools": {} });
         let mut result: RpcResult = match (&*message.method, protocol_family) {
             ("initialize", ProtocolFamily::Handshake) => {
-                let requested = message.params.text("protocolVersion");
+                let requested = message.params.string("protocolVersion");
                 let supported =
                     requested.as_deref().filter(|requested| HANDSHAKE_VERSIONS.contains(requested));
                 json!({
@@ -145,7 +145,7 @@ impl McpServer {
         &self,
         message: &Message<'_>,
         protocol_family: ProtocolFamily,
-        request: &AdmittedRequest,
+        request: &AuthorizedRequest,
     ) -> Result<Value, RpcError> {
         if message.params.get("cursor").is_some() {
             return Err(RpcError::invalid_params("invalid cursor: the tool list is not paginated"));
@@ -160,7 +160,7 @@ impl McpServer {
         let mut tools = Vec::new();
         let mut is_complete = true;
         for (name, (options, tool)) in &self.tools {
-            if !request.scope.lists(&tool.service, &tool.method) {
+            if !request.scope.allows_method(&tool.service, &tool.method) {
                 continue;
             }
             let service = services.get(&*tool.service).and_then(Option::as_deref);
@@ -181,20 +181,20 @@ impl McpServer {
     async fn call(
         &self,
         message: &Message<'_>,
-        mut request: AdmittedRequest,
+        mut request: AuthorizedRequest,
     ) -> Result<RpcResult, RpcError> {
-        let tool = message.params.text("name").and_then(|name| self.tools.get(&name));
-        let tool = tool.filter(|(_, tool)| request.scope.lists(&tool.service, &tool.method));
+        let tool = message.params.string("name").and_then(|name| self.tools.get(&name));
+        let tool = tool.filter(|(_, tool)| request.scope.allows_method(&tool.service, &tool.method));
         let (_, tool) = tool.ok_or_else(|| {
             RpcError::invalid_params("unknown tool; call `tools/list` for the available tools")
         })?;
         let arguments = message.arguments()?;
-        if let Some(parent) = message.meta.text(TRACEPARENT_HEADER) {
+        if let Some(parent) = message.meta.string(TRACEPARENT_HEADER) {
             request
-                .continue_trace(&parent, &message.meta.text(TRACESTATE_HEADER).unwrap_or_default());
+                .continue_trace(&parent, &message.meta.string(TRACESTATE_HEADER).unwrap_or_default());
         }
-        let (arguments, note) = match self.check(tool, arguments).await {
-            Ok(checked) => (Ok(checked.arguments), checked.note),
+        let (arguments, warning) = match self.check(tool, arguments).await {
+            Ok(checked) => (Ok(checked.arguments), checked.warning),
             Err(status) => (Err(status), None),
         };
         let called =
@@ -208,7 +208,7 @@ impl McpServer {
                 (format!(r#"{{"executed":"{executed}","error":{error}}}"#), None)
             }
         };
-        let content = [text].into_iter().chain(note);
+        let content = [text].into_iter().chain(warning);
         let content = Value::from_iter(content.map(|text| json!({ "type": "text", "text": text })));
         let fields = json!({ "content": content, "isError": structured.is_none() });
         Ok(RpcResult { fields, structured })
@@ -219,7 +219,7 @@ impl McpServer {
         &self,
         tool: &ExposedMethod,
         unchecked: Box<RawValue>,
-    ) -> Result<Checked, Status> {
+    ) -> Result<CheckedArguments, Status> {
         if self.settings.checks_arguments
             && let Some(service) = tool.descriptions.get(&tool.service).await
             && let Some(method) = tool.find(Some(&service))
@@ -230,7 +230,7 @@ impl McpServer {
                 &service.definitions,
             );
         }
-        Ok(Checked { arguments: unchecked, note: None })
+        Ok(CheckedArguments { arguments: unchecked, warning: None })
     }
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::Tool;
-use crate::call::{AdmittedRequest, ExposedMethod, MethodOutput};
+use crate::call::{AuthorizedRequest, ExposedMethod, MethodOutput};
 use crate::dialect;
 use crate::gateway::ApiSettings;
 use crate::keyed::{add_key_argument, take_key_argument};
@@ -44,7 +44,7 @@ pub(super) fn definition(
     name: &str,
     tool: &Tool,
     description: Option<(&ServiceDescription, &MethodDescription)>,
-    request: &AdmittedRequest,
+    request: &AuthorizedRequest,
     settings: &ApiSettings,
 ) -> Value {
     let title = tool.title.clone().unwrap_or_else(|| format!("{}.{}", tool.service, tool.method));
@@ -96,7 +96,7 @@ fn output_schema(service: &ServiceDescription, method: &MethodDescription) -> Va
 pub(super) async fn call(
     tool: &ExposedMethod,
     arguments: Box<RawValue>,
-    request: &mut AdmittedRequest,
+    request: &mut AuthorizedRequest,
     max_bytes: usize,
 ) -> Result<Box<RawValue>, CallFailure> {
     let started = Instant::now();
@@ -104,7 +104,7 @@ pub(super) async fn call(
     let arguments = take_key_argument(arguments, service.as_deref(), &mut request.headers)?;
     let result = match tool.call(arguments, request).await? {
         MethodOutput::Value(value) => Box::<str>::from(value).into(),
-        MethodOutput::Items(items, call_timeout) => {
+        MethodOutput::Stream(items, call_timeout) => {
             let timed_out =
                 Status::new("timeout", 504, "timed out waiting for the stream to finish");
             let remaining = call_timeout.saturating_sub(started.elapsed());

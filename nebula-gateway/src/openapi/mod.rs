@@ -47,7 +47,7 @@ pub(crate) async fn handle(
     request: Parts,
 ) -> Result<Response, CallFailure> {
     let is_private = document.access.scope.is_some();
-    let scope = if is_private { document.access.admit(&request).await?.1 } else { Scope::all() };
+    let scope = if is_private { document.access.authorize_request(&request).await?.1 } else { Scope::all() };
     let services =
         join_all(document.methods.keys().map(|name| document.descriptions.get_schemas(name)));
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
@@ -96,11 +96,11 @@ impl OpenApiDocument {
         let mut tags = Vec::new();
         let mut definitions = SchemaDefinitions::default();
         if !self.settings.adapts_schemas {
-            add_status(&mut definitions, "Status");
+            add_status_schema(&mut definitions, "Status");
         }
         for ((name, methods), service) in self.methods.iter().zip(services) {
             let mut methods = methods.clone();
-            methods.retain(|method| scope.lists(name, method));
+            methods.retain(|method| scope.allows_method(name, method));
             if methods.is_empty() {
                 continue;
             }
@@ -121,7 +121,7 @@ impl OpenApiDocument {
         }
         // A type of the application keeps its name.
         let is_taken = self.settings.adapts_schemas && definitions.get("Status").is_some();
-        let status = add_status(&mut definitions, if is_taken { "NebulaStatus" } else { "Status" });
+        let status = add_status_schema(&mut definitions, if is_taken { "NebulaStatus" } else { "Status" });
         let schemas = definitions.iter().map(|(name, schema)| (name.to_owned(), schema.clone()));
         let mut schemas = schemas.collect();
         paths.values_mut().for_each(|item| name_application_error(item, &mut schemas));
@@ -136,7 +136,7 @@ impl OpenApiDocument {
             "paths": paths,
             "components": { "schemas": schemas },
         });
-        refer_to_components(&mut document, &status);
+        rewrite_refs(&mut document, &status);
         self.add_security(&mut document);
         document
     }
@@ -156,7 +156,7 @@ impl OpenApiDocument {
 }
 
 /// Defines the body of an error response, and returns the name that it got.
-fn add_status(definitions: &mut SchemaDefinitions, name: &str) -> String {
+fn add_status_schema(definitions: &mut SchemaDefinitions, name: &str) -> String {
     let reference = format!("{DEFS_PREFIX}{name}");
     let added = definitions
         .add(json!({ "$ref": reference, "$defs": { name: operation::status_schema() } }));
@@ -210,9 +210,9 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
 }
 
 /// Points all references to `components`. `status` names the body of an error response.
-fn refer_to_components(value: &mut Value, status: &str) {
+fn rewrite_refs(value: &mut Value, status: &str) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|it| refer_to_components(it, status)),
+        Value::Array(items) => items.iter_mut().for_each(|it| rewrite_refs(it, status)),
         Value::Object(entries) => {
             if let Some(Value::String(target)) = entries.get_mut("$ref")
                 && let Some(name) = if target == STATUS_PLACEHOLDER {
@@ -223,7 +223,7 @@ fn refer_to_components(value: &mut Value, status: &str) {
             {
                 *target = format!("{COMPONENTS_PREFIX}{name}");
             }
-            entries.values_mut().for_each(|it| refer_to_components(it, status));
+            entries.values_mut().for_each(|it| rewrite_refs(it, status));
         }
         _ => {}
     }
@@ -231,11 +231,11 @@ fn refer_to_components(value: &mut Value, status: &str) {
 
 /// The path of a method or an event stream. Braces, which are route syntax, are percent-encoded.
 pub(crate) fn path(group: &str, name: &str) -> String {
-    format!("/{}/{}", encode(group), encode(name))
+    format!("/{}/{}", encode_path_segment(group), encode_path_segment(name))
 }
 
 /// Percent-encodes a name as a path segment.
-fn encode(name: &str) -> String {
+fn encode_path_segment(name: &str) -> String {
     let mut encoded = String::new();
     for byte in name.bytes() {
         match byte {

@@ -100,7 +100,7 @@ fn summary(docs: &str) -> String {
 
 /// The error responses of a method, by HTTP status code.
 fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
-    let mut responses = Map::from_iter([("default".to_owned(), status("The call failed"))]);
+    let mut responses = Map::from_iter([("default".to_owned(), status_response("The call failed"))]);
     let schemas = method.and_then(|method| method.schemas.as_ref());
     match schemas.map(|schemas| (&schemas.error, &schemas.statuses)) {
         Some((None, _)) => {}
@@ -111,7 +111,7 @@ fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
                 codes.entry(http.to_string()).or_default().push(format!("`{code}`"));
             }
             responses
-                .extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
+                .extend(codes.into_iter().map(|(http, codes)| (http, status_response(&codes.join(", ")))));
         }
         Some((Some(error), None)) => {
             drop(responses.insert("422".to_owned(), application_error(error)))
@@ -155,7 +155,7 @@ pub(super) fn events(name: &str, schema: Option<Value>) -> Value {
         }],
         "responses": {
             "200": response(text, "text/event-stream", schema),
-            "default": status("The request was rejected"),
+            "default": status_response("The request was rejected"),
         },
     })
 }
@@ -164,7 +164,7 @@ fn response(description: &str, media_type: &str, schema: Value) -> Value {
     json!({ "description": description, "content": { media_type: { "schema": schema } } })
 }
 
-fn status(description: &str) -> Value {
+fn status_response(description: &str) -> Value {
     response(description, "application/json", json!({ "$ref": STATUS_PLACEHOLDER }))
 }
 

@@ -36,7 +36,7 @@ pub(super) struct ConnectionFlags {
 impl ConnectionFlags {
     /// Sets whether the connection is reset if it ends mid-response. HTTP/1.0 has no other way to
     /// signal truncation, because closing the connection ends the response.
-    pub(super) fn resets_on_failure(&self, resets: bool) {
+    pub(super) fn set_reset_on_failure(&self, resets: bool) {
         self.resets_on_failure.store(resets, Ordering::Relaxed);
     }
 

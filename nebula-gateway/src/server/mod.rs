@@ -139,11 +139,11 @@ impl<T> Serve<'_, T> {
 
     async fn run(self) -> T {
         let Self { listener, app, stop, delay, grace } = self;
-        let (phase, phases) = watch::channel(StopPhase::Serving);
+        let (phase, phases) = watch::channel(ShutdownPhase::Serving);
         let mut connections = JoinSet::new();
         let mut stop = pin!(async {
             let output = stop.await;
-            phase.send_replace(StopPhase::Delaying);
+            phase.send_replace(ShutdownPhase::Delaying);
             sleep(delay).await;
             output
         });
@@ -156,7 +156,7 @@ impl<T> Serve<'_, T> {
                 output = &mut stop => break output,
             }
         };
-        phase.send_replace(StopPhase::Stopping);
+        phase.send_replace(ShutdownPhase::Stopping);
         // Closing a listener resets the connections in its backlog, and a proxy cannot tell whether
         // their requests ran.
         let wait = if drop_syn_packets(&listener) { HANDSHAKE_WAIT } else { Duration::ZERO };
@@ -170,7 +170,7 @@ impl<T> Serve<'_, T> {
         let all_closed = async {
             let closing = async {
                 sleep(LINGER.min(grace / 2)).await;
-                phase.send_replace(StopPhase::Closing);
+                phase.send_replace(ShutdownPhase::Closing);
                 std::future::pending::<()>().await;
             };
             let joined = async { while connections.join_next().await.is_some() {} };
@@ -206,7 +206,7 @@ impl<T> fmt::Debug for Serve<'_, T> {
 
 /// The phase of a graceful shutdown.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum StopPhase {
+enum ShutdownPhase {
     Serving,
     /// `/ready` fails, and each connection is closed after its response.
     Delaying,
@@ -218,18 +218,18 @@ enum StopPhase {
 
 /// An extension on every request that [`serve`] receives.
 #[derive(Clone, Debug)]
-pub(crate) struct ServerState(watch::Receiver<StopPhase>);
+pub(crate) struct ServerState(watch::Receiver<ShutdownPhase>);
 
 impl ServerState {
     /// Whether shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
-        *self.0.borrow() > StopPhase::Serving
+        *self.0.borrow() > ShutdownPhase::Serving
     }
 
     /// Waits until the server stops accepting connections.
     async fn until_stopping(mut self) {
         // A dropped sender also means that the server has stopped.
-        let _ = self.0.wait_for(|phase| *phase >= StopPhase::Stopping).await;
+        let _ = self.0.wait_for(|phase| *phase >= ShutdownPhase::Stopping).await;
     }
 
     /// Applies the server's guarantees to a response of the app.
@@ -282,7 +282,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<StopPhase>) {
+async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<ShutdownPhase>) {
     // Disable Nagle's algorithm: events are small and should not be delayed.
     let _ = stream.set_nodelay(true);
     // Limit unsent data, or a slow client would have to read megabytes before a write makes
@@ -293,7 +293,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
     let timer = RequestTimer::new(&connection);
     let server = ServerState(phases.clone());
     let service = service_fn(move |request: Request<Incoming>| {
-        connection.resets_on_failure(request.version() == Version::HTTP_10);
+        connection.set_reset_on_failure(request.version() == Version::HTTP_10);
         let mut request = request.map(|body| Body::new(RequestBody::new(body, &connection)));
         request.extensions_mut().insert(server.clone());
         normalize(request.uri_mut());
@@ -317,7 +317,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
         // Prefer a request that has already arrived over the shutdown.
         biased;
         _ = &mut served => return,
-        _ = phases.wait_for(|phase| *phase == StopPhase::Closing) => {}
+        _ = phases.wait_for(|phase| *phase == ShutdownPhase::Closing) => {}
     }
     served.as_mut().graceful_shutdown();
     let _ = served.await;

@@ -2,7 +2,7 @@
 //! table. `target` is the quoted name of the schema.
 
 /// The columns of format 2 are added together.
-pub(crate) const HAS_COLUMNS: &str = "exists (select from pg_attribute
+pub(crate) const HAS_CRON_COLUMNS: &str = "exists (select from pg_attribute
     where attrelid = to_regclass(target || '.nebula_jobs') and attname = 'next_run')";
 
 /// The columns of format 4 are added together, and never before those of format 2.
@@ -19,14 +19,14 @@ pub(crate) const CLAIM_SOURCE: &str = "(select prosrc from pg_proc, unnest(proco
 
 /// An aggregate over `nebula_jobs_format`: whether release 0.1.0 created the table. Format 3
 /// records this by repeating the identity. In format 2, the rows then come from two transactions.
-pub(crate) const IS_INHERITED: &str = "case max(version) when 1 then true
+pub(crate) const IS_LEGACY_TABLE: &str = "case max(version) when 1 then true
     when 2 then count(distinct xmin::text) > 1 else count(distinct identity) < count(*) end";
 
 /// The next statement that the indexes need, or null. An index gets its name only once it is valid,
 /// because the functions choose their queries by that name. The index of format 1 goes last: the
 /// planner might prefer it, and then read the backlog of other methods. Likewise, `coalesce` keeps
 /// it from using `nebula_jobs_ready` for the queries of the other indexes.
-pub(crate) const INDEX_STEP: &str = r#"coalesce(
+pub(crate) const NEXT_INDEX_STATEMENT: &str = r#"coalesce(
     (select case
         when not built.indisvalid then format('drop index concurrently %s.%s', target, name)
         when draft.indisvalid is null then
@@ -63,16 +63,16 @@ pub(super) const TABLE_LOCKS: &str = "pg_locks l
         and l.database = (select oid from pg_database where datname = current_database())";
 
 /// Whether the functions are those of this release, for the columns that the table has.
-pub(crate) fn is_current() -> String {
+pub(crate) fn has_current_functions() -> String {
     format!(
         "exists (select from {CLAIM_SOURCE} as claim where prosrc like '%nebula_jobs_horizon%'
-    and (prosrc like '%nebula_jobs_pick%') = {HAS_COLUMNS})"
+    and (prosrc like '%nebula_jobs_pick%') = {HAS_CRON_COLUMNS})"
     )
 }
 
 /// A query for the sessions that are changing an index or vacuuming. Autovacuum, which has no role,
 /// gives way by itself.
-pub(crate) fn maintainers() -> String {
+pub(crate) fn maintenance_sessions() -> String {
     format!(
         "select l.pid from {TABLE_LOCKS} and l.mode = 'ShareUpdateExclusiveLock'
         and l.pid not in (select pid from pg_stat_activity where usesysid is null)"
@@ -81,7 +81,7 @@ pub(crate) fn maintainers() -> String {
 
 /// Describes the oldest transaction that the migration waits for, or is null. It omits the
 /// statement, which may contain private data. Postgres hides the times of other roles' sessions.
-pub(crate) fn blocker() -> String {
+pub(crate) fn blocking_transaction() -> String {
     format!(
         "(select case when coalesce(pid, 0) = 0 then 'a prepared transaction' else format(
         'the transaction of process %s (%s)', pid, concat_ws(', ', 'role ' || usename,
@@ -94,6 +94,6 @@ pub(crate) fn blocker() -> String {
     ) as blockers left join pg_stat_activity using (pid)
     where (xact_start > clock_timestamp() - interval '250 ms') is not true
     order by xact_start, application_name = 'nebula-jobs', is_reader desc, pid limit 1)",
-        maintainers()
+        maintenance_sessions()
     )
 }

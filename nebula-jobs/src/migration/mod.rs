@@ -16,14 +16,14 @@
 pub(crate) mod catalog;
 
 use self::catalog::{
-    HAS_COLUMNS, HAS_FAIR_COLUMNS, INDEX_STEP, IS_INHERITED, MAX_INDEX_STEPS, TABLE_LOCKS,
+    HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT, IS_LEGACY_TABLE, MAX_INDEX_STEPS, TABLE_LOCKS,
 };
 
 /// The newest format that this release knows.
 pub(crate) const CURRENT_FORMAT: i32 = 4;
 
 /// A `from` clause: the settings that could abort an index build. The last is new in Postgres 17.
-pub(crate) const TIMEOUTS: &str =
+pub(crate) const TIMEOUT_SETTINGS: &str =
     "pg_settings where name in ('statement_timeout', 'lock_timeout', 'transaction_timeout')";
 
 /// Returns the SQL that creates the queue's tables and functions in the first schema of the
@@ -43,7 +43,7 @@ pub fn migration_sql() -> String {
     format!(
         "{}-- For a large or busy table of an earlier release, use `nebula jobs migration --online`.\n{}",
         header(),
-        step(Mode::Atomic)
+        step_sql(Mode::Atomic)
     )
 }
 
@@ -61,13 +61,13 @@ pub fn online_migration_sql() -> String {
         "{}-- Run it with psql, outside a transaction and not through a pooler.
 \\set ON_ERROR_STOP on
 set default_transaction_isolation = 'read committed';
-select format('set %s = 0', name) from {TIMEOUTS} \\gexec
-{}{}select $sql$select {INDEX_STEP} from quote_ident(current_schema()) as target
+select format('set %s = 0', name) from {TIMEOUT_SETTINGS} \\gexec
+{}{}select $sql$select {NEXT_INDEX_STATEMENT} from quote_ident(current_schema()) as target
 where (select max(version) from nebula_jobs_format) = {CURRENT_FORMAT}$sql$ as index_step \\gset
 {}",
         header(),
-        step(Mode::Prepare),
-        step(Mode::Wait),
+        step_sql(Mode::Prepare),
+        step_sql(Mode::AddColumns),
         ":index_step \\gexec\n".repeat(MAX_INDEX_STEPS)
     )
 }
@@ -95,14 +95,14 @@ pub(crate) enum Mode {
     Prepare,
     /// Step 2, or nothing if the table is in use.
     #[cfg(feature = "postgres")]
-    Try,
+    TryAddColumns,
     /// Step 2, in as many transactions as it takes.
-    Wait,
+    AddColumns,
     /// All steps, in the caller's transaction.
     Atomic,
 }
 
-pub(crate) fn step(mode: Mode) -> String {
+pub(crate) fn step_sql(mode: Mode) -> String {
     let format_1 =
         include_str!("../format-1.sql").replace("create function", "create or replace function");
     format!(
@@ -110,18 +110,18 @@ pub(crate) fn step(mode: Mode) -> String {
         mode = match mode {
             Mode::Prepare => "prepare",
             #[cfg(feature = "postgres")]
-            Mode::Try => "try",
-            Mode::Wait => "wait",
+            Mode::TryAddColumns => "try",
+            Mode::AddColumns => "wait",
             Mode::Atomic => "atomic",
         },
         format = CURRENT_FORMAT,
-        has_columns = HAS_COLUMNS,
+        has_columns = HAS_CRON_COLUMNS,
         has_fair_columns = HAS_FAIR_COLUMNS,
-        index_step = INDEX_STEP,
-        is_inherited = IS_INHERITED,
+        index_step = NEXT_INDEX_STATEMENT,
+        is_inherited = IS_LEGACY_TABLE,
         table_locks = TABLE_LOCKS,
-        is_current = catalog::is_current(),
-        blocker = catalog::blocker(),
+        is_current = catalog::has_current_functions(),
+        blocker = catalog::blocking_transaction(),
         format_1 = format_1,
         columns = include_str!("columns.sql"),
         functions = include_str!("functions.sql"),

@@ -10,9 +10,9 @@ use crate::JobId;
 use crate::admin::{Change, Job, JobCount, JobFilter, JobState, LogEntry, MAX_ROWS};
 use crate::error::JobsError;
 use crate::runner::logic::FAILING_THRESHOLD;
-use crate::store::{CANCELLED_BY_OPERATOR, CANCELLED_LEASE, StoredJob};
+use crate::store::{CANCELLED_BY_OPERATOR, MAX_LEASE_AFTER_CANCEL, StoredJob};
 
-const STATE: &str = "case
+const STATE_SQL: &str = "case
     when lease > now() then 'running'
     when failed then 'failed'
     when held then 'held'
@@ -22,10 +22,10 @@ const STATE: &str = "case
     else 'scheduled' end";
 
 /// The columns that [`job_from_row`] reads.
-fn job_columns(has_columns: bool) -> String {
-    let [cron, time_zone] = if has_columns { ["cron", "time_zone"] } else { ["null::text"; 2] };
+fn job_columns(has_cron_columns: bool) -> String {
+    let [cron, time_zone] = if has_cron_columns { ["cron", "time_zone"] } else { ["null::text"; 2] };
     format!(
-        "id, method, {STATE} as state, (array['high', 'normal', 'low'])[priority] as priority, key,
+        "id, method, {STATE_SQL} as state, (array['high', 'normal', 'low'])[priority] as priority, key,
         case when period_ms is null then {cron} end as cron,
         case when period_ms is null then {time_zone} end as time_zone,
         name, period_ms, attempts, max_attempts, runner, nullif(log[1] ->> 'error', '') as error,
@@ -61,12 +61,12 @@ fn job_from_row(row: &Row) -> Job {
 impl PostgresStore {
     pub(crate) async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
         let stage = self.migrator.stage().await?;
-        let failures = if stage >= Stage::Fifo { "failures" } else { "attempts - 1" };
+        let failures = if stage >= Stage::HasCronColumns { "failures" } else { "attempts - 1" };
         let paused =
-            if stage >= Stage::Interim { "select method from @.nebula_jobs_paused" } else { "''" };
+            if stage >= Stage::HasFunctions { "select method from @.nebula_jobs_paused" } else { "''" };
         // Grouped by state directly, the planner expects a group per job, and sorts them on disk.
         let sql = format!(
-            r#"select method collate "C", {STATE} as state, sum(jobs)::bigint,
+            r#"select method collate "C", {STATE_SQL} as state, sum(jobs)::bigint,
                 greatest(0, extract(epoch from now() - min(due)) * 1000)::bigint,
                 sum(failing)::bigint, bool_or(method in ({paused}))
             from (
@@ -89,10 +89,10 @@ impl PostgresStore {
     }
 
     pub(crate) async fn list(&self, filter: &JobFilter) -> Result<Vec<Job>, JobsError> {
-        let columns = job_columns(self.has_columns().await?);
+        let columns = job_columns(self.has_cron_columns().await?);
         let sql = format!(
             "select {columns} from @.nebula_jobs
-            where ($1 is null or {STATE} = $1) and ($2 is null or method = $2)
+            where ($1 is null or {STATE_SQL} = $1) and ($2 is null or method = $2)
                 and ($3 is null or key = $3) and id > $4
             order by id limit $5"
         );
@@ -107,7 +107,7 @@ impl PostgresStore {
     }
 
     pub(crate) async fn show(&self, id: JobId) -> Result<Option<StoredJob>, JobsError> {
-        let columns = job_columns(self.has_columns().await?);
+        let columns = job_columns(self.has_cron_columns().await?);
         let sql = format!(
             "select {columns}, case when coalesce(place, 1) = 1 then call end as call,
                 (entry ->> 'at_ms')::bigint as log_at, (entry ->> 'attempt')::int as log_attempt,
@@ -135,7 +135,7 @@ impl PostgresStore {
         change: Change,
         ids: &[JobId],
     ) -> Result<Vec<JobId>, JobsError> {
-        let revoke = if self.has_columns().await? { "revoked = token," } else { "" };
+        let revoke = if self.has_cron_columns().await? { "revoked = token," } else { "" };
         let statement = match change {
             Change::Hold => "update @.nebula_jobs set held = true from locked where",
             Change::Delete => {
@@ -158,7 +158,7 @@ impl PostgresStore {
                     ), log[1:19])
                 from locked, (select now() + interval '{} ms' as until) as cancelled
                 where not failed and (name is null or token is not null) and",
-                millis(CANCELLED_LEASE)
+                millis(MAX_LEASE_AFTER_CANCEL)
             ),
         };
         let sql = format!(

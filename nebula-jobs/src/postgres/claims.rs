@@ -9,20 +9,20 @@ use super::connection::Params;
 use super::{PostgresStore, millis, single_row};
 use crate::add::Priority;
 use crate::error::JobsError;
-use crate::runner::logic::{History, LEASE_MARGIN};
+use crate::runner::logic::{RetryHistory, LEASE_MARGIN};
 use crate::schedule::{Rule, Schedule};
 use crate::store::{
     AttemptResult, Claim, ClaimedJob, Head, LOCK_NOT_AVAILABLE, QueueHeads, Renewal, Token,
 };
 
 /// The row without a method says that some jobs with ordering keys have not been examined.
-const HEADS: &str = "
+const QUEUE_HEADS_SQL: &str = "
     select method, priority, extract(epoch from due - now())::float8 from @.nebula_jobs_heads()
     union all
     (select null, null, null from @.nebula_jobs where has_turn is null order by id limit 1)";
 
 /// Locked rows are skipped, because waiting could deadlock with a statement that stores results.
-const RENEW: &str = "
+const RENEW_LEASES_SQL: &str = "
     with asked as (
         select id, token, now() + lease_ms * interval '1 ms' as until
         from unnest($1, $2, $3) as asked (id, token, lease_ms)
@@ -44,7 +44,7 @@ fn column<'a, R, T>(rows: &'a [R], value: impl Fn(&'a R) -> T) -> Vec<T> {
 impl PostgresStore {
     pub(crate) async fn peek_heads(&self) -> Result<QueueHeads, JobsError> {
         let order_by_key = self.qualify("select @.nebula_jobs_give_turns()");
-        let heads = self.qualify(HEADS);
+        let heads = self.qualify(QUEUE_HEADS_SQL);
         // Two transactions in one round trip, so that the key-ordering lock is not held while rows
         // are sent to a runner that may not read them.
         let (ordered, rows) = tokio::join!(
@@ -80,8 +80,8 @@ impl PostgresStore {
             (&column(quotas, |it| it.priority as i16), Type::INT2_ARRAY),
             (&sizes_and_flags, Type::INT4_ARRAY),
             (&column(quotas, |it| it.cluster_limit.map(to_i32)), Type::INT4_ARRAY),
-            (&(claim.quota_bytes as i64), Type::INT8),
-            (&(claim.spare_weight as i32), Type::INT4),
+            (&(claim.max_bytes_per_quota as i64), Type::INT8),
+            (&(claim.suspect_budget as i32), Type::INT4),
             (&claim.seed, Type::INT8),
             (&claim.runner, Type::TEXT),
             (&millis(claim.lease), Type::INT8),
@@ -101,7 +101,7 @@ impl PostgresStore {
             (&column(renewals, |it| it.token), Type::INT8_ARRAY),
             (&column(renewals, |it| millis(it.lease)), Type::INT8_ARRAY),
         ];
-        let rows = self.renewals.query(&self.qualify(RENEW), params).await?;
+        let rows = self.renewals.query(&self.qualify(RENEW_LEASES_SQL), params).await?;
         Ok(column(&rows, |row| (row.get(0), row.get(1))))
     }
 
@@ -111,9 +111,9 @@ impl PostgresStore {
         results: &[&AttemptResult],
     ) -> Result<usize, JobsError> {
         let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
-            results.iter().partition(|result| result.is_finished);
+            results.iter().partition(|result| result.deletes_job);
         let params: &Params<'_> = &[
-            (&done.iter().any(|it| it.has_key), Type::BOOL),
+            (&done.iter().any(|it| it.has_ordering_key), Type::BOOL),
             (&column(&done, |it| it.id), Type::INT8_ARRAY),
             (&column(&done, |it| it.token), Type::INT8_ARRAY),
             (&column(&others, |it| it.id), Type::INT8_ARRAY),
@@ -123,13 +123,13 @@ impl PostgresStore {
             (&column(&others, |it| it.verdict.backoff.map(millis)), Type::INT8_ARRAY),
             (&column(&others, |it| it.next_run), Type::TIMESTAMPTZ_ARRAY),
             (
-                &column(&others, |it| it.verdict.outcome.retained_lease().map(millis)),
+                &column(&others, |it| it.verdict.outcome.max_retained_lease().map(millis)),
                 Type::INT8_ARRAY,
             ),
             (&column(&others, |it| it.verdict.attempts as i32), Type::INT4_ARRAY),
             (&column(&others, |it| it.verdict.losses as i32), Type::INT4_ARRAY),
             (&column(&others, |it| it.verdict.failures as i32), Type::INT4_ARRAY),
-            (&column(&others, |it| it.verdict.is_still_rejected()), Type::BOOL_ARRAY),
+            (&column(&others, |it| it.verdict.is_retrying_rejection()), Type::BOOL_ARRAY),
             (&column(&others, |it| it.verdict.puts_on_hold), Type::BOOL_ARRAY),
         ];
         let sql = "select @.nebula_jobs_finish(
@@ -143,8 +143,8 @@ impl PostgresStore {
 fn claimed_job(row: &Row) -> ClaimedJob {
     let count = |column: usize| row.get::<_, i32>(column).try_into().unwrap_or(0);
     let duration = |millis: i64| Duration::from_millis(millis.try_into().unwrap_or(0));
-    let claimed: SystemTime = row.get(12);
-    let since = |time: SystemTime| claimed.duration_since(time).unwrap_or_default();
+    let claimed_at: SystemTime = row.get(12);
+    let since = |time: SystemTime| claimed_at.duration_since(time).unwrap_or_default();
     let schedule = |origin| {
         // A program of format 1 that stores a period leaves the cron expression in place.
         let rule = match row.get::<_, Option<i64>>(14) {
@@ -157,21 +157,21 @@ fn claimed_job(row: &Row) -> ClaimedJob {
         Some(Schedule { rule, origin })
     };
     ClaimedJob {
-        quota: count(0) as usize,
+        quota_index: count(0) as usize,
         id: row.get(1),
         token: row.get(2),
         call: row.get(3),
         timeout: duration(row.get(4)),
-        history: History {
+        history: RetryHistory {
             attempts: count(5),
             max_attempts: count(6),
             losses: count(7),
             failures: count(8),
             rejected_for: row.get::<_, Option<SystemTime>>(10).map(since).unwrap_or_default(),
         },
-        has_key: row.get(9),
+        has_ordering_key: row.get(9),
         overdue: since(row.get(11)),
-        claimed,
+        claimed_at,
         schedule: row.get::<_, Option<SystemTime>>(13).and_then(schedule),
     }
 }

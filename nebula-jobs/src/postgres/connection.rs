@@ -24,7 +24,7 @@ use super::target::Target;
 use crate::error::{JobsError, with_cause};
 use crate::health::Health;
 use crate::metrics;
-use crate::migration::TIMEOUTS;
+use crate::migration::TIMEOUT_SETTINGS;
 
 /// Timeout for connecting, and for each statement.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,11 +37,11 @@ const OPEN_ALL_ACTIVITY: &str = "open all database connections";
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
 /// A client, and the future that drives its I/O.
-type Opened = (Client, BoxFuture<'static, ()>);
+type ClientAndDriver = (Client, BoxFuture<'static, ()>);
 
 /// A type-erased tokio-postgres TLS connector.
 pub(crate) trait Transport: Send + Sync {
-    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<Opened, Error>>;
+    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<ClientAndDriver, Error>>;
     fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()>;
 }
 
@@ -52,7 +52,7 @@ where
     T::TlsConnect: Send,
     <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
 {
-    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<Opened, Error>> {
+    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<ClientAndDriver, Error>> {
         let tls = self.clone();
         Box::pin(async move {
             let (client, io) = config.connect(tls).await?;
@@ -119,7 +119,7 @@ impl Database {
         }
         let transport = self.transport()?;
         let mut opened = transport.open(&config).await;
-        if let Some(mode) = self.target.fallback
+        if let Some(mode) = self.target.fallback_ssl_mode
             && opened.as_ref().is_err_and(may_depend_on_tls)
         {
             config.ssl_mode(mode);
@@ -134,7 +134,7 @@ impl Database {
             io,
             transport,
             is_read_committed,
-            sending: Mutex::default(),
+            send_lock: Mutex::default(),
         }))
     }
 
@@ -178,7 +178,7 @@ struct Session {
     /// Whether transactions have the required isolation level by default.
     is_read_committed: bool,
     /// Keeps the messages of concurrent transactions from interleaving.
-    sending: Mutex<()>,
+    send_lock: Mutex<()>,
 }
 
 impl Session {
@@ -196,7 +196,7 @@ impl Session {
             client.batch_execute("commit"),
         ));
         let (begun, rows, committed) = poll_fn(|cx| {
-            let _sending = self.sending.lock();
+            let _send_guard = self.send_lock.lock();
             transaction.as_mut().poll(cx)
         })
         .await;
@@ -229,17 +229,17 @@ impl Connection {
         sql: &str,
         params: &Params<'_>,
     ) -> Result<Vec<Row>, JobsError> {
-        self.slow_query(sql, params, Duration::ZERO).await
+        self.query_with_extra_timeout(sql, params, Duration::ZERO).await
     }
 
-    pub(super) async fn slow_query(
+    pub(super) async fn query_with_extra_timeout(
         &self,
         sql: &str,
         params: &Params<'_>,
-        extra_time: Duration,
+        extra_timeout: Duration,
     ) -> Result<Vec<Row>, JobsError> {
         let session = self.session().await?;
-        self.await_statement(&session, session.query(sql, params).boxed(), extra_time).await
+        self.await_statement(&session, session.query(sql, params).boxed(), extra_timeout).await
     }
 
     /// Runs several statements in one transaction. No other statement may be in flight.
@@ -256,19 +256,19 @@ impl Connection {
     /// Runs a statement that is not allowed in a transaction, where `set local` could lift the
     /// role's timeouts. If there are any, they are lifted for the session and reset in one pipeline:
     /// PgBouncer keeps a session for a client with pending queries, and closes it if that client dies.
-    pub(super) async fn without_timeouts(&self, sql: &str) -> Result<(), JobsError> {
+    pub(super) async fn execute_without_timeouts(&self, sql: &str) -> Result<(), JobsError> {
         let session = self.session().await?;
         let client = &session.client;
         let run = async {
-            let timeouts = format!("select from {TIMEOUTS} and setting <> '0'");
+            let timeouts = format!("select from {TIMEOUT_SETTINGS} and setting <> '0'");
             if client.query_typed(&timeouts, &[]).await?.is_empty() {
                 return client.batch_execute(sql).await;
             }
             // The sleep lets the rest of the pipeline reach the pooler.
             let disable = format!(
-                "select set_config(name, '0', false) from {TIMEOUTS}; select pg_sleep(0.1)"
+                "select set_config(name, '0', false) from {TIMEOUT_SETTINGS}; select pg_sleep(0.1)"
             );
-            let reset = format!("select set_config(name, null, false) from {TIMEOUTS}");
+            let reset = format!("select set_config(name, null, false) from {TIMEOUT_SETTINGS}");
             let pipeline = [&disable, sql, &reset].map(|sql| client.batch_execute(sql));
             futures_util::future::join_all(pipeline).await.into_iter().collect()
         };
@@ -334,9 +334,9 @@ impl Connection {
         &self,
         session: &Arc<Session>,
         statement: BoxFuture<'_, Result<T, Error>>,
-        extra_time: Duration,
+        extra_timeout: Duration,
     ) -> Result<T, JobsError> {
-        let limit = OPERATION_TIMEOUT + extra_time;
+        let limit = OPERATION_TIMEOUT + extra_timeout;
         let error = match timeout(limit, statement).await {
             Ok(Ok(output)) => return Ok(output),
             Ok(Err(error)) => JobsError::from_statement_error(&error),
@@ -352,9 +352,9 @@ impl Connection {
         self.count_error();
         // After a failover, the former primary is read-only. A serialization failure means that the
         // default isolation level has changed.
-        let outdated = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
+        let reconnect_codes = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
         let is_usable = matches!(&error, JobsError::Refused { code, .. }
-            if outdated.iter().all(|state| state.code() != code));
+            if reconnect_codes.iter().all(|state| state.code() != code));
         if !is_usable {
             session.io.abort();
             self.handle.lock().await.take_if(|handle| Arc::ptr_eq(&handle.session, session));

@@ -36,7 +36,7 @@ pub(crate) struct Insert<'a> {
 struct Flows {
     keys: Vec<Option<i64>>,
     actors: Vec<Option<i64>>,
-    debounces: Vec<bool>,
+    is_debounced: Vec<bool>,
 }
 
 struct UniqueKeys<'a> {
@@ -58,7 +58,7 @@ impl<'a> Insert<'a> {
         let flows = has_flows.then(|| Flows {
             keys: all().map(|job| job.flow.map(|flow| flow.key)).collect(),
             actors: all().map(|job| job.flow.map(|flow| flow.actor)).collect(),
-            debounces: all().map(|job| job.is_debounced).collect(),
+            is_debounced: all().map(|job| job.is_debounced).collect(),
         });
         // As an ordinary unique job, a debounced job would lose its arguments.
         let unique_key =
@@ -109,21 +109,21 @@ impl<'a> Insert<'a> {
         if let Some(flows) = &self.flows {
             params.push((&flows.keys, Type::INT8_ARRAY));
             params.push((&flows.actors, Type::INT8_ARRAY));
-            params.push((&flows.debounces, Type::BOOL_ARRAY));
+            params.push((&flows.is_debounced, Type::BOOL_ARRAY));
         }
         params
     }
 
-    pub(crate) async fn on_client(
+    pub(crate) async fn execute_on_client(
         self,
         client: &Client,
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
         let rows = client.query_typed(&self.sql, &self.params()).await;
-        Ok(read(&rows.map_err(|error| JobsError::from_statement_error(&error))?))
+        Ok(parse_rows(&rows.map_err(|error| JobsError::from_statement_error(&error))?))
     }
 
     #[cfg(feature = "sqlx")]
-    pub(crate) async fn on_sqlx(
+    pub(crate) async fn execute_on_sqlx(
         self,
         connection: &mut sqlx::PgConnection,
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
@@ -142,13 +142,13 @@ impl<'a> Insert<'a> {
             query = query.bind(unique.keys).bind(unique.windows_ms).bind(unique.lock_timeout_ms);
         }
         if let Some(flows) = self.flows {
-            query = query.bind(flows.keys).bind(flows.actors).bind(flows.debounces);
+            query = query.bind(flows.keys).bind(flows.actors).bind(flows.is_debounced);
         }
         Ok(collect(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
     }
 }
 
-pub(super) fn read(rows: &[Row]) -> (Vec<Inserted>, TransactionId) {
+pub(super) fn parse_rows(rows: &[Row]) -> (Vec<Inserted>, TransactionId) {
     collect(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect())
 }
 

@@ -16,8 +16,8 @@ use tokio_postgres::types::Type;
 use super::connection::Connection;
 use super::single_row;
 use crate::error::JobsError;
-use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_COLUMNS, HAS_FAIR_COLUMNS, INDEX_STEP};
-use crate::migration::{CURRENT_FORMAT, Mode, step};
+use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT};
+use crate::migration::{CURRENT_FORMAT, Mode, step_sql};
 use crate::store::LOCK_NOT_AVAILABLE;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,9 +30,9 @@ pub(super) enum Stage {
     /// Format 1: jobs can be added, but this release cannot run them.
     AddOnly,
     /// Everything that needs no column of format 2.
-    Interim,
+    HasFunctions,
     /// Everything that needs no column of format 4.
-    Fifo,
+    HasCronColumns,
     Full,
 }
 
@@ -72,7 +72,7 @@ impl Migrator {
             let Progress { stage, next, is_owner } = migrator.progress().await?;
             let mode = match next {
                 None => {
-                    migrator.report(None);
+                    migrator.set_status(None);
                     return Ok(migrator);
                 }
                 Some(Step::Prepare) if applied.is_some() && stage == Stage::Unusable => {
@@ -86,9 +86,9 @@ impl Migrator {
                 {
                     Mode::Prepare
                 }
-                Some(Step::AddColumns) if is_owner && applied != Some(Mode::Try) => Mode::Try,
+                Some(Step::AddColumns) if is_owner && applied != Some(Mode::TryAddColumns) => Mode::TryAddColumns,
                 Some(_) => {
-                    migrator.report(Some(migrator.activity(is_owner).await));
+                    migrator.set_status(Some(migrator.describe_progress(is_owner).await));
                     return Ok(migrator);
                 }
             };
@@ -97,11 +97,11 @@ impl Migrator {
                 continue;
             };
             // Another session is migrating, and may be about to make the table usable.
-            let must_wait = stage < Stage::Interim && error.has_code(LOCK_NOT_AVAILABLE);
+            let must_wait = stage < Stage::HasFunctions && error.has_code(LOCK_NOT_AVAILABLE);
             if !must_wait && stage == Stage::Unusable {
                 return Err(error);
             }
-            migrator.report(Some(Err(error)));
+            migrator.set_status(Some(Err(error)));
             if !must_wait {
                 return Ok(migrator);
             }
@@ -120,12 +120,12 @@ impl Migrator {
                     // The step keeps running meanwhile, because it may be using the same connection.
                     Err(_) => tokio::select! {
                         result = &mut advancing => break result,
-                        activity = self.activity(true) => self.report(Some(activity)),
+                        progress = self.describe_progress(true) => self.set_status(Some(progress)),
                     },
                 }
             };
             let delay = result.unwrap_or_else(|error| {
-                self.report(Some(Err(error)));
+                self.set_status(Some(Err(error)));
                 backoff.next_delay()
             });
             sleep(jitter(delay, 0.5, rand::random())).await;
@@ -137,23 +137,23 @@ impl Migrator {
         let Progress { stage, next, is_owner } = self.progress().await?;
         match next {
             None => {
-                self.report(None);
+                self.set_status(None);
                 return Ok(Duration::ZERO);
             }
             // A table that is dropped under a running node is not created again.
             Some(_) if !is_owner => {}
             Some(Step::Prepare) => self.apply(dedicated, Mode::Prepare).await?,
-            Some(Step::AddColumns) => self.apply(dedicated, Mode::Try).await?,
+            Some(Step::AddColumns) => self.apply(dedicated, Mode::TryAddColumns).await?,
             Some(Step::Index(sql)) => {
                 if self.may_change_index(dedicated, &sql).await? {
-                    dedicated.without_timeouts(&sql).await?;
+                    dedicated.execute_without_timeouts(&sql).await?;
                     return Ok(Duration::ZERO);
                 }
             }
         }
-        self.report(Some(self.activity(is_owner).await));
+        self.set_status(Some(self.describe_progress(is_owner).await));
         // The owner may take months to migrate a table that works.
-        Ok(if !is_owner && stage >= Stage::Fifo { 10 * POLL_INTERVAL } else { POLL_INTERVAL })
+        Ok(if !is_owner && stage >= Stage::HasCronColumns { 10 * POLL_INTERVAL } else { POLL_INTERVAL })
     }
 
     /// Two concurrent builds would deadlock, and a pooler rules out a session lock. So nodes decide
@@ -164,7 +164,7 @@ impl Migrator {
         dedicated: &Connection,
         statement: &str,
     ) -> Result<bool, JobsError> {
-        let maintainers = catalog::maintainers();
+        let maintainers = catalog::maintenance_sessions();
         let sql = format!(
             "select case when exists ({maintainers}) then false
                 when not pg_try_advisory_xact_lock(1852138101, 3) then false
@@ -187,15 +187,15 @@ impl Migrator {
             select set_config('search_path',
                 concat_ws(', ', E'{literal}', nullif(current_setting('search_path'), '')), true);
             {}",
-            step(mode)
+            step_sql(mode)
         );
         connection.script(&script).await.map_err(|error| match error {
-            JobsError::Refused { code, message } => self.rejection(&code, &message),
+            JobsError::Refused { code, message } => self.migration_error(&code, &message),
             error => error,
         })
     }
 
-    fn rejection(&self, code: &str, reason: &str) -> JobsError {
+    fn migration_error(&self, code: &str, reason: &str) -> JobsError {
         let mut message = format!(
             "cannot create or migrate the jobs table in schema `{}`: {reason}",
             self.schema
@@ -210,13 +210,13 @@ impl Migrator {
     async fn progress(&self) -> Result<Progress, JobsError> {
         let schema = &self.schema;
         let sql = format!(
-            "select {HAS_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
-                {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {INDEX_STEP} as index_step,
+            "select {HAS_CRON_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
+                {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {NEXT_INDEX_STATEMENT} as index_step,
                 to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
                 (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
                 pg_has_role(relowner, 'usage') is true as is_owner
             from concat($1) as target left join pg_class on oid = to_regclass(target || '.nebula_jobs')",
-            catalog::is_current()
+            catalog::has_current_functions()
         );
         let rows = self.connection.query(&sql, &[(schema, Type::TEXT)]).await?;
         let row = single_row(&rows)?;
@@ -230,15 +230,15 @@ impl Migrator {
         let stage = match (version, flag("has_functions"), flag("has_columns")) {
             _ if version > CURRENT_FORMAT => Stage::Full,
             (1.., true, true) if flag("has_fair_columns") => Stage::Full,
-            (1.., true, true) => Stage::Fifo,
-            (1.., true, false) => Stage::Interim,
+            (1.., true, true) => Stage::HasCronColumns,
+            (1.., true, false) => Stage::HasFunctions,
             // The functions of format 1 look for the table on their caller's path.
             (1.., false, false) if flag("is_on_path") => Stage::AddOnly,
             _ => Stage::Unusable,
         };
         let next = match stage {
             _ if version > CURRENT_FORMAT => None,
-            Stage::Interim | Stage::Fifo if flag("is_current") => Some(Step::AddColumns),
+            Stage::HasFunctions | Stage::HasCronColumns if flag("is_current") => Some(Step::AddColumns),
             Stage::Full if flag("is_current") && version == CURRENT_FORMAT => {
                 row.get::<_, Option<String>>("index_step").map(Step::Index)
             }
@@ -248,12 +248,12 @@ impl Migrator {
         Ok(Progress { stage, next, is_owner: flag("is_owner") })
     }
 
-    async fn activity(&self, is_owner: bool) -> Result<String, JobsError> {
-        let sql = format!("select {} from concat($1) as target", catalog::blocker());
+    async fn describe_progress(&self, is_owner: bool) -> Result<String, JobsError> {
+        let sql = format!("select {} from concat($1) as target", catalog::blocking_transaction());
         let rows = self.connection.query(&sql, &[(&self.schema, Type::TEXT)]).await?;
         let stage = *self.stage.lock();
         Ok(match single_row(&rows)?.get::<_, Option<&str>>(0) {
-            Some(blocker) if stage >= Stage::Interim => format!("waiting for {blocker}"),
+            Some(blocker) if stage >= Stage::HasFunctions => format!("waiting for {blocker}"),
             _ if !is_owner => {
                 "waiting for the table's owner, who can run `nebula jobs migration --online`".into()
             }
@@ -263,7 +263,7 @@ impl Migrator {
     }
 
     /// Logs each change of the status.
-    fn report(&self, status: Option<Result<String, JobsError>>) {
+    fn set_status(&self, status: Option<Result<String, JobsError>>) {
         if std::mem::replace(&mut *self.status.lock(), status.clone()) == status {
             return;
         }
@@ -293,7 +293,7 @@ impl Migrator {
     }
 
     /// The stage at the last look at the catalog, which [`finish`](Self::finish) repeats.
-    pub(super) fn known_stage(&self) -> Stage {
+    pub(super) fn cached_stage(&self) -> Stage {
         *self.stage.lock()
     }
 
@@ -316,9 +316,9 @@ impl Migrator {
             if let Some(error) = failure.filter(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
                 return Err(error);
             }
-            if stage < Stage::Interim {
+            if stage < Stage::HasFunctions {
                 let code = SqlState::INSUFFICIENT_PRIVILEGE;
-                return Err(self.rejection(code.code(), "must be owner of table nebula_jobs"));
+                return Err(self.migration_error(code.code(), "must be owner of table nebula_jobs"));
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -30,7 +30,7 @@ pub(crate) use self::schema::Table;
 use crate::JobId;
 use crate::add::MAX_DURATION;
 use crate::error::JobsError;
-use crate::schedule::{Rescheduled, Rule};
+use crate::schedule::{ScheduleUpdate, Rule};
 use crate::store::{InsertKind, Inserted, NewJob, TransactionId};
 
 /// An insert gets this much more time for each job.
@@ -86,21 +86,21 @@ impl PostgresStore {
     /// Fails if the table still has format 1, without the functions for runners, unique keys and
     /// paused methods.
     pub(crate) async fn require_functions(&self) -> Result<(), JobsError> {
-        self.migrator.require(Stage::Interim).await
+        self.migrator.require(Stage::HasFunctions).await
     }
 
     /// Waits until the table has the columns of cron jobs.
-    pub(crate) async fn require_columns(&self) -> Result<(), JobsError> {
-        self.migrator.require(Stage::Fifo).await
+    pub(crate) async fn require_cron_columns(&self) -> Result<(), JobsError> {
+        self.migrator.require(Stage::HasCronColumns).await
     }
 
-    async fn has_columns(&self) -> Result<bool, JobsError> {
-        Ok(self.migrator.stage().await? >= Stage::Fifo)
+    async fn has_cron_columns(&self) -> Result<bool, JobsError> {
+        Ok(self.migrator.stage().await? >= Stage::HasCronColumns)
     }
 
     /// Without these columns, jobs are stored without their flow and are not debounced.
     fn has_fair_columns(&self) -> bool {
-        self.migrator.known_stage() == Stage::Full
+        self.migrator.cached_stage() == Stage::Full
     }
 
     /// Replaces each `@` by the schema, so that no statement depends on the `search_path`.
@@ -125,9 +125,9 @@ impl PostgresStore {
             InsertKind::Bulk => (&self.bulk_inserts, 50),
         };
         let insert = Insert::new(self, jobs, Some(Duration::from_millis(lock_timeout_ms)));
-        let extra_time = INSERT_TIME_PER_JOB * jobs.len() as u32;
-        let rows = connection.slow_query(&insert.sql, &insert.params(), extra_time).await?;
-        Ok(insert::read(&rows).0)
+        let extra_timeout = INSERT_TIME_PER_JOB * jobs.len() as u32;
+        let rows = connection.query_with_extra_timeout(&insert.sql, &insert.params(), extra_timeout).await?;
+        Ok(insert::parse_rows(&rows).0)
     }
 
     pub(crate) async fn finished_transactions(
@@ -154,10 +154,10 @@ impl PostgresStore {
         &self,
         name: &str,
         job: &NewJob,
-        Rescheduled { schedule, first, next }: &Rescheduled,
+        ScheduleUpdate { schedule, first, next }: &ScheduleUpdate,
     ) -> Result<JobId, JobsError> {
         let (is_same_schedule, columns, values, updates);
-        if self.has_columns().await? {
+        if self.has_cron_columns().await? {
             is_same_schedule = "(j.period_ms, j.cron, j.time_zone, j.origin) is not distinct from ($7, $8, $9, $10)";
             columns = "cron, time_zone,";
             values = "$8, $9,";

@@ -19,7 +19,7 @@ const SERVICE: &str = "nebula.job-tables";
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Producers of earlier releases report nothing, so their tables are found from the database.
-const OTHER_SCHEMAS: &str = "
+const OTHER_SCHEMAS_SQL: &str = "
     select relnamespace::regnamespace::text from pg_class
     where relname in ('nebula_jobs', 'nebula_jobs_format') and relnamespace <> to_regnamespace($1)
         and has_schema_privilege(relnamespace, 'usage') and has_table_privilege(oid, 'select')
@@ -65,7 +65,7 @@ impl PostgresStore {
         let read = async {
             let report = self.inspect(&self.schema).await;
             has_jobs = report.map_err(|error| error.to_string()).and_then(|report| report.has_jobs);
-            for row in self.admin.query(OTHER_SCHEMAS, &[(&self.schema, Type::TEXT)]).await? {
+            for row in self.admin.query(OTHER_SCHEMAS_SQL, &[(&self.schema, Type::TEXT)]).await? {
                 reports.push(self.inspect(row.get(0)).await?);
             }
             Ok::<_, JobsError>(())

@@ -7,7 +7,7 @@ use super::connection::Connection;
 use super::single_row;
 use crate::error::JobsError;
 use crate::migration::CURRENT_FORMAT;
-use crate::migration::catalog::IS_INHERITED;
+use crate::migration::catalog::IS_LEGACY_TABLE;
 
 /// The jobs table that a connection resolves to.
 pub(crate) struct Table {
@@ -20,7 +20,7 @@ pub(crate) struct Table {
 /// Returns the quoted name of the schema that has the table, or is to get it.
 pub(super) async fn choose(
     connection: &Connection,
-    chosen: Option<&str>,
+    configured: Option<&str>,
 ) -> Result<String, JobsError> {
     // `to_regclass` searches the whole path, and so finds the tables of other programs too.
     let sql = "select target, to_regclass(target || '.nebula_jobs_format') is not null,
@@ -28,9 +28,9 @@ pub(super) async fn choose(
              where oid = to_regclass('nebula_jobs_format')),
             current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')
         from (select to_regnamespace(quote_ident(coalesce($1, current_schema())))::text as target) as it";
-    let rows = connection.query(sql, &[(&chosen, Type::TEXT)]).await?;
+    let rows = connection.query(sql, &[(&configured, Type::TEXT)]).await?;
     let row = single_row(&rows)?;
-    let has_formats: bool = row.get(1);
+    let has_format_table: bool = row.get(1);
     // A job key or error message that the database cannot encode would fail the statement for the
     // whole batch. `SQL_ASCII` accepts all bytes.
     if !row.get::<_, bool>(3) {
@@ -38,7 +38,7 @@ pub(super) async fn choose(
         return Err(JobsError::Invalid(message.into()));
     }
     let schema: &str = row.get::<_, Option<_>>(0).ok_or_else(|| {
-        JobsError::Invalid(match chosen {
+        JobsError::Invalid(match configured {
             Some(name) => format!("schema {name:?} does not exist; create it first"),
             None => "the `search_path` has no schema that exists and that the role may use".into(),
         })
@@ -46,7 +46,7 @@ pub(super) async fn choose(
 
     if let Some(other) = row
         .get::<_, Option<&str>>(2)
-        .filter(|other| *other != schema && !has_formats && chosen.is_none())
+        .filter(|other| *other != schema && !has_format_table && configured.is_none())
     {
         check_other_schema(connection, schema, other).await?;
     }
@@ -60,12 +60,12 @@ async fn check_other_schema(
     schema: &str,
     other: &str,
 ) -> Result<(), JobsError> {
-    let sql = format!("select {IS_INHERITED} from {other}.nebula_jobs_format");
-    let is_inherited: bool = match connection.query(&sql, &[]).await {
+    let sql = format!("select {IS_LEGACY_TABLE} from {other}.nebula_jobs_format");
+    let is_legacy: bool = match connection.query(&sql, &[]).await {
         Err(error) if error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code()) => return Ok(()),
         rows => single_row(&rows?)?.get(0),
     };
-    if is_inherited {
+    if is_legacy {
         return Err(JobsError::Invalid(format!(
             "cannot choose a schema: `{schema}` is first in the `search_path`, but an earlier \
              release has a jobs table in `{other}`; name the one to use with \

@@ -21,7 +21,7 @@ const DEFAULT_HOSTS: &str = if cfg!(unix) { "/var/run/postgresql,/tmp" } else { 
 pub(super) struct Target {
     pub(super) config: Config,
     /// The mode of a second try, for the `sslmode`s `allow` and `prefer`.
-    pub(super) fallback: Option<SslMode>,
+    pub(super) fallback_ssl_mode: Option<SslMode>,
     #[cfg_attr(not(feature = "tls"), allow(dead_code))]
     pub(super) tls: Option<TlsSettings>,
     /// The hosts and ports, for error messages.
@@ -35,7 +35,7 @@ pub(super) struct TlsSettings {
     /// `None` if the server's certificate is not verified.
     pub(super) roots: Option<Roots>,
     pub(super) verifies_hostname: bool,
-    pub(super) revocations: Option<PathBuf>,
+    pub(super) crl: Option<PathBuf>,
     /// The files of the client's certificate and key.
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) allows_tls12: bool,
@@ -59,24 +59,24 @@ impl RemainingParams {
 }
 
 impl Target {
-    /// `variable` reads the environment. A string that names a host is self-contained, so that a
+    /// `env_var` reads the environment. A string that names a host is self-contained, so that a
     /// stray variable cannot redirect it: only its password may come from the environment.
     pub(super) fn new(
         text: &str,
         has_connector: bool,
-        variable: impl Fn(&str) -> Option<String>,
+        env_var: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
         let mut params = url::parse(text)?;
         let has_host = params.contains_key("host") || params.contains_key("hostaddr");
         for (name, source) in PARAMETERS.iter().filter(|(_, source)| !source.is_empty()) {
             if (!has_host || name.starts_with("pass"))
-                && let Some(value) = variable(source).filter(|value| !value.is_empty())
+                && let Some(value) = env_var(source).filter(|value| !value.is_empty())
             {
                 params.entry(name).or_insert(value.into_bytes());
             }
         }
         let mut params = RemainingParams(params);
-        let home = variable("HOME").map(PathBuf::from);
+        let home = env_var("HOME").map(PathBuf::from);
         let password = params.0.remove("password");
         let password_file = params.take("passfile").map(PathBuf::from);
         let password_file = password_file.or_else(|| Some(home.as_ref()?.join(".pgpass")));
@@ -87,10 +87,10 @@ impl Target {
             params.0.insert("host", hosts);
         }
         let hosts = String::from_utf8_lossy(&params.0["host"]).into_owned();
-        let is_local =
+        let is_unix_socket =
             !params.0.contains_key("hostaddr") && hosts.split(',').all(|it| it.starts_with('/'));
-        let (mode, fallback, tls) =
-            tls_options(&mut params, is_local, has_connector, home.as_deref())?;
+        let (mode, fallback_ssl_mode, tls) =
+            tls_options(&mut params, is_unix_socket, has_connector, home.as_deref())?;
         let role = server_role(params.take("target_session_attrs"), hosts.contains(','))?;
 
         let mut config = driver_config(params)?;
@@ -102,7 +102,7 @@ impl Target {
         // If a password contains `@`, its rest is parsed as the host.
         let endpoints =
             if hosts.contains('@') { "the server".into() } else { format_hosts(&config) };
-        Ok(Self { config, fallback, tls, endpoints, password_file })
+        Ok(Self { config, fallback_ssl_mode, tls, endpoints, password_file })
     }
 
     /// As in libpq, a file that cannot be read is skipped, because the server may need no password.
@@ -136,13 +136,13 @@ fn server_role(
 /// Returns the modes of the first and the second try, and the settings of the built-in TLS.
 fn tls_options(
     params: &mut RemainingParams,
-    is_local: bool,
+    is_unix_socket: bool,
     has_connector: bool,
     home: Option<&Path>,
 ) -> Result<(SslMode, Option<SslMode>, Option<TlsSettings>), String> {
-    let [root, revocations, certificate, key] =
+    let [root, crl, certificate, key] =
         ["sslrootcert", "sslcrl", "sslcert", "sslkey"].map(|name| params.take(name));
-    let has_tls_files = [&root, &revocations, &certificate, &key].iter().any(|it| it.is_some());
+    let has_tls_files = [&root, &crl, &certificate, &key].iter().any(|it| it.is_some());
     let is_system = root.as_deref() == Some("system");
     let implied = match params.take("ssl").as_deref() {
         _ if is_system => "verify-full",
@@ -150,7 +150,7 @@ fn tls_options(
         _ => "prefer",
     };
     let name = params.take("sslmode").unwrap_or_else(|| implied.into());
-    let (mode, fallback) = match name.as_str() {
+    let (mode, fallback_ssl_mode) = match name.as_str() {
         "disable" => (SslMode::Disable, None),
         "allow" => (SslMode::Disable, Some(SslMode::Require)),
         "prefer" => (SslMode::Prefer, Some(SslMode::Disable)),
@@ -171,7 +171,7 @@ fn tls_options(
     let enable_sni = params.take("sslsni").as_deref() != Some("0");
 
     // As in libpq, a Unix socket is never encrypted.
-    if is_local || name == "disable" {
+    if is_unix_socket || name == "disable" {
         return Ok((SslMode::Disable, None, None));
     }
     if has_connector {
@@ -181,7 +181,7 @@ fn tls_options(
                 .into());
         }
         // An application's connector is never bypassed after it has rejected a server.
-        return Ok((mode, fallback.filter(|_| mode == SslMode::Disable), None));
+        return Ok((mode, fallback_ssl_mode.filter(|_| mode == SslMode::Disable), None));
     }
     if !cfg!(feature = "tls") {
         if mode == SslMode::Require {
@@ -215,13 +215,13 @@ fn tls_options(
     let settings = TlsSettings {
         roots,
         verifies_hostname,
-        revocations: file(revocations, "root.crl"),
+        crl: file(crl, "root.crl"),
         identity,
         allows_tls12: versions.contains(&"tlsv1.2".to_owned()),
         allows_tls13: versions.contains(&"tlsv1.3".to_owned()),
         enable_sni,
     };
-    Ok((mode, fallback, Some(settings)))
+    Ok((mode, fallback_ssl_mode, Some(settings)))
 }
 
 /// Passes the remaining parameters to the driver, which validates their values.
@@ -327,10 +327,10 @@ mod tests {
     #[test]
     fn environment_completes_only_a_string_without_a_host() {
         let variables = [("PGHOST", "env"), ("PGPORT", "7"), ("PGPASSWORD", "p")];
-        let variable = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
+        let env_var = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
         for (text, endpoints) in [("", "env:7"), ("port=8", "env:8"), ("postgres://db", "db:5432")]
         {
-            let target = Target::new(text, false, variable).unwrap();
+            let target = Target::new(text, false, env_var).unwrap();
             assert_eq!(
                 (&*target.endpoints, target.config.get_password()),
                 (endpoints, Some(&b"p"[..]))

@@ -70,9 +70,9 @@ fn chain_verifier(
         Roots::System => rustls_native_certs::load_native_certs().certs,
         Roots::File(path) => read("sslrootcert", path)?,
     });
-    let revocations = settings.revocations.as_ref().map(|path| read("sslcrl", path)).transpose()?;
+    let crl = settings.crl.as_ref().map(|path| read("sslcrl", path)).transpose()?;
     WebPkiServerVerifier::builder_with_provider(Arc::new(store), Arc::clone(provider))
-        .with_crls(revocations.unwrap_or_default())
+        .with_crls(crl.unwrap_or_default())
         .build()
         .map_err(|error| {
             format!("cannot verify certificates: {error}; check `sslrootcert` and `sslcrl`")

@@ -75,7 +75,7 @@ fn malformed() -> String {
     format!("invalid connection string; {SYNTAX_HINT}")
 }
 
-fn known(name: &str) -> Option<&'static str> {
+fn known_parameter(name: &str) -> Option<&'static str> {
     PARAMETERS.iter().map(|(known, _)| *known).find(|known| *known == name)
 }
 
@@ -120,7 +120,7 @@ fn split_credentials(url: &str) -> (&str, &str) {
     let Some((before, after)) = url.split_once('@') else { return ("", url) };
     let query = before.split_once('?').map(|(_, query)| query).unwrap_or_default();
     let mut keys = query.split('&').filter_map(|pair| pair.split_once('='));
-    let is_in_query = keys.any(|(key, _)| known(key).is_some());
+    let is_in_query = keys.any(|(key, _)| known_parameter(key).is_some());
     let is_in_name = before.split_once('/').is_some_and(|(start, _)| !start.contains(':'));
     if is_in_query || is_in_name { ("", url) } else { (before, after) }
 }
@@ -153,7 +153,7 @@ fn split_pairs(text: &str) -> Option<Vec<(&str, Vec<u8>)>> {
 fn collect(pairs: Vec<(&str, Vec<u8>)>) -> Result<Parameters, String> {
     let mut parameters = Parameters::new();
     for (key, value) in pairs {
-        let Some(name) = known(key) else {
+        let Some(name) = known_parameter(key) else {
             let is_word = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
             // After a password, the key may be the rest of a password with an unescaped separator.
             return Err(if is_word && !parameters.contains_key("password") {

@@ -40,7 +40,7 @@ impl Attempt {
         let queue = &*runner.queue;
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.job.call), Format::Cbor);
         let limits = call.as_ref().ok().map(|call| call.limits_on(&queue.node));
-        if runner.scheduler.lock().started(&self.slot, limits) {
+        if runner.scheduler.lock().record_started(&self.slot, limits) {
             runner.has_capacity.notify_one();
         }
         // Catch panics, because the application's interceptors and metrics recorder run in this
@@ -63,7 +63,7 @@ impl Attempt {
 
         let Self { job, slot, .. } = self;
         match outcome {
-            Outcome::Rejected if queue.node.count(&slot.method) == 0 => {
+            Outcome::Rejected if queue.node.provider_count(&slot.method) == 0 => {
                 runner.scheduler.lock().record_no_provider(
                     &slot,
                     job.history.rejected_for,
@@ -80,8 +80,8 @@ impl Attempt {
         let result = AttemptResult {
             id: job.id,
             token: job.token,
-            has_key: job.has_key,
-            is_finished: outcome == Outcome::Done && !is_recurring,
+            has_ordering_key: job.has_ordering_key,
+            deletes_job: outcome == Outcome::Done && !is_recurring,
             error: sanitize_error(&error),
             verdict: job.history.verdict(outcome, is_recurring, &queue.settings, rand::random()),
             next_run: job.schedule.as_ref().map(|schedule| next_run(queue, &job, schedule)),
@@ -110,7 +110,7 @@ impl Attempt {
         if !self.lease.is_fresh() {
             let arrived = Instant::now();
             runner.leases.renew_now();
-            match runner.release.run_until_cancelled(self.lease.renewed_after(arrived)).await {
+            match runner.cancel_calls.run_until_cancelled(self.lease.renewed_after(arrived)).await {
                 Some(Ok(())) => {}
                 Some(Err(loss)) => return lease_lost(loss),
                 None => return released(),
@@ -130,7 +130,7 @@ impl Attempt {
                 biased;
                 loss = self.lease.lost() => return lease_lost(loss),
                 response = response => response,
-                () = runner.release.cancelled() => return released(),
+                () = runner.cancel_calls.cancelled() => return released(),
             },
         };
         match (
@@ -162,7 +162,7 @@ fn was_shut_down(node: &Node, error: &CallError<String>) -> bool {
 
 /// Counts from the start of the attempt, so that a time that passes during it is made up for.
 fn next_run(queue: &Queue, job: &ClaimedJob, schedule: &Schedule) -> SystemTime {
-    schedule.next_after(job.claimed).unwrap_or_else(|error| {
+    schedule.next_after(job.claimed_at).unwrap_or_else(|error| {
         tracing::warn!(
             target: "nebula_jobs::runner::attempt",
             queue = queue.name,
@@ -170,7 +170,7 @@ fn next_run(queue: &Queue, job: &ClaimedJob, schedule: &Schedule) -> SystemTime 
             error,
             "cannot compute the next run of a recurring job; it runs again in an hour"
         );
-        job.claimed + UNKNOWN_SCHEDULE_DELAY
+        job.claimed_at + UNKNOWN_SCHEDULE_DELAY
     })
 }
 

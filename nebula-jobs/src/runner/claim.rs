@@ -22,13 +22,13 @@ use crate::store::{Claim, QueueHeads, Quota};
 const MAX_HEADS_AGE: Duration = Duration::from_millis(20);
 
 impl Providers for Node {
-    fn count(&self, method: &str) -> usize {
+    fn provider_count(&self, method: &str) -> usize {
         let (service, method) = method.rsplit_once('.').unwrap_or_default();
         let instances = self.cluster().instances(service);
         instances.iter().filter(|instance| instance.method(method).is_some()).count()
     }
 
-    fn spare(&self, method: &str) -> Option<ConcurrencyLimits> {
+    fn spare_capacity(&self, method: &str) -> Option<ConcurrencyLimits> {
         let (service, method) = method.rsplit_once('.')?;
         self.spare_concurrency(service, method)
     }
@@ -136,14 +136,14 @@ impl Claimer {
     /// Claims and starts jobs, and returns their number for each quota.
     async fn claim(&mut self, quotas: &[Quota]) -> Result<Vec<usize>, JobsError> {
         let Runner { queue, scheduler, leases, .. } = &*self.runner;
-        let (bytes, spare_weight) = {
+        let (bytes, suspect_budget) = {
             let scheduler = scheduler.lock();
-            (scheduler.claim_bytes(), scheduler.spare_weight())
+            (scheduler.claim_bytes(), scheduler.suspect_budget())
         };
         let claim = Claim {
             quotas,
-            quota_bytes: bytes / quotas.len(),
-            spare_weight,
+            max_bytes_per_quota: bytes / quotas.len(),
+            suspect_budget,
             seed: rand::random(),
             runner: queue.node.name(),
             lease: queue.settings.lease,
@@ -151,7 +151,7 @@ impl Claimer {
         };
         let requested_at = Instant::now();
         let mut jobs = queue.store.claim(&claim).await?;
-        jobs.sort_by_key(|job| (job.quota, std::cmp::Reverse(job.overdue), job.id));
+        jobs.sort_by_key(|job| (job.quota_index, std::cmp::Reverse(job.overdue), job.id));
 
         let mut counts = vec![0; quotas.len()];
         let now = Instant::now();
@@ -159,8 +159,8 @@ impl Claimer {
         scheduler
             .record_claim_time(jobs.iter().map(|job| job.call.len()).sum(), now - requested_at);
         let attempts = Vec::from_iter(jobs.into_iter().map(|mut job| {
-            counts[job.quota] += 1;
-            let (slot, no_provider_for) = scheduler.acquire_slot(&quotas[job.quota], &job, now);
+            counts[job.quota_index] += 1;
+            let (slot, no_provider_for) = scheduler.acquire_slot(&quotas[job.quota_index], &job, now);
             // The job would have been rejected all that time, had it been tried.
             job.history.rejected_for =
                 job.history.rejected_for.max(no_provider_for.min(job.overdue));

@@ -8,14 +8,14 @@
 //! `nebula_jobs_isolate` in `migration/runner.sql` has the same numbers.
 
 /// The total weight of the suspects that a runner has in flight.
-pub(crate) const BUDGET: u32 = 16;
+pub(crate) const SUSPECT_BUDGET: u32 = 16;
 
 /// The weight of a job after this many losses in a row.
 pub(crate) fn weight(losses: u32) -> u32 {
     match losses {
         ..2 => 0,
         2 => 1,
-        3.. => BUDGET,
+        3.. => SUSPECT_BUDGET,
     }
 }
 

@@ -76,8 +76,8 @@ impl Lease {
 pub(super) struct Leases {
     held: Mutex<HashMap<Token, Arc<Lease>>>,
     added: Notify,
-    requested: Notify,
-    is_waiting: AtomicBool,
+    renewal_requested: Notify,
+    is_waiting_for_database: AtomicBool,
 }
 
 impl Leases {
@@ -103,12 +103,12 @@ impl Leases {
 
     /// Renews all leases now, which also finds those that are revoked.
     pub(super) fn renew_now(&self) {
-        self.requested.notify_one();
+        self.renewal_requested.notify_one();
     }
 
     /// Whether a renewal is in flight or has failed, so that an expiry is the database's fault.
     pub(super) fn is_waiting_for_database(&self) -> bool {
-        self.is_waiting.load(Relaxed)
+        self.is_waiting_for_database.load(Relaxed)
     }
 
     /// Never returns.
@@ -117,7 +117,7 @@ impl Leases {
             while self.held.lock().is_empty() {
                 self.added.notified().await;
             }
-            let is_requested = timeout(CHECK_INTERVAL, self.requested.notified()).await.is_ok();
+            let is_requested = timeout(CHECK_INTERVAL, self.renewal_requested.notified()).await.is_ok();
             let mut due = Vec::from_iter(self.held.lock().values().cloned());
             if !is_requested && due.iter().all(|lease| lease.staleness() < Some(1.0)) {
                 continue;
@@ -133,7 +133,7 @@ impl Leases {
     async fn renew(&self, queue: &Queue, leases: &[Arc<Lease>]) {
         let renewal = |it: &Arc<Lease>| Renewal { id: it.id, token: it.token, lease: it.duration };
         let requested_at = Instant::now();
-        self.is_waiting.store(true, Relaxed);
+        self.is_waiting_for_database.store(true, Relaxed);
         let renewed = queue.store.renew(&Vec::from_iter(leases.iter().map(renewal))).await;
         queue.health.record(&queue.name, "renew leases", &renewed);
         let Ok(renewed) = renewed.map(HashMap::<Token, bool>::from_iter) else {
@@ -145,6 +145,6 @@ impl Leases {
                 lease.changed.notify_one();
             }
         }
-        self.is_waiting.store(false, Relaxed);
+        self.is_waiting_for_database.store(false, Relaxed);
     }
 }

@@ -10,8 +10,8 @@ use nebula::{CallError, Executed};
 use nebula_util::backoff::{Backoff, jitter};
 
 use super::isolation;
-use crate::add::storable_duration;
-use crate::current::{DISCARD, SNOOZE};
+use crate::add::clamp_to_millis;
+use crate::current::{DISCARD, SNOOZE_PREFIX};
 
 /// The time that a statement, and then a call or its cancellation, may take to arrive.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
@@ -108,8 +108,8 @@ impl Outcome {
         if decision == Some(DISCARD) {
             return Self::Discarded;
         }
-        if let Some(millis) = decision.and_then(|it| it.strip_prefix(SNOOZE)?.parse().ok()) {
-            return Self::Snoozed(storable_duration(Duration::from_millis(millis)));
+        if let Some(millis) = decision.and_then(|it| it.strip_prefix(SNOOZE_PREFIX)?.parse().ok()) {
+            return Self::Snoozed(clamp_to_millis(Duration::from_millis(millis)));
         }
         let Err(error) = result else { return Self::Done };
         match (error, error.executed(), error.attempts().last().map(|it| &it.outcome)) {
@@ -150,10 +150,10 @@ impl Outcome {
     }
 
     /// The most that the job keeps of its lease, because the handler may still be running.
-    pub(crate) fn retained_lease(self) -> Option<Duration> {
+    pub(crate) fn max_retained_lease(self) -> Option<Duration> {
         match self {
             Self::TimedOut | Self::Released => Some(LEASE_MARGIN),
-            Self::Lost | Self::Interrupted => Some(storable_duration(Duration::MAX)),
+            Self::Lost | Self::Interrupted => Some(clamp_to_millis(Duration::MAX)),
             _ => None,
         }
     }
@@ -161,7 +161,7 @@ impl Outcome {
 
 /// The retry history of a claimed job.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct History {
+pub(crate) struct RetryHistory {
     /// Attempts started, including the current one.
     pub(crate) attempts: u32,
     pub(crate) max_attempts: u32,
@@ -187,19 +187,19 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn is_still_rejected(&self) -> bool {
+    pub(crate) fn is_retrying_rejection(&self) -> bool {
         self.outcome == Outcome::Rejected && self.backoff.is_some()
     }
 }
 
-impl History {
+impl RetryHistory {
     /// Whether the runner was lost during the final attempt, possibly because the call crashed it.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.attempts > self.max_attempts
     }
 
     /// The job's share of the runner's budget for suspects.
-    pub(crate) fn weight(&self) -> u32 {
+    pub(crate) fn suspect_weight(&self) -> u32 {
         if self.is_exhausted() { 0 } else { isolation::weight(self.losses) }
     }
 
@@ -264,9 +264,9 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn history(attempts: u32, rejected_for: u32) -> History {
+    fn history(attempts: u32, rejected_for: u32) -> RetryHistory {
         let rejected_for = rejected_for * SECOND;
-        History { attempts, max_attempts: 100, losses: 0, failures: 0, rejected_for }
+        RetryHistory { attempts, max_attempts: 100, losses: 0, failures: 0, rejected_for }
     }
 
     fn backoff_secs(outcome: Outcome, attempts: u32, rejected_for: u32) -> Option<u64> {
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn losses_that_isolate_a_suspect_use_no_attempt() {
         let attempts = [0, 1, 2, 3].map(|losses| {
-            let history = History { losses, ..history(5, 0) };
+            let history = RetryHistory { losses, ..history(5, 0) };
             history.verdict(Outcome::Lost, false, &Settings::default(), 0.0).attempts
         });
         assert_eq!(attempts, [5, 4, 4, 5]);

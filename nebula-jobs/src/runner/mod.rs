@@ -65,7 +65,7 @@ struct Runner {
     /// Stops the claiming of jobs.
     stop: CancellationToken,
     /// Cancels the calls in flight.
-    release: CancellationToken,
+    cancel_calls: CancellationToken,
     scheduler: Mutex<Scheduler>,
     leases: Leases,
     has_capacity: Notify,
@@ -77,7 +77,7 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
         scheduler: Mutex::new(Scheduler::new(queue.settings.clone())),
         queue,
         stop,
-        release: CancellationToken::new(),
+        cancel_calls: CancellationToken::new(),
         leases: Leases::default(),
         has_capacity: Notify::new(),
         has_work: Notify::new(),
@@ -98,7 +98,7 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
                 runner.has_work.notify_one();
             }),
             runner.listen::<JobsCancelled>(|| runner.leases.renew_now()),
-            runner.release_after_grace(),
+            runner.cancel_calls_after_grace(),
             runner.maintain(),
         )
     };
@@ -144,11 +144,11 @@ impl Runner {
     }
 
     /// Cancels the remaining calls while there is still time to store that.
-    async fn release_after_grace(&self) {
+    async fn cancel_calls_after_grace(&self) {
         self.stop.cancelled().await;
         let grace = self.queue.node.remaining_grace();
         sleep(grace - MAX_RELEASE_TIME.min(grace / 10)).await;
-        self.release.cancel();
+        self.cancel_calls.cancel();
     }
 
     /// Warns once of each limit whose service is served, but lacks the method.

@@ -19,7 +19,7 @@ use crate::store::AttemptResult;
 const MAX_BATCH: usize = 256;
 /// Results that the database keeps rejecting for this long are dropped, and their jobs run again.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(60);
-const STORE_RESULTS: &str = "store job results";
+const STORE_RESULTS_ACTIVITY: &str = "store job results";
 
 /// An attempt whose result is not stored yet.
 pub(super) struct FinishedAttempt {
@@ -100,13 +100,13 @@ impl Runner {
             self.scheduler.lock().set_stalled(true);
             let mut is_last_try = false;
             while is_outage(&stored) && !is_last_try {
-                queue.health.record(&queue.name, STORE_RESULTS, &stored);
+                queue.health.record(&queue.name, STORE_RESULTS_ACTIVITY, &stored);
                 is_last_try = self.stop.is_cancelled();
                 sleep(RETRY_DELAY).await;
                 stored = queue.store.finish(connection_index, &results).await;
             }
             if !is_outage(&stored) {
-                queue.health.record(&queue.name, STORE_RESULTS, &Ok::<_, JobsError>(()));
+                queue.health.record(&queue.name, STORE_RESULTS_ACTIVITY, &Ok::<_, JobsError>(()));
             }
             self.scheduler.lock().set_stalled(false);
             self.has_capacity.notify_one();
@@ -150,7 +150,7 @@ impl Runner {
         }
         drop(scheduler);
         self.has_capacity.notify_one();
-        if attempts.iter().any(|attempt| attempt.result.has_key || !attempt.result.is_finished) {
+        if attempts.iter().any(|attempt| attempt.result.has_ordering_key || !attempt.result.deletes_job) {
             self.has_work.notify_one();
         }
     }

@@ -47,7 +47,7 @@ const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// methods if this one has only a few due jobs.
 const MIN_BATCH: usize = 4;
 /// Range of the size of the calls of a claim.
-const CLAIM_BYTES: (usize, usize) = (256 << 10, 32 << 20);
+const CLAIM_BYTES_RANGE: (usize, usize) = (256 << 10, 32 << 20);
 /// Claims are sized to take about this long, which is how long they delay an urgent job.
 const TARGET_CLAIM_TIME: Duration = Duration::from_millis(200);
 /// A method counts as mostly rejected once its rejections outnumber its runs by this many.
@@ -58,9 +58,9 @@ const MAX_IDLE_METHODS: usize = 1024;
 /// What the scheduler needs to know about the cluster. Methods are named as in `Mail.send`.
 pub(super) trait Providers {
     /// The number of nodes that serve the method.
-    fn count(&self, method: &str) -> usize;
+    fn provider_count(&self, method: &str) -> usize;
     /// The unused capacity of the method on this node, if it is served here.
-    fn spare(&self, method: &str) -> Option<ConcurrencyLimits>;
+    fn spare_capacity(&self, method: &str) -> Option<ConcurrencyLimits>;
 }
 
 /// The share of the scheduler's resources that a claimed job holds until its result is stored.
@@ -68,7 +68,7 @@ pub(super) trait Providers {
 pub(super) struct Slot {
     pub(super) method: Arc<str>,
     priority: Priority,
-    weight: u32,
+    suspect_weight: u32,
     is_retry: bool,
 }
 
@@ -80,12 +80,12 @@ struct MethodState {
     starting: usize,
     /// Read from the method's calls, so unknown until the first job starts.
     limits: Option<ConcurrencyLimits>,
-    batch: usize,
+    batch_size: usize,
     last_served: u64,
     /// By priority: whether a job was rejected since the last claim.
     deprioritized: [bool; 3],
     /// A saturating counter of rejections minus runs.
-    rejections: u8,
+    rejection_score: u8,
     /// Weighted failures minus successes.
     failure_score: u8,
     retries_in_flight: usize,
@@ -98,7 +98,7 @@ struct MethodState {
 }
 
 impl MethodState {
-    fn total(&self) -> usize {
+    fn total_in_flight(&self) -> usize {
         self.in_flight.iter().sum()
     }
 
@@ -129,7 +129,7 @@ pub(super) struct Scheduler {
     settings: Settings,
     methods: BTreeMap<Arc<str>, MethodState>,
     in_flight: usize,
-    weight: u32,
+    suspect_weight: u32,
     round_robin_counter: u64,
     claim_bytes: usize,
     /// The number of result statements that wait for the database to recover.
@@ -143,12 +143,12 @@ fn service_of(method: &str) -> &str {
 impl Scheduler {
     pub(super) fn new(settings: Settings) -> Self {
         let methods = BTreeMap::new();
-        let claim_bytes = 4 * CLAIM_BYTES.0;
+        let claim_bytes = 4 * CLAIM_BYTES_RANGE.0;
         Self {
             settings,
             methods,
             in_flight: 0,
-            weight: 0,
+            suspect_weight: 0,
             round_robin_counter: 0,
             claim_bytes,
             stalled_writes: 0,
@@ -165,8 +165,8 @@ impl Scheduler {
             if is_stalled { self.stalled_writes + 1 } else { self.stalled_writes - 1 };
     }
 
-    pub(super) fn spare_weight(&self) -> u32 {
-        isolation::BUDGET.saturating_sub(self.weight)
+    pub(super) fn suspect_budget(&self) -> u32 {
+        isolation::SUSPECT_BUDGET.saturating_sub(self.suspect_weight)
     }
 
     pub(super) fn claim_bytes(&self) -> usize {
@@ -182,13 +182,13 @@ impl Scheduler {
         providers: &impl Providers,
     ) -> Plan {
         if self.methods.len() > MAX_IDLE_METHODS + 2 * heads.len() + self.in_flight {
-            self.methods.retain(|_, state| state.total() > 0);
+            self.methods.retain(|_, state| state.total_in_flight() > 0);
         }
         let mut plan = Plan::default();
         let mut due = Vec::new();
         for head in heads {
             let state = self.methods.entry(Arc::clone(&head.method)).or_default();
-            if state.no_provider.is_some() && providers.count(&head.method) > 0 {
+            if state.no_provider.is_some() && providers.provider_count(&head.method) > 0 {
                 state.no_provider = None;
                 state.delayed_until = None;
             }
@@ -200,7 +200,7 @@ impl Scheduler {
                 Duration::ZERO => {
                     let level = head.priority.index();
                     due.push((
-                        (state.deprioritized[level], level, state.total(), state.last_served),
+                        (state.deprioritized[level], level, state.total_in_flight(), state.last_served),
                         head,
                     ))
                 }
@@ -211,14 +211,14 @@ impl Scheduler {
         // A method without capacity must not count when the slots are divided.
         due.retain(|(_, head)| self.capacity(&head.method, &mut plan, now, providers).0 > 0);
         for (index, (_, head)) in due.iter().enumerate() {
-            let peers = due[index..].iter().take_while(|it| it.1.priority == head.priority).count();
+            let competing_heads = due[index..].iter().take_while(|it| it.1.priority == head.priority).count();
             let (capacity, cluster_limit) = self.capacity(&head.method, &mut plan, now, providers);
-            let jobs = capacity.min(self.share(head, peers, &plan));
+            let jobs = capacity.min(self.fair_share(head, competing_heads, &plan));
             if jobs > 0 {
                 let method = Arc::clone(&head.method);
                 let priority = head.priority;
-                let is_mostly_rejected = self.methods[&method].rejections >= REJECTION_THRESHOLD;
-                let max_retries = self.spare_retries(&method);
+                let is_mostly_rejected = self.methods[&method].rejection_score >= REJECTION_THRESHOLD;
+                let max_retries = self.remaining_retry_budget(&method);
                 plan.quotas.push(Quota {
                     method,
                     priority,
@@ -236,7 +236,7 @@ impl Scheduler {
     }
 
     /// Whether the user allows the method to take all slots.
-    fn is_exempt(&self, method: &str) -> bool {
+    fn may_use_all_slots(&self, method: &str) -> bool {
         self.settings
             .method_limits
             .get(method)
@@ -244,18 +244,18 @@ impl Scheduler {
     }
 
     /// What is left of the method's retry budget, if it has one.
-    fn spare_retries(&self, method: &str) -> Option<usize> {
+    fn remaining_retry_budget(&self, method: &str) -> Option<usize> {
         let state = &self.methods[method];
-        (state.failure_score >= RETRY_BUDGET_THRESHOLD && !self.is_exempt(method))
+        (state.failure_score >= RETRY_BUDGET_THRESHOLD && !self.may_use_all_slots(method))
             .then(|| self.settings.concurrency.div_ceil(4).saturating_sub(state.retries_in_flight))
     }
 
-    /// How many of the free slots `head` gets, if `peers` heads, itself included, are waiting.
-    fn share(&self, head: &Head, peers: usize, plan: &Plan) -> usize {
+    /// How many of the free slots `head` gets, if `competing_heads`, itself included, are waiting.
+    fn fair_share(&self, head: &Head, competing_heads: usize, plan: &Plan) -> usize {
         let concurrency = self.settings.concurrency;
         let state = &self.methods[&head.method];
-        let is_exempt = self.is_exempt(&head.method);
-        let reserve = if is_exempt || concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
+        let may_use_all_slots = self.may_use_all_slots(&head.method);
+        let reserve = if may_use_all_slots || concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
         let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
         let unreserved = free.saturating_sub(reserve);
         // Less urgent jobs do not count, so an urgent job can pass slow jobs of its own method.
@@ -265,8 +265,8 @@ impl Scheduler {
         // A job gets a reserved slot if its method has fewer jobs than a quarter of the free slots.
         let reserved = (free - unreserved).saturating_sub(4 * method_jobs).div_ceil(5);
         // At most half of the slots, so that the database finds the next jobs while these run.
-        let batch = state.batch.max(MIN_BATCH).min(concurrency.div_ceil(2));
-        (unreserved + reserved).div_ceil(peers).min(batch)
+        let batch_size = state.batch_size.max(MIN_BATCH).min(concurrency.div_ceil(2));
+        (unreserved + reserved).div_ceil(competing_heads).min(batch_size)
     }
 
     /// How many more jobs the method's limits allow on this runner, and its cluster-wide limit.
@@ -279,7 +279,7 @@ impl Scheduler {
     ) -> (usize, Option<usize>) {
         let state = &self.methods[method];
         let planned = plan.jobs(|quota| quota.method == *method);
-        let method_jobs = state.total() + planned;
+        let method_jobs = state.total_in_flight() + planned;
         let remaining =
             |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
         let mut capacity =
@@ -292,7 +292,7 @@ impl Scheduler {
         if is_probed || state.limits.is_none() {
             capacity = capacity.min(remaining(Some(1), method_jobs));
         }
-        let spare = providers.spare(method);
+        let spare = providers.spare_capacity(method);
         let limits = state.limits.unwrap_or_default();
         if limits.is_unlimited() && spare.is_none_or(|spare| spare.is_unlimited()) {
             return (capacity, cluster_limit);
@@ -301,8 +301,8 @@ impl Scheduler {
         let is_sibling = |other: &str| service_of(other) == service_of(method);
         let siblings = || self.methods.iter().filter(|it| is_sibling(it.0)).map(|it| it.1);
         let service_planned = plan.jobs(|quota| is_sibling(&quota.method));
-        let service_jobs = siblings().map(MethodState::total).sum::<usize>() + service_planned;
-        let nodes = providers.count(method).max(1);
+        let service_jobs = siblings().map(MethodState::total_in_flight).sum::<usize>() + service_planned;
+        let nodes = providers.provider_count(method).max(1);
         let total = |limit: Option<u32>| limit.map(|limit| (limit as usize).saturating_mul(nodes));
         capacity = capacity
             .min(remaining(total(limits.method), method_jobs))
@@ -328,23 +328,23 @@ impl Scheduler {
         (capacity.min(free), cluster_limit)
     }
 
-    /// Records that a quota got `jobs` jobs. `is_first` says that no earlier claim has used the
+    /// Records that a quota got `jobs` jobs. `has_fresh_heads` says that no earlier claim has used the
     /// heads, so a quota without jobs means that its due jobs cannot be claimed.
     pub(super) fn record_claimed(
         &mut self,
         quota: &Quota,
         jobs: usize,
-        is_first: bool,
+        has_fresh_heads: bool,
         now: Instant,
     ) {
         self.round_robin_counter += 1;
         let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
-        state.batch = if jobs < quota.jobs { jobs } else { state.batch.max(4 * jobs) };
+        state.batch_size = if jobs < quota.jobs { jobs } else { state.batch_size.max(4 * jobs) };
         let blocked = &mut state.blocked[quota.priority.index()];
         if jobs > 0 {
             state.last_served = self.round_robin_counter;
             *blocked = None;
-        } else if is_first {
+        } else if has_fresh_heads {
             let claims = blocked.map_or(0, |(claims, _)| claims);
             let is_limited = quota.cluster_limit.is_some();
             let delay =
@@ -362,7 +362,7 @@ impl Scheduler {
 
     /// Adapts the size of claims to the bandwidth of the database's link.
     pub(super) fn record_claim_time(&mut self, bytes: usize, elapsed: Duration) {
-        let (min_bytes, max_bytes) = CLAIM_BYTES;
+        let (min_bytes, max_bytes) = CLAIM_BYTES_RANGE;
         if bytes >= min_bytes / 2 {
             let target_bytes = bytes as f64 * TARGET_CLAIM_TIME.div_duration_f64(elapsed);
             self.claim_bytes =
@@ -383,17 +383,17 @@ impl Scheduler {
         state.in_flight[priority.index()] += 1;
         state.starting += 1;
         self.in_flight += 1;
-        self.weight += job.history.weight();
+        self.suspect_weight += job.history.suspect_weight();
         let is_retry = job.history.attempts > 1;
         state.retries_in_flight += usize::from(is_retry);
         (
-            Slot { method, priority, weight: job.history.weight(), is_retry },
+            Slot { method, priority, suspect_weight: job.history.suspect_weight(), is_retry },
             state.no_provider_for(now),
         )
     }
 
     /// Records that a job is about to make its call. Returns whether this allows more claims.
-    pub(super) fn started(&mut self, slot: &Slot, limits: Option<ConcurrencyLimits>) -> bool {
+    pub(super) fn record_started(&mut self, slot: &Slot, limits: Option<ConcurrencyLimits>) -> bool {
         let Some(state) = self.methods.get_mut(&slot.method) else { return false };
         state.starting -= 1;
         let known = limits.or(state.limits).unwrap_or_default();
@@ -412,20 +412,20 @@ impl Scheduler {
     pub(super) fn record_rejection(&mut self, slot: &Slot) {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
         state.deprioritized[slot.priority.index()] = true;
-        state.rejections = state.rejections.saturating_add(1);
+        state.rejection_score = state.rejection_score.saturating_add(1);
     }
 
     /// Records that a call was rejected as overloaded.
     pub(super) fn record_overload(&mut self, slot: &Slot, retry_after: Duration, now: Instant) {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
-        state.batch = 0;
+        state.batch_size = 0;
         state.delayed_until = Some(now + retry_after.clamp(MIN_BUSY_BACKOFF, MAX_PROBE_INTERVAL));
     }
 
     /// Frees the slot of a job whose result was stored or dropped.
     pub(super) fn release(&mut self, slot: &Slot, outcome: Outcome) {
         self.in_flight -= 1;
-        self.weight -= slot.weight;
+        self.suspect_weight -= slot.suspect_weight;
         // The job's actor is now free for all methods of its service.
         let service = service_of(&slot.method);
         let from_service =
@@ -444,7 +444,7 @@ impl Scheduler {
             _ => state.failure_score,
         };
         if !matches!(outcome, Outcome::Rejected | Outcome::Busy(_)) {
-            state.rejections = state.rejections.saturating_sub(1);
+            state.rejection_score = state.rejection_score.saturating_sub(1);
             state.no_provider = None;
             state.delayed_until = None;
         }
@@ -460,16 +460,16 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::runner::logic::History;
+    use crate::runner::logic::RetryHistory;
 
     struct Remote;
 
     impl Providers for Remote {
-        fn count(&self, _: &str) -> usize {
+        fn provider_count(&self, _: &str) -> usize {
             1
         }
 
-        fn spare(&self, _: &str) -> Option<ConcurrencyLimits> {
+        fn spare_capacity(&self, _: &str) -> Option<ConcurrencyLimits> {
             None
         }
     }
@@ -481,21 +481,21 @@ mod tests {
         let (heads, now) = (Vec::from_iter(methods.iter().map(head)), Instant::now());
         let zero = Duration::ZERO;
         let job = ClaimedJob {
-            quota: 0,
+            quota_index: 0,
             id: 0,
             token: 0,
             call: Vec::new(),
             timeout: zero,
-            history: History {
+            history: RetryHistory {
                 attempts: 1,
                 max_attempts: 1,
                 losses: 0,
                 failures: 0,
                 rejected_for: zero,
             },
-            has_key: false,
+            has_ordering_key: false,
             overdue: zero,
-            claimed: SystemTime::UNIX_EPOCH,
+            claimed_at: SystemTime::UNIX_EPOCH,
             schedule: None,
         };
         let mut slots = Vec::new();
@@ -508,7 +508,7 @@ mod tests {
                 scheduler.record_claimed(&quota, quota.jobs, true, now);
                 for _ in 0..quota.jobs {
                     let (slot, _) = scheduler.acquire_slot(&quota, &job, now);
-                    scheduler.started(&slot, None);
+                    scheduler.record_started(&slot, None);
                     slots.push(slot);
                 }
             }

@@ -9,7 +9,7 @@ use crate::admin::{Change, Job, JobCount, JobFilter, JobState, MAX_ROWS};
 use crate::error::JobsError;
 use crate::runner::logic::FAILING_THRESHOLD;
 use crate::schedule::Rule;
-use crate::store::{CANCELLED_BY_OPERATOR, CANCELLED_LEASE, StoredJob};
+use crate::store::{CANCELLED_BY_OPERATOR, MAX_LEASE_AFTER_CANCEL, StoredJob};
 
 impl Table {
     /// Each job with its encoded call.
@@ -93,9 +93,9 @@ impl Row {
             _ if self.is_leased(now) => JobState::Running,
             Self { failed: true, .. } => JobState::Failed,
             Self { held: true, .. } => JobState::Held,
-            Self { has_turn: false, .. } => JobState::Blocked,
+            Self { is_first_for_key: false, .. } => JobState::Blocked,
             _ if self.due <= now => JobState::Due,
-            Self { attempts: 0, refused_since: None, .. } => JobState::Scheduled,
+            Self { attempts: 0, rejected_since: None, .. } => JobState::Scheduled,
             _ => JobState::Retrying,
         }
     }
@@ -135,7 +135,7 @@ impl Row {
                 self.attempts = if self.failed { 0 } else { self.attempts };
                 self.held = false;
                 self.failed = false;
-                self.refused_since = None;
+                self.rejected_since = None;
                 self.due = self.lease.unwrap_or(now).max(now);
             }
             Change::Cancel if self.failed || self.name.is_some() && self.token.is_none() => {
@@ -143,14 +143,14 @@ impl Row {
             }
             Change::Cancel => {
                 self.add_log_entry(now, "cancelled", CANCELLED_BY_OPERATOR);
-                self.revoked = self.token.take();
+                self.revoked_token = self.token.take();
                 self.failed = self.name.is_none();
                 self.attempts = if self.failed { self.attempts } else { 0 };
-                self.lease = self.lease.map(|lease| lease.min(now + CANCELLED_LEASE));
+                self.lease = self.lease.map(|lease| lease.min(now + MAX_LEASE_AFTER_CANCEL));
                 let periodic =
                     self.schedule.as_ref().filter(|it| matches!(it.rule, Rule::Period(_)));
                 let next_run = periodic.and_then(|schedule| schedule.next_after(now).ok());
-                self.due = self.revoked.and(self.lease.max(next_run)).unwrap_or(self.due);
+                self.due = self.revoked_token.and(self.lease.max(next_run)).unwrap_or(self.due);
             }
         }
         true

@@ -8,7 +8,7 @@ use crate::JobId;
 use crate::add::Priority;
 use crate::error::JobsError;
 use crate::runner::isolation;
-use crate::runner::logic::{History, Outcome, exponential_backoff, lease_for};
+use crate::runner::logic::{RetryHistory, Outcome, exponential_backoff, lease_for};
 use crate::store::{AttemptResult, Claim, ClaimedJob, Head, QueueHeads, Quota, Renewal, Token};
 
 /// How long a suspect waits if the runner has no budget for it.
@@ -39,22 +39,22 @@ impl Table {
 
     pub(crate) fn claim(&mut self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
         let now = self.now();
-        let mut spare = claim.spare_weight;
+        let mut suspect_budget = claim.suspect_budget;
         let mut claimed = Vec::new();
         for (index, quota) in claim.quotas.iter().enumerate() {
             let mut bytes = 0;
             for id in self.candidates(quota, claim.seed, now) {
                 let size = self.rows[&id].job.call.len();
-                if bytes > 0 && bytes + size > claim.quota_bytes {
+                if bytes > 0 && bytes + size > claim.max_bytes_per_quota {
                     break;
                 }
                 self.update(id, |row| {
-                    let Some(weight) = row.isolate(spare, claim.initial_backoff, now) else {
+                    let Some(weight) = row.isolate(suspect_budget, claim.initial_backoff, now) else {
                         return;
                     };
-                    spare -= weight;
+                    suspect_budget -= weight;
                     bytes += size;
-                    row.counted = quota.cluster_limit.is_some();
+                    row.counts_toward_limit = quota.cluster_limit.is_some();
                     claimed.push(row.claim(index, claim, now));
                 });
             }
@@ -66,7 +66,7 @@ impl Table {
         if self.paused.contains(&*quota.method) {
             return Vec::new();
         }
-        let counted = self.leased.iter().map(|id| &self.rows[id]).filter(|row| row.counted);
+        let counted = self.leased.iter().map(|id| &self.rows[id]).filter(|row| row.counts_toward_limit);
         let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
         let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
         let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
@@ -77,11 +77,11 @@ impl Table {
         let due = key(SystemTime::UNIX_EPOCH, 0)..=key(now, JobId::MAX);
         let mut oldest =
             Vec::from_iter(self.ready.range(due.clone()).take(limit).map(|(.., id)| *id));
-        let has_refused = oldest.iter().any(|id| self.rows[id].refused_since.is_some());
-        let unrefused = self.unrefused.range(due).map(|(.., id)| *id);
+        let has_rejected = oldest.iter().any(|id| self.rows[id].rejected_since.is_some());
+        let not_rejected = self.not_rejected.range(due).map(|(.., id)| *id);
         let overtaking = match seed & 3 {
-            1 | 3 if has_refused => Vec::from_iter(unrefused.take(limit)),
-            2 if quota.is_mostly_rejected => Vec::from_iter(unrefused.rev().take(limit)),
+            1 | 3 if has_rejected => Vec::from_iter(not_rejected.take(limit)),
+            2 if quota.is_mostly_rejected => Vec::from_iter(not_rejected.rev().take(limit)),
             _ => return oldest,
         };
         oldest.retain(|id| !overtaking.contains(id));
@@ -109,11 +109,11 @@ impl Table {
         let mut valid = 0;
         for result in results {
             let Some(row) = self.rows.get(&result.id) else { continue };
-            if row.token == Some(result.token) && result.is_finished {
+            if row.token == Some(result.token) && result.deletes_job {
                 self.delete(result.id);
             } else if row.token == Some(result.token) {
                 self.update(result.id, |row| row.finish(result, now));
-            } else if row.revoked == Some(result.token) && !result.is_finished {
+            } else if row.revoked_token == Some(result.token) && !result.deletes_job {
                 self.update(result.id, |row| row.confirm_cancellation(result, now));
             } else {
                 continue;
@@ -126,12 +126,12 @@ impl Table {
 
 impl Row {
     /// Records a lost attempt, and returns the job's weight if it may start.
-    fn isolate(&mut self, spare: u32, initial_backoff: Duration, now: SystemTime) -> Option<u32> {
+    fn isolate(&mut self, suspect_budget: u32, initial_backoff: Duration, now: SystemTime) -> Option<u32> {
         let max_attempts = self.job.max_attempts;
         if self.token.take().is_some() {
             self.add_log_entry(now, "lost", "the lease ended without a result");
             self.lease = None;
-            self.refused_since = None;
+            self.rejected_since = None;
             self.losses += 1;
             self.failures += 1;
             let isolated_losses = isolation::isolated_losses(self.losses);
@@ -142,13 +142,13 @@ impl Row {
                 self.attempts.saturating_sub(u32::from(!isolation::uses_attempt(self.losses)));
         }
         let weight = if self.attempts >= max_attempts { 0 } else { isolation::weight(self.losses) };
-        if self.due <= now && weight > spare {
+        if self.due <= now && weight > suspect_budget {
             self.due = now + SUSPECT_DELAY;
         }
         (self.due <= now).then_some(weight)
     }
 
-    fn claim(&mut self, quota: usize, claim: &Claim<'_>, now: SystemTime) -> ClaimedJob {
+    fn claim(&mut self, quota_index: usize, claim: &Claim<'_>, now: SystemTime) -> ClaimedJob {
         let since = |time| now.duration_since(time).unwrap_or_default();
         let token = claim.seed ^ self.id;
         let overdue = since(self.due);
@@ -156,32 +156,32 @@ impl Row {
         self.due = now + lease_for(self.job.timeout, claim.lease);
         self.token = Some(token);
         self.lease = Some(self.due);
-        self.revoked = None;
+        self.revoked_token = None;
         self.next_run = None;
         self.runner = Some(claim.runner.to_owned());
         ClaimedJob {
-            quota,
+            quota_index,
             id: self.id,
             token,
             call: self.job.call.clone(),
             timeout: self.job.timeout,
-            history: History {
+            history: RetryHistory {
                 attempts: self.attempts,
                 max_attempts: self.job.max_attempts,
                 losses: self.losses,
                 failures: self.failures,
-                rejected_for: self.refused_since.map(since).unwrap_or_default(),
+                rejected_for: self.rejected_since.map(since).unwrap_or_default(),
             },
-            has_key: self.job.key.is_some(),
+            has_ordering_key: self.job.key.is_some(),
             overdue,
-            claimed: now,
+            claimed_at: now,
             schedule: self.schedule.clone(),
         }
     }
 
     fn shorten_lease(&mut self, outcome: Outcome, now: SystemTime) {
         self.lease =
-            outcome.retained_lease().zip(self.lease).map(|(kept, end)| end.min(now + kept));
+            outcome.max_retained_lease().zip(self.lease).map(|(kept, end)| end.min(now + kept));
     }
 
     fn finish(&mut self, result: &AttemptResult, now: SystemTime) {
@@ -198,11 +198,11 @@ impl Row {
         self.attempts = verdict.attempts;
         self.losses = verdict.losses;
         self.failures = verdict.failures;
-        self.refused_since = verdict.is_still_rejected().then(|| self.refused_since.unwrap_or(now));
+        self.rejected_since = verdict.is_retrying_rejection().then(|| self.rejected_since.unwrap_or(now));
     }
 
     fn confirm_cancellation(&mut self, result: &AttemptResult, now: SystemTime) {
-        self.revoked = None;
+        self.revoked_token = None;
         self.shorten_lease(result.verdict.outcome, now);
         self.due =
             self.lease.into_iter().chain(self.next_run.or(result.next_run)).fold(now, Ord::max);

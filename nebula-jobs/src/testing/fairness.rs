@@ -15,10 +15,10 @@ use crate::flow::{Flow, MAX_HASH, NO_ACTOR};
 use crate::store::Quota;
 
 /// The keys of the flows of jobs that have none.
-const FIRST_ATTEMPTS: i64 = -1;
-const RETRIES: i64 = -2;
+const FIRST_ATTEMPTS_KEY: i64 = -1;
+const RETRIES_KEY: i64 = -2;
 /// The key under which a job with a flow is indexed until it is due.
-const UPCOMING: i64 = -3;
+const NOT_DUE_KEY: i64 = -3;
 /// How many more actors are sampled than needed.
 const EXTRA_SAMPLES: usize = 16;
 
@@ -37,10 +37,10 @@ impl Row {
     pub(super) fn flow_entry(&self) -> Option<FlowEntry> {
         let (method, level, due, id) = self.ready_key()?;
         let flow = match self.job.flow {
-            Some(flow) if self.seen_due == Some(due) => flow,
-            Some(_) => without_actor(UPCOMING),
-            None if self.attempts == 0 => without_actor(FIRST_ATTEMPTS),
-            None => without_actor(RETRIES),
+            Some(flow) if self.indexed_due == Some(due) => flow,
+            Some(_) => without_actor(NOT_DUE_KEY),
+            None if self.attempts == 0 => without_actor(FIRST_ATTEMPTS_KEY),
+            None => without_actor(RETRIES_KEY),
         };
         Some((method, level, flow, due, id))
     }
@@ -49,15 +49,15 @@ impl Row {
 impl Table {
     /// Chooses up to `limit` jobs, or returns `None` if the oldest jobs will do.
     pub(super) fn pick(&mut self, quota: &Quota, limit: usize, seed: i64) -> Option<Vec<JobId>> {
-        for id in Vec::from_iter(self.due_jobs(quota, without_actor(UPCOMING))) {
-            self.update(id, |row| row.seen_due = Some(row.due));
+        for id in Vec::from_iter(self.due_jobs(quota, without_actor(NOT_DUE_KEY))) {
+            self.update(id, |row| row.indexed_due = Some(row.due));
         }
         let next_key = |key: &i64| Some(self.first_flow(quota, without_actor(key + 1))?.key);
         let mut keys = Vec::from_iter(successors(next_key(&0), next_key));
         if keys.is_empty() && quota.max_retries.is_none() {
             return None;
         }
-        keys.extend([FIRST_ATTEMPTS, RETRIES]);
+        keys.extend([FIRST_ATTEMPTS_KEY, RETRIES_KEY]);
 
         let mut in_flight = BTreeMap::<i64, usize>::new();
         let mut busy_actors = BTreeSet::new();
@@ -76,7 +76,7 @@ impl Table {
         let mut round = 0;
         while picked.len() < limit && !keys.is_empty() {
             keys.retain(|&key| {
-                if picked.len() == limit || key == RETRIES && quota.max_retries == Some(round) {
+                if picked.len() == limit || key == RETRIES_KEY && quota.max_retries == Some(round) {
                     return false;
                 }
                 let job = self.due_jobs(quota, without_actor(key)).nth(round).or_else(|| {

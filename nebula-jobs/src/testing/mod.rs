@@ -49,7 +49,7 @@ use serde::de::DeserializeOwned;
 
 use self::table::Table;
 use crate::admin::{Job, JobState};
-use crate::builder::{JobsBuilder, Source};
+use crate::builder::{JobsBuilder, Backend};
 use crate::error::JobsError;
 use crate::store::{Inserted, NewJob, TransactionId};
 use crate::transaction::{Driver, Transaction};
@@ -101,7 +101,7 @@ impl MemoryStore {
     /// Like [`Jobs::connect`](crate::Jobs::connect), for this store. The queue's default name is
     /// `memory`, and the options of the database connection have no effect.
     pub fn connect(&self, node: &Node) -> JobsBuilder {
-        JobsBuilder::new(node, Source::Memory(self.clone()))
+        JobsBuilder::new(node, Backend::Memory(self.clone()))
     }
 
     /// The time by the store's clock.
@@ -136,7 +136,7 @@ impl MemoryStore {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        self.expect(call.try_into(), 1).swap_remove(0)
+        self.assert_count(call.try_into(), 1).swap_remove(0)
     }
 
     /// The opposite of [`assert_enqueued`](Self::assert_enqueued).
@@ -149,7 +149,7 @@ impl MemoryStore {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        self.expect(call.try_into(), 0);
+        self.assert_count(call.try_into(), 0);
     }
 
     /// Waits until no job is running, retrying, or due and not paused. Scheduled jobs, including
@@ -177,7 +177,7 @@ impl MemoryStore {
     }
 
     #[track_caller]
-    fn expect(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
+    fn assert_count(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
         let call = call.expect("the expected call is invalid");
         let all = self.enqueued();
         let found = all.iter().filter(|enqueued| identity(&enqueued.call) == identity(&call));

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::fairness::FlowEntry;
 use crate::JobId;
-use crate::add::storable_duration;
+use crate::add::clamp_to_millis;
 use crate::admin::LogEntry;
 use crate::error::JobsError;
-use crate::schedule::{Rescheduled, Schedule};
+use crate::schedule::{ScheduleUpdate, Schedule};
 use crate::store::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
 
 const MAX_LOG_ENTRIES: usize = 20;
@@ -27,18 +27,18 @@ pub(super) struct Row {
     pub(super) failures: u32,
     pub(super) held: bool,
     pub(super) failed: bool,
-    pub(super) has_turn: bool,
-    pub(super) counted: bool,
+    pub(super) is_first_for_key: bool,
+    pub(super) counts_toward_limit: bool,
     pub(super) token: Option<Token>,
-    pub(super) revoked: Option<Token>,
+    pub(super) revoked_token: Option<Token>,
     pub(super) lease: Option<SystemTime>,
     pub(super) runner: Option<String>,
-    pub(super) refused_since: Option<SystemTime>,
+    pub(super) rejected_since: Option<SystemTime>,
     pub(super) log: VecDeque<LogEntry>,
     pub(super) name: Option<String>,
     pub(super) schedule: Option<Schedule>,
     pub(super) next_run: Option<SystemTime>,
-    pub(super) seen_due: Option<SystemTime>,
+    pub(super) indexed_due: Option<SystemTime>,
     /// Whether an open transaction replaces the job.
     is_locked: bool,
 }
@@ -58,18 +58,18 @@ impl Row {
             failures: 0,
             held: false,
             failed: false,
-            has_turn: true,
-            counted: false,
+            is_first_for_key: true,
+            counts_toward_limit: false,
             token: None,
-            revoked: None,
+            revoked_token: None,
             lease: None,
             runner: None,
-            refused_since: None,
+            rejected_since: None,
             log: VecDeque::new(),
             name: None,
             schedule: None,
             next_run: None,
-            seen_due: None,
+            indexed_due: None,
             is_locked: false,
         }
     }
@@ -94,7 +94,7 @@ impl Row {
     }
 
     pub(super) fn ready_key(&self) -> Option<ReadyKey> {
-        (self.has_turn && !self.held && !self.failed && !self.is_locked)
+        (self.is_first_for_key && !self.held && !self.failed && !self.is_locked)
             .then(|| (self.job.method.as_str().into(), self.job.priority as i16, self.due, self.id))
     }
 }
@@ -116,7 +116,7 @@ pub(crate) struct Table {
     pub(super) rows: BTreeMap<JobId, Row>,
     pub(super) ready: BTreeSet<ReadyKey>,
     /// The unclaimed jobs in `ready` whose last attempt, if any, a node has accepted.
-    pub(super) unrefused: BTreeSet<ReadyKey>,
+    pub(super) not_rejected: BTreeSet<ReadyKey>,
     pub(super) flows: BTreeSet<FlowEntry>,
     /// The jobs whose leases count against a cluster-wide limit or a flow.
     pub(super) leased: BTreeSet<JobId>,
@@ -130,13 +130,13 @@ pub(crate) struct Table {
 impl Table {
     pub(super) fn new(time: SystemTime) -> Self {
         let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let time = SystemTime::UNIX_EPOCH + storable_duration(since_epoch);
+        let time = SystemTime::UNIX_EPOCH + clamp_to_millis(since_epoch);
         Self {
             started: (time, Instant::now()),
             last_ids: (0, 0),
             rows: BTreeMap::new(),
             ready: BTreeSet::new(),
-            unrefused: BTreeSet::new(),
+            not_rejected: BTreeSet::new(),
             flows: BTreeSet::new(),
             leased: BTreeSet::new(),
             paused: BTreeSet::new(),
@@ -152,11 +152,11 @@ impl Table {
 
     fn put(&mut self, row: Row) {
         self.ready.extend(row.ready_key());
-        if row.refused_since.is_none() && row.token.is_none() {
-            self.unrefused.extend(row.ready_key());
+        if row.rejected_since.is_none() && row.token.is_none() {
+            self.not_rejected.extend(row.ready_key());
         }
         self.flows.extend(row.flow_entry());
-        if row.lease.is_some() && (row.counted || row.job.flow.is_some()) {
+        if row.lease.is_some() && (row.counts_toward_limit || row.job.flow.is_some()) {
             self.leased.insert(row.id);
         }
         self.rows.insert(row.id, row);
@@ -166,7 +166,7 @@ impl Table {
         let row = self.rows.remove(&id)?;
         if let Some(key) = row.ready_key() {
             self.ready.remove(&key);
-            self.unrefused.remove(&key);
+            self.not_rejected.remove(&key);
         }
         if let Some(entry) = row.flow_entry() {
             self.flows.remove(&entry);
@@ -183,15 +183,15 @@ impl Table {
         Some(output)
     }
 
-    /// Deletes a row, and passes its turn to the oldest job with the same ordering key.
+    /// Deletes a row, and unblocks the oldest job with the same ordering key.
     pub(super) fn delete(&mut self, id: JobId) {
-        let Some(Row { job: NewJob { key: Some(key), .. }, has_turn, .. }) = self.take(id) else {
+        let Some(Row { job: NewJob { key: Some(key), .. }, is_first_for_key, .. }) = self.take(id) else {
             return;
         };
         let waiting = self.by_ordering_key.entry(key.clone()).or_default();
         waiting.remove(&id);
         match waiting.first().copied() {
-            Some(next) => drop(self.update(next, |row| row.has_turn |= has_turn)),
+            Some(next) => drop(self.update(next, |row| row.is_first_for_key |= is_first_for_key)),
             None => drop(self.by_ordering_key.remove(&key)),
         }
     }
@@ -249,14 +249,14 @@ impl Table {
                     job: row.job,
                     due,
                     attempts: 0,
-                    refused_since: None,
+                    rejected_since: None,
                     is_locked: false,
                     ..replaced
                 };
             }
             if let Some(key) = &row.job.key {
                 let waiting = self.by_ordering_key.entry(key.clone()).or_default();
-                row.has_turn = waiting.is_empty();
+                row.is_first_for_key = waiting.is_empty();
                 waiting.insert(row.id);
             }
             self.put(row);
@@ -315,7 +315,7 @@ impl Table {
         &mut self,
         name: &str,
         job: &NewJob,
-        Rescheduled { schedule, first, next }: &Rescheduled,
+        ScheduleUpdate { schedule, first, next }: &ScheduleUpdate,
     ) -> Result<JobId, JobsError> {
         let now = self.now();
         let Some(id) = self.find_recurring(name).map(|row| row.id) else {

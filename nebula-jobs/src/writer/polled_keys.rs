@@ -15,7 +15,7 @@ type Key = (String, String);
 pub(super) struct PolledKeys(Mutex<BTreeMap<Key, CancellationToken>>);
 
 /// Wakes the other requests with the key on drop.
-pub(super) struct Polling<'a> {
+pub(super) struct PollGuard<'a> {
     keys: &'a PolledKeys,
     key: Option<Key>,
 }
@@ -28,24 +28,24 @@ fn only_key(jobs: &[NewJob]) -> Option<Key> {
 
 impl PolledKeys {
     /// If a request polls for the same key, returns a token that is cancelled when it stops.
-    pub(super) fn poller(&self, jobs: &[NewJob]) -> Option<CancellationToken> {
+    pub(super) fn poller_done_token(&self, jobs: &[NewJob]) -> Option<CancellationToken> {
         let key = only_key(jobs)?;
         self.0.lock().get(&key).cloned()
     }
 
     /// Returns `None` if another request polls for the same key.
-    pub(super) fn try_poll(&self, jobs: &[NewJob]) -> Option<Polling<'_>> {
+    pub(super) fn try_start_polling(&self, jobs: &[NewJob]) -> Option<PollGuard<'_>> {
         let key = only_key(jobs);
         if let Some(key) = &key {
             let mut keys = self.0.lock();
             let Entry::Vacant(entry) = keys.entry(key.clone()) else { return None };
             entry.insert(CancellationToken::new());
         }
-        Some(Polling { keys: self, key })
+        Some(PollGuard { keys: self, key })
     }
 }
 
-impl Drop for Polling<'_> {
+impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
         if let Some(done) = self.key.as_ref().and_then(|key| self.keys.0.lock().remove(key)) {
             done.cancel();

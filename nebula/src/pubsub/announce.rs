@@ -15,7 +15,7 @@ use super::hub::EventHub;
 use super::logic::interest::{FilterUpdate, Interest};
 use super::subscribe::ANNOUNCE_TIMEOUT;
 use super::topic::Topic;
-use super::transfer::{AnnouncedInterests, started};
+use super::transfer::{AnnouncedInterests, started_at_millis};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn, watch_providers};
 use crate::client::error::CallError;
 use crate::client::reply::NodeRef;
@@ -38,24 +38,24 @@ pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
 /// Announces this node's interests to a publisher, unless it is up to date. Returns once the
 /// publisher has acknowledged them or has left.
 pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId) {
-    let link = topic.link(publisher);
+    let state = topic.publisher_state(publisher);
     let client = EventSourceClient::new(&node);
     let mut backoff = ANNOUNCE_BACKOFF;
-    let mut announced = link.announced.lock().await;
+    let mut announced = state.announced.lock().await;
     loop {
-        let sessions = link.sessions.load(Ordering::SeqCst);
-        let known = match announced.filter(|announcement| announcement.sessions == sessions) {
+        let session_count = state.session_count.load(Ordering::SeqCst);
+        let announced_position = match announced.filter(|announcement| announcement.session_count == session_count) {
             Some(AnnouncedInterests { position: None, .. }) => return,
             announcement => announcement.and_then(|announcement| announcement.position),
         };
-        let Some((mut update, position)) = topic.subscribers.read().interests.since(known) else {
+        let Some((mut update, position)) = topic.subscribers.read().interests.update_since(announced_position) else {
             return;
         };
         update.since = topic.receiving_since.load(Ordering::SeqCst);
         match &mut update.only {
             // Send no key filter, because the publisher would compare keys of different types. The
             // announcement is resent when the publisher opens a session.
-            only if !link.has_same_key_type.load(Ordering::SeqCst) => *only = None,
+            only if !state.has_same_key_type.load(Ordering::SeqCst) => *only = None,
             // Also match the empty key: the event type may be unkeyed in the publisher's program.
             Some(keys) if update.replaces => keys.push(Interest::Key(Bytes::new())),
             _ => {}
@@ -63,7 +63,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
         match client.subscribe(topic.service.clone(), update).to(publisher).no_wait().await {
             Ok(publishes) => {
                 let position = publishes.then_some(position);
-                *announced = Some(AnnouncedInterests { sessions, position });
+                *announced = Some(AnnouncedInterests { session_count, position });
             }
             Err(CallError::NoProvider(_)) => return,
             Err(_) if topic.subscribers.read().len() == 0 || node.mesh().is_draining() => return,
@@ -82,7 +82,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
 
 /// Gives every member this node's record, which lists a new receiver, and discovers the publishers.
 /// A node that publishes its first event relies on this, instead of dialling every member itself.
-pub(super) async fn spread_record(node: &Node) {
+pub(super) async fn broadcast_record(node: &Node) {
     let deadline = Instant::now() + DIRECTORY_TIMEOUT;
     node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     // Finds the publishers that have only just joined through another member.
@@ -92,9 +92,9 @@ pub(super) async fn spread_record(node: &Node) {
 /// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
 pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     EventHub::for_node(node).add_local_worker(node, worker.name());
-    spread_record(node).await;
+    broadcast_record(node).await;
     let client = EventSourceClient::new(node);
-    let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
+    let update = FilterUpdate { since: started_at_millis(worker), ..FilterUpdate::default() };
     // A publisher replies once it has this node's record.
     let notify = async |publisher: NodeRef| {
         let announcement =
@@ -113,7 +113,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
 
 /// Announces this node's interests to publishers that join or rejoin, and forgets departed
 /// publishers.
-pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
+pub(super) async fn watch_publishers(hub: Arc<EventHub>, node: Node) {
     let mut watch = watch_providers(&node, PUBLISHER.into());
     while watch.changed().await.is_some() {
         for topic in hub.topics_where(|topic| topic.subscribers.read().len() > 0) {
@@ -133,15 +133,15 @@ impl Topic {
     /// are more than `MAX_DEPARTED`.
     fn forget_departed_publishers(&self, node: &Node) {
         let view = node.mesh().view();
-        let mut links = self.publishers.lock();
-        links.retain(|publisher, link| {
-            let is_used = Arc::strong_count(link) > 1 || link.sessions.load(Ordering::SeqCst) > 0;
+        let mut publishers = self.publishers.lock();
+        publishers.retain(|publisher, state| {
+            let is_used = Arc::strong_count(state) > 1 || state.session_count.load(Ordering::SeqCst) > 0;
             is_used || view.node(publisher).is_some()
         });
         let departed: Vec<_> =
-            links.keys().filter(|publisher| view.node(publisher).is_none()).copied().collect();
+            publishers.keys().filter(|publisher| view.node(publisher).is_none()).copied().collect();
         if departed.len() > MAX_DEPARTED {
-            departed.iter().for_each(|publisher| drop(links.remove(publisher)));
+            departed.iter().for_each(|publisher| drop(publishers.remove(publisher)));
         }
     }
 }

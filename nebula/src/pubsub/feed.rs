@@ -10,11 +10,11 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::sync::mpsc;
 
-use super::announce::{PUBLISHER, spread_record};
+use super::announce::{PUBLISHER, broadcast_record};
 use super::contract::{BatchReply, EventReceiver, EventSourceClient};
 use super::json::to_json;
 use super::logic::cursor::EventCursor;
-use super::logic::feeds::{EVENT_METADATA, FEED_PREFIX, ID_METADATA, marked_loss};
+use super::logic::feeds::{EVENT_METADATA, FEED_PREFIX, ID_METADATA, loss_marker_count};
 use super::logic::frames::{self, EventFrame};
 use super::logic::peer_queue::{BatchHeader, EventBatch};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
@@ -69,7 +69,7 @@ pub(crate) async fn subscribe(
             served => break served?,
         }
     };
-    spread_record(node).await;
+    broadcast_record(node).await;
     let client = EventSourceClient::new(node);
     let open = async |publisher: NodeId| {
         let call = client.open_feed(id).to(publisher).no_wait().timeout(ANNOUNCE_TIMEOUT);
@@ -96,7 +96,7 @@ struct Sessions {
     /// By publisher and run. Each version of the event type has its own run.
     sequencers: BTreeMap<(NodeId, u64), BatchSequencer>,
     /// How far the feed has received the events that bridges republish.
-    origins: EventCursor,
+    republished_cursor: EventCursor,
 }
 
 impl EventReceiver for FeedService {
@@ -141,22 +141,22 @@ impl Sessions {
     fn accept(&mut self, id: (NodeId, u64), batch: &EventBatch) -> Option<(u64, Vec<FeedItem>)> {
         let count = |range: Range<u64>| {
             let frames = frames::read(&batch.events).unwrap_or_default();
-            frames.iter().filter(|frame| range.contains(&frame.number)).count() as u64
+            frames.iter().filter(|frame| range.contains(&frame.seq)).count() as u64
         };
         let sequencer = self.sequencers.entry(id).or_default();
         let first_start = batch.head.opened.filter(|_| sequencer.next() == 0);
-        let in_order = sequencer.accept(batch.clone(), count).ok()?;
+        let ordered = sequencer.accept(batch.clone(), count).ok()?;
         let next = sequencer.next();
         // A publisher that started during a partition has published without knowing of the feed.
         let unseen = first_start.map_or(0, |start| start.saturating_sub(1 + count(0..start)));
         let mut items = Vec::from_iter(loss(unseen));
-        for OrderedBatch { missed, batch, from } in &in_order {
+        for OrderedBatch { missed, batch, from } in &ordered {
             items.extend(loss(missed.saturating_add(batch.head.lost)));
             let Some(frames) = frames::read(&batch.events) else {
                 items.push(FeedItem::Missed { key: None, count: None });
                 continue;
             };
-            let new = frames.iter().filter(|frame| frame.number >= *from && self.is_new(frame));
+            let new = frames.iter().filter(|frame| frame.seq >= *from && self.is_new(frame));
             items.extend(new.map(|frame| item(frame, batch.head.opened)));
         }
         Some((next, items))
@@ -164,7 +164,7 @@ impl Sessions {
 
     /// A bridge that takes over from another one replays the events that were in flight.
     fn is_new(&mut self, frame: &EventFrame<'_>) -> bool {
-        frame.origin.is_none_or(|it| self.origins.advance(it.run, it.number.saturating_add(1)))
+        frame.origin.is_none_or(|it| self.republished_cursor.advance(it.run, it.seq.saturating_add(1)))
     }
 }
 
@@ -175,12 +175,12 @@ pub(crate) fn loss(count: u64) -> Option<FeedItem> {
 
 fn item(frame: &EventFrame<'_>, opened: Option<u64>) -> FeedItem {
     let key = to_json(frame.key).ok();
-    if let count @ Some(_) = marked_loss(frame) {
+    if let count @ Some(_) = loss_marker_count(frame) {
         return FeedItem::Missed { key, count };
     }
     let Ok(json) = to_json(frame.body) else { return FeedItem::Missed { key, count: Some(1) } };
     let published = SystemTime::UNIX_EPOCH.checked_add(Duration::from_nanos(frame.time));
-    let is_replay = opened.is_some_and(|start| frame.number < start)
+    let is_replay = opened.is_some_and(|start| frame.seq < start)
         || frame.origin.is_some_and(|origin| origin.is_retained);
     FeedItem::Event { key, json, published: published.filter(|_| frame.time > 0), is_replay }
 }

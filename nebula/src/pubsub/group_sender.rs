@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply};
 use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
-use super::logic::group_queue::{GroupJob, UnansweredJob};
+use super::logic::group_queue::{GroupJob, DispatchFailure};
 use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::{PREFIX, group_service};
-use super::sender::is_unsendable;
+use super::sender::is_permanent_error;
 use super::topic::Topic;
 use super::worker_health::WorkerHealth;
 use crate::client::error::CallError;
@@ -37,7 +37,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Dispatches events to workers until the group has had no workers for `WORKER_TIMEOUT`.
-pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, wake: Arc<Notify>) {
+pub(super) async fn dispatch_to_workers(topic: Arc<Topic>, node: Node, group: String, wake: Arc<Notify>) {
     let queue = GroupQueueHandle { topic: &topic, group: &group, wake: &wake };
     let service = group_service(&topic.service, &group);
     let client = match EventWorkerClient::named(&node, &service) {
@@ -85,7 +85,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     loop {
         workers.ejected = health.ejected();
         loop {
-            let next = queue.with(|group| group.queue.take_unreadable(&mut workers));
+            let next = queue.with(|group| group.queue.take_undecodable(&mut workers));
             let Some(next) = next else { return };
             match next {
                 Some((job, Some(worker))) => calls.push(start(worker, job, &mut workers, &health)),
@@ -101,16 +101,16 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                             "workers cannot decode event"
                         );
                     }
-                    job.fail_as_unreadable();
+                    job.fail_as_undecodable();
                     topic.notify_changed();
                 }
                 None => break,
             }
         }
         let state = queue.with(|group| {
-            (group.has_workers, group.queue.has_next(), group.queue.has_unreadable())
+            (group.has_workers, group.queue.has_next(), group.queue.has_undecodable())
         });
-        let Some((has_workers, mut has_next, has_unreadable)) = state else { return };
+        let Some((has_workers, mut has_next, has_undecodable)) = state else { return };
         close_at = if has_workers {
             None
         } else {
@@ -134,7 +134,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             }
             calls.push(start(worker, job, &mut workers, &health));
         }
-        if has_next || has_unreadable {
+        if has_next || has_undecodable {
             probes.extend(workers.probe_busy().map(|worker| probe(&client, worker)));
         } else if !probes.is_empty() {
             // Cancel the probes, so that no worker reserves a slot for this node any more.
@@ -241,7 +241,7 @@ async fn dispatch(
     tracked: Option<TrackedAttempt>,
 ) -> JobOutcome {
     let length = job.event.len();
-    if job.receipt.as_ref().is_some_and(|receipt| !receipt.begin()) {
+    if job.receipt.as_ref().is_some_and(|receipt| !receipt.try_mark_sent()) {
         return JobOutcome { worker, has_capacity: true, length, job: None };
     }
     let info = queue.topic.info;
@@ -251,22 +251,22 @@ async fn dispatch(
     if let Some(cluster) = job.event.cluster() {
         call = call.header(CLUSTER_HEADER, cluster);
     }
-    let answer = match job.event.trace() {
+    let result = match job.event.trace() {
         Some(trace) => call.header("traceparent", trace.to_string()).await,
         None => call.await,
     };
     if let Some(mut tracked) = tracked {
-        tracked.outcome = match &answer {
+        tracked.outcome = match &result {
             Ok(HandleReply::Done) => Outcome::Succeeded,
             Ok(HandleReply::Failed(_)) | Err(CallError::Panicked { .. }) => Outcome::MethodError,
             _ => Outcome::Inconclusive,
         };
     }
     let mut lost = None;
-    let answer = match answer {
+    let result = match result {
         Ok(reply) => Ok(reply),
         Err(CallError::Panicked { message, .. }) => Ok(HandleReply::Failed(message.into())),
-        Err(error) if is_unsendable(&error) => {
+        Err(error) if is_permanent_error(&error) => {
             tracing::warn!(
                 target: "nebula::pubsub::group_sender",
                 event = info.name,
@@ -280,7 +280,7 @@ async fn dispatch(
             // The handler keeps running after the deadline.
             let timed_out = matches!(error, CallError::Deadline(_));
             lost = Some(error);
-            Err(UnansweredJob::MayHaveRun { timed_out })
+            Err(DispatchFailure::MayHaveRun { timed_out })
         }
         Err(error) => {
             tracing::debug!(
@@ -288,11 +288,11 @@ async fn dispatch(
                 %error,
                 "cannot dispatch event to worker; trying another"
             );
-            Err(UnansweredJob::NotRun)
+            Err(DispatchFailure::NotRun)
         }
     };
-    let has_capacity = !matches!(answer, Ok(HandleReply::Busy) | Err(_));
-    let job = job.on_reply(worker, answer, info.idempotent);
+    let has_capacity = !matches!(result, Ok(HandleReply::Busy) | Err(_));
+    let job = job.on_reply(worker, result, info.idempotent);
     if let (None, Some(error)) = (&job, lost) {
         tracing::warn!(
             target: "nebula::pubsub::group_sender",

@@ -55,14 +55,14 @@ pub struct JoinGroup<'n, E> {
     node: &'n Node,
     group: String,
     /// Whether options were set that groups do not support.
-    has_options: bool,
+    has_unsupported_options: bool,
     max_concurrent: u32,
     event: PhantomData<fn() -> E>,
 }
 
 impl<'n, E: Event> JoinGroup<'n, E> {
-    pub(super) fn new(node: &'n Node, group: String, has_options: bool) -> Self {
-        Self { node, group, has_options, max_concurrent: 1, event: PhantomData }
+    pub(super) fn new(node: &'n Node, group: String, has_unsupported_options: bool) -> Self {
+        Self { node, group, has_unsupported_options, max_concurrent: 1, event: PhantomData }
     }
 
     /// Sets how many events this worker handles concurrently. The default is one.
@@ -106,7 +106,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         StartWorker {
             node: self.node,
             group: self.group,
-            has_options: self.has_options,
+            has_unsupported_options: self.has_unsupported_options,
             name,
             worker,
         }
@@ -145,7 +145,7 @@ impl<E: fmt::Display> WorkerResult for Result<(), E> {
 pub struct StartWorker<'n> {
     node: &'n Node,
     group: String,
-    has_options: bool,
+    has_unsupported_options: bool,
     name: String,
     worker: WorkerService,
 }
@@ -156,7 +156,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            if self.has_options {
+            if self.has_unsupported_options {
                 return Err(SubscribeError::GroupOptions);
             }
             if self.group.is_empty() || self.group.contains('@') {

@@ -12,17 +12,17 @@ use macula::sync::RwLock;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::announce::follow_publishers;
+use super::announce::watch_publishers;
 use super::contract::{EventSource, KeptEvents};
 use super::event::{Event, EventInfo};
-use super::group_sender::{call_workers, draining_workers};
+use super::group_sender::{dispatch_to_workers, draining_workers};
 use super::invalidation::{RETAINER_PREFIX, receive_claims, retaining_nodes, send_claims};
 use super::logic::feeds::{FEED_PREFIX, ListedFeed, read_feeds};
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
 use super::logic::outbox::{EventDestination, Outbox};
 use super::logic::subscribing_nodes::{
-    PREFIX, SubscribingNodes, read_subscribing_nodes, split_group_service,
+    EVENT_SERVICE_PREFIX, SubscribingNodes, read_subscribing_nodes, split_group_service,
 };
 use super::sender::{Recipient, send_events};
 use super::topic::Topic;
@@ -41,7 +41,7 @@ pub(super) struct EventHub {
     topics: RwLock<BTreeMap<(&'static str, u32), Arc<Topic>>>,
     /// Whether the publisher service is running. Locked while the service starts.
     is_publishing: tokio::sync::Mutex<bool>,
-    follows_publishers: AtomicBool,
+    is_watching_publishers: AtomicBool,
     closed: CancellationToken,
 }
 
@@ -88,9 +88,9 @@ impl EventHub {
     }
 
     /// Starts watching the publishing nodes, on the first subscription.
-    pub(super) fn follow_publishers(self: &Arc<Self>, node: &Node) {
-        if !self.follows_publishers.swap(true, Ordering::SeqCst) {
-            spawn(node, follow_publishers(Arc::clone(self), node.clone()));
+    pub(super) fn watch_publishers(self: &Arc<Self>, node: &Node) {
+        if !self.is_watching_publishers.swap(true, Ordering::SeqCst) {
+            spawn(node, watch_publishers(Arc::clone(self), node.clone()));
         }
     }
 
@@ -139,7 +139,7 @@ pub(super) async fn start_publishing(
             served => drop(served?),
         }
         *is_publishing = true;
-        spawn(&node, follow_directory(Arc::clone(&hub), node.clone()));
+        spawn(&node, watch_directory(Arc::clone(&hub), node.clone()));
     }
     if topic.info.keep_last {
         receive_claims(&topic, &node).await;
@@ -148,7 +148,7 @@ pub(super) async fn start_publishing(
     // A subscriber that is ready has given its record to all members that it knew, but this node
     // may have joined since.
     let is_receiver =
-        |name: &str| [PREFIX, FEED_PREFIX, RETAINER_PREFIX].iter().any(|it| name.starts_with(it));
+        |name: &str| [EVENT_SERVICE_PREFIX, FEED_PREFIX, RETAINER_PREFIX].iter().any(|it| name.starts_with(it));
     node.mesh().sync_directory(Instant::now() + DIRECTORY_TIMEOUT, is_receiver).await;
     // Loaded twice, because changes are not tracked until the topic is marked as published.
     load_subscribing_nodes(&topic, &node);
@@ -163,7 +163,7 @@ fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
 }
 
 /// Opens and closes queues as the directory changes.
-async fn follow_directory(hub: Arc<EventHub>, node: Node) {
+async fn watch_directory(hub: Arc<EventHub>, node: Node) {
     let mut versions = node.mesh().watch_view();
     loop {
         versions.mark_unchanged();
@@ -186,11 +186,11 @@ struct Receivers {
 }
 
 impl Receivers {
-    /// `only` restricts the subscribers to those of one service.
-    fn read(node: &Node, only: Option<&str>) -> Self {
+    /// `service_filter` restricts the subscribers to those of one service.
+    fn read(node: &Node, service_filter: Option<&str>) -> Self {
         let version = *node.mesh().watch_view().borrow();
         let view = node.mesh().view();
-        let mut subscribers = read_subscribing_nodes(&view, node.id(), only);
+        let mut subscribers = read_subscribing_nodes(&view, node.id(), service_filter);
         for worker in draining_workers(node) {
             if let Some((event, group)) = split_group_service(&worker.service) {
                 subscribers.entry(event.to_owned()).or_default().groups.insert(group.to_owned());
@@ -209,7 +209,7 @@ impl Receivers {
         if !outbox.accepts_version(self.version) {
             return;
         }
-        let new_subscribers = outbox.set_subscribing_nodes(self.version, subscribers, topic.types);
+        let new_subscribers = outbox.set_subscribing_nodes(self.version, subscribers, topic.type_keys);
         let new_feeds = outbox.set_feeds(&feeds);
         let new_retaining = outbox.set_retaining_nodes(retaining.unwrap_or_default(), node.id());
         drop(outbox);
@@ -219,7 +219,7 @@ impl Receivers {
             match destination {
                 EventDestination::Node(peer) => send(Recipient::Node(peer.id), wake),
                 EventDestination::Group(group) => {
-                    spawn(node, call_workers(Arc::clone(topic), node.clone(), group, wake))
+                    spawn(node, dispatch_to_workers(Arc::clone(topic), node.clone(), group, wake))
                 }
             };
         }
@@ -303,7 +303,7 @@ impl EventSource for PublisherService {
             topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
         let peer = peer.filter(|peer| !peer.is_legacy);
         let has_other_keys =
-            peer.as_ref().is_some_and(|peer| peer.common_type(topic.types).is_none());
+            peer.as_ref().is_some_and(|peer| peer.shared_type_key(topic.type_keys).is_none());
         let supports_origins = peer.as_ref().is_some_and(|peer| peer.supports_origins);
         Some(topic.retained_events(
             wanted.filter(|_| !has_other_keys),
@@ -322,7 +322,7 @@ impl EventSource for PublisherService {
         let receivers = Receivers::read(&self.node, None);
         for topic in self.hub.published() {
             receivers.apply(&topic, &self.node);
-            let is_open = |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.confirmed() > 0);
+            let is_open = |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.acked_until() > 0);
             topic.wait_until(is_open).await;
         }
     }
@@ -346,14 +346,14 @@ impl Topic {
         let peer = outbox.peers.get_mut(&node);
         if let Some(peer) = peer.filter(|peer| peer.subscribing_node.since >= update.since) {
             let other = &peer.subscribing_node;
-            let may_mismatch = other.is_legacy && other.types.event != self.types.event;
+            let may_mismatch = other.is_legacy && other.type_keys.event != self.type_keys.event;
             if may_mismatch
                 && self.has_keys
                 && update.only.as_ref().is_some_and(|keys| !keys.is_empty())
             {
                 self.warn_key_mismatch(&other.node);
             }
-            if !other.is_legacy && other.common_type(self.types).is_none() {
+            if !other.is_legacy && other.shared_type_key(self.type_keys).is_none() {
                 // The subscriber does not know yet that its keys have a different type.
                 update.only = None;
             }
@@ -386,9 +386,9 @@ impl Topic {
         let mut filter = KeyFilter::default();
         filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
         let outbox = self.outbox.lock();
-        let (mut events, forgotten) = outbox.last_events(|key| filter.passes(key));
+        let (mut events, forgotten) = outbox.retained_events(|key| filter.matches(key));
         let run = outbox.run();
-        let next = outbox.next();
+        let next = outbox.next_seq();
         drop(outbox);
         if !supports_origins {
             events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());

@@ -24,7 +24,7 @@ const CLAIM_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration:
 
 /// The name includes the key type, because keys of different types cannot be compared.
 fn service_name(topic: &Topic) -> String {
-    let hash = fnv1a(topic.types.key.unwrap_or(FNV_OFFSET), topic.service.as_bytes());
+    let hash = fnv1a(topic.type_keys.key.unwrap_or(FNV_OFFSET), topic.service.as_bytes());
     format!("{RETAINER_PREFIX}{hash:016x}")
 }
 
@@ -55,7 +55,7 @@ impl EventRetainer for RetainerService {
         let Some(caller) = cx.caller() else { return };
         for claim @ (key, time) in &claims {
             // This node's next event of the key is then newer, even if its clock lags.
-            self.0.newest.lock().add(key, *time);
+            self.0.newest_event_times.lock().add(key, *time);
             self.0.outbox.lock().on_claim(caller.id, claim);
         }
     }

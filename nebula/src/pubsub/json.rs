@@ -28,8 +28,8 @@ enum UntypedValue {
     Bool(bool),
     Signed(i128),
     Unsigned(u128),
-    Single(f32),
-    Double(f64),
+    F32(f32),
+    F64(f64),
     Text(String),
     Bytes(Vec<u8>),
     List(Vec<UntypedValue>),
@@ -37,34 +37,34 @@ enum UntypedValue {
 }
 
 impl UntypedValue {
-    fn is_key(&self) -> bool {
+    fn is_valid_json_key(&self) -> bool {
         matches!(self, Self::Bool(_) | Self::Signed(_) | Self::Unsigned(_) | Self::Text(_))
     }
 }
 
 impl Serialize for UntypedValue {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::Null => to.serialize_unit(),
-            Self::Bool(value) => to.serialize_bool(*value),
-            Self::Signed(value) => to.serialize_i128(*value),
-            Self::Unsigned(value) => to.serialize_u128(*value),
-            Self::Single(value) => to.serialize_f32(*value),
-            Self::Double(value) => to.serialize_f64(*value),
-            Self::Text(value) => to.serialize_str(value),
-            Self::Bytes(value) => to.serialize_bytes(value),
-            Self::List(items) => to.collect_seq(items),
-            Self::Map(entries) if entries.iter().all(|(key, _)| key.is_key()) => {
-                to.collect_map(entries.iter().map(|(key, value)| (key, value)))
+            Self::Null => serializer.serialize_unit(),
+            Self::Bool(value) => serializer.serialize_bool(*value),
+            Self::Signed(value) => serializer.serialize_i128(*value),
+            Self::Unsigned(value) => serializer.serialize_u128(*value),
+            Self::F32(value) => serializer.serialize_f32(*value),
+            Self::F64(value) => serializer.serialize_f64(*value),
+            Self::Text(value) => serializer.serialize_str(value),
+            Self::Bytes(value) => serializer.serialize_bytes(value),
+            Self::List(items) => serializer.collect_seq(items),
+            Self::Map(entries) if entries.iter().all(|(key, _)| key.is_valid_json_key()) => {
+                serializer.collect_map(entries.iter().map(|(key, value)| (key, value)))
             }
-            Self::Map(entries) => to.collect_seq(entries),
+            Self::Map(entries) => serializer.collect_seq(entries),
         }
     }
 }
 
 impl<'de> Deserialize<'de> for UntypedValue {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(UntypedVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(UntypedVisitor)
     }
 }
 
@@ -92,8 +92,8 @@ impl<'de> Visitor<'de> for UntypedVisitor {
         visit_i128(i128) => Signed,
         visit_u64(u64) => Unsigned,
         visit_u128(u128) => Unsigned,
-        visit_f32(f32) => Single,
-        visit_f64(f64) => Double,
+        visit_f32(f32) => F32,
+        visit_f64(f64) => F64,
         visit_str(&str) => Text,
         visit_string(String) => Text,
         visit_bytes(&[u8]) => Bytes,
@@ -107,12 +107,12 @@ impl<'de> Visitor<'de> for UntypedVisitor {
         Ok(UntypedValue::Null)
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<UntypedValue, D::Error> {
-        UntypedValue::deserialize(from)
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<UntypedValue, D::Error> {
+        UntypedValue::deserialize(deserializer)
     }
 
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<UntypedValue, D::Error> {
-        UntypedValue::deserialize(from)
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<UntypedValue, D::Error> {
+        UntypedValue::deserialize(deserializer)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<UntypedValue, A::Error> {

@@ -100,7 +100,7 @@ impl Node {
             Ok(_) => Ok(event),
             Err(error) => Err(PublishError::Topic(error)),
         };
-        Publish::checked(self, valid)
+        Publish::from_result(self, valid)
     }
 
     /// Subscribes to the JSON values of a string topic, or of all topics that match a

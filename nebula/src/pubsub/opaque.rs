@@ -69,7 +69,7 @@ impl OpaqueEvent {
         let key = Bytes::copy_from_slice(frame.key);
         let body = Bytes::copy_from_slice(frame.body);
         let trace = frame.trace.map(|trace| trace.to_string());
-        let event = Self { run, number: frame.number, time: frame.time, key, body, trace };
+        let event = Self { run, number: frame.seq, time: frame.time, key, body, trace };
         (frame.format == Format::Cbor).then_some(event)
     }
 
@@ -176,7 +176,7 @@ impl OpaqueEvents {
             topic.info = info;
             topic.service = info.service();
             // Other nodes then exchange all events unfiltered, encoded with field names.
-            topic.types = EventTypeKeys::default();
+            topic.type_keys = EventTypeKeys::default();
             topic.metrics = TopicMetrics::new(node.name(), name);
             topic
         })?;
@@ -223,8 +223,8 @@ impl OpaqueEvents {
         let topic = Arc::clone(&self.topic);
         let published = publish_encoded(&self.node, topic, Arc::new(event), |event, _, _, _| {
             let event: &OpaqueEvent = event.downcast_ref().ok_or(PublishError::NodeStopped)?;
-            let named = event.encode(0)?;
-            Ok(OutgoingEvent { key: named.key(), compact: None, named: Some(named) })
+            let cbor = event.encode(0)?;
+            Ok(OutgoingEvent { key: cbor.key(), compact: None, cbor: Some(cbor) })
         });
         in_runtime(&self.node, published).await
     }
@@ -293,11 +293,11 @@ impl OpaqueEvents {
         let cluster = self.cluster.as_deref();
         let isolates_receivers = self.node.server().has_overload_protection;
         let republish = async {
-            for (waits, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
+            for (waits_for_capacity, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
                 loop {
                     let changed = self.topic.changed.notified();
                     if let Some(dropped) =
-                        self.topic.republish(event, cluster, delivery, waits, isolates_receivers)?
+                        self.topic.republish(event, cluster, delivery, waits_for_capacity, isolates_receivers)?
                     {
                         return Ok(dropped);
                     }
@@ -318,7 +318,7 @@ impl OpaqueEvents {
     #[doc(hidden)]
     pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
         let topic = Arc::clone(&self.topic);
-        let end = self.topic.outbox.lock().next();
+        let end = self.topic.outbox.lock().next_seq();
         async move {
             loop {
                 let changed = topic.changed.notified();
@@ -349,16 +349,16 @@ impl Topic {
     }
 
     /// Passes a batch to the observers. Returns whether there are other subscriptions.
-    pub(super) fn notify_observers(&self, publisher: &NodeRef, in_order: &OrderedBatch) -> bool {
+    pub(super) fn notify_observers(&self, publisher: &NodeRef, ordered: &OrderedBatch) -> bool {
         let subscribers = self.subscribers.read();
         let observers = subscribers.observers();
         let all = subscribers.len();
         drop(subscribers);
-        let head = in_order.batch.head;
-        let frames = frames::read(&in_order.batch.events);
+        let head = ordered.batch.head;
+        let frames = frames::read(&ordered.batch.events);
         let frames = frames.unwrap_or_default();
         if !observers.is_empty() && frames.iter().all(|frame| frame.origin.is_none()) {
-            let frames = frames.iter().filter(|frame| frame.number >= in_order.from);
+            let frames = frames.iter().filter(|frame| frame.seq >= ordered.from);
             let events = frames.filter_map(|frame| OpaqueEvent::from_frame(frame, head.run));
             let publisher = publisher.clone();
             let events = Vec::from_iter(events);
@@ -381,7 +381,7 @@ impl Topic {
         event: &OpaqueEvent,
         cluster: Option<&str>,
         delivery: Delivery,
-        waits: bool,
+        waits_for_capacity: bool,
         isolates_receivers: bool,
     ) -> Result<Option<u64>, PublishError> {
         let is_retained = delivery == Delivery::Retained;
@@ -391,23 +391,23 @@ impl Topic {
             1.. if !is_retained => self.next_timestamp(&event.key),
             time => time,
         };
-        let named = event.encode(time)?;
+        let cbor = event.encode(time)?;
         let mut outbox = self.outbox.lock();
         if outbox.is_closed() {
             return Err(PublishError::NodeStopped);
         }
-        let length = named.len() + MAX_IMPORT_OVERHEAD;
+        let length = cbor.len() + MAX_IMPORT_OVERHEAD;
         let must_wait = if isolates_receivers {
-            outbox.delays_import(&event.key, length, waits)
+            outbox.must_delay_import(&event.key, length, waits_for_capacity)
         } else {
-            !outbox.fits(&event.key, length, waits)
+            !outbox.has_capacity_for(&event.key, length, waits_for_capacity)
         };
         if must_wait {
             return Ok(None);
         }
-        let retains = time > 0 && self.newest.lock().add(&event.key, time);
-        let origin = Origin { run: event.run, number: event.number, is_retained };
-        let dropped = outbox.republish(&named, (origin, cluster, delivery), retains).dropped;
+        let retains = time > 0 && self.newest_event_times.lock().add(&event.key, time);
+        let origin = Origin { run: event.run, seq: event.number, is_retained };
+        let dropped = outbox.republish(&cbor, (origin, cluster, delivery), retains).dropped;
         drop(outbox);
         self.metrics.published(false, dropped);
         Ok(Some(dropped))

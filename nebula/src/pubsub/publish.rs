@@ -50,15 +50,15 @@ pub struct Publish<'n, E> {
 
 #[derive(Clone, Copy, Debug)]
 struct Options {
-    waits: bool,
-    at_least: usize,
-    acknowledged: bool,
+    waits_for_capacity: bool,
+    min_receivers: usize,
+    needs_acks: bool,
     timeout: Duration,
 }
 
 impl Options {
     const DEFAULT: Self =
-        Self { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
+        Self { waits_for_capacity: false, min_receivers: 0, needs_acks: false, timeout: DEFAULT_TIMEOUT };
 }
 
 /// A summary of where an event was sent.
@@ -80,24 +80,24 @@ pub struct Published {
 
 impl<'n, E: Event> Publish<'n, E> {
     pub(super) fn new(node: &'n Node, event: E) -> Self {
-        Self::checked(node, Ok(event))
+        Self::from_result(node, Ok(event))
     }
 
     /// Creates a builder from an event, or from the error that prevents publishing it.
-    pub(super) fn checked(node: &'n Node, event: Result<E, PublishError>) -> Self {
+    pub(super) fn from_result(node: &'n Node, event: Result<E, PublishError>) -> Self {
         Self { node, event, options: Options::DEFAULT }
     }
 
     /// Waits for capacity if a queue is full, instead of dropping the oldest events.
     pub fn wait(mut self) -> Self {
-        self.options.waits = true;
+        self.options.waits_for_capacity = true;
         self
     }
 
     /// Waits until at least this many receivers are subscribed to the event. Receivers are nodes
     /// with subscriptions, including this node, and groups with workers.
     pub fn at_least(mut self, nodes: usize) -> Self {
-        self.options.at_least = nodes;
+        self.options.min_receivers = nodes;
         self
     }
 
@@ -110,7 +110,7 @@ impl<'n, E: Event> Publish<'n, E> {
     /// A subscriber that cannot decode the event makes it fail too, unless that node runs 0.1.1 or
     /// earlier. The browsers of a gateway count neither here nor for [`at_least`](Self::at_least).
     pub fn acknowledged(mut self) -> Self {
-        self.options.acknowledged = true;
+        self.options.needs_acks = true;
         self
     }
 
@@ -151,10 +151,10 @@ impl<E> Unpin for Publishing<'_, E> {}
 impl<E: Event> Future for Publishing<'_, E> {
     type Output = Result<Published, PublishError>;
 
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let PublishState::New(publish) = &mut self.0 {
             // A publishing loop must yield to the tasks that send events.
-            ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
+            ready!(pin!(tokio::task::coop::consume_budget()).poll(cx));
             let Some(Publish { node, event, options }) = publish.take() else {
                 return Poll::Pending;
             };
@@ -167,7 +167,7 @@ impl<E: Event> Future for Publishing<'_, E> {
             }
         }
         match &mut self.0 {
-            PublishState::Waiting(publishing) => publishing.as_mut().poll(task),
+            PublishState::Waiting(publishing) => publishing.as_mut().poll(cx),
             PublishState::New(_) => Poll::Pending,
         }
     }
@@ -195,25 +195,25 @@ fn publish_now<E: Event>(
         let encode = encode_shared::<E>;
         PendingPublish { topic, event, encode, options }
     };
-    let must_wait = options.acknowledged || options.at_least > 0;
+    let must_wait = options.needs_acks || options.min_receivers > 0;
     if must_wait || !topic.is_published() || are_spans_enabled() {
         return Ok(Err(defer(Arc::new(event))));
     }
     let trace = TraceContext::current();
-    let needed = topic.needed_encodings();
-    let outgoing = match encode(&event, topic, needed, trace) {
+    let needed_encodings = topic.needed_encodings();
+    let outgoing = match encode(&event, topic, needed_encodings, trace) {
         Ok(outgoing) => outgoing,
         Err(error) => return Err(drop_invalid(event, error)),
     };
-    let waits = options.waits;
+    let waits_for_capacity = options.waits_for_capacity;
     if !topic.has_subscribers() {
-        return Ok(match topic.publish(&outgoing, None, trace, waits, false) {
+        return Ok(match topic.publish(&outgoing, None, trace, waits_for_capacity, false) {
             Ok((queued, local_deliveries)) => Ok(Published::new(&queued, local_deliveries)),
             Err(_) => Err(defer(Arc::new(event))),
         });
     }
     let event: SharedEvent = Arc::new(event);
-    Ok(match topic.publish(&outgoing, Some(&event), trace, waits, false) {
+    Ok(match topic.publish(&outgoing, Some(&event), trace, waits_for_capacity, false) {
         Ok((queued, local_deliveries)) => Ok(Published::new(&queued, local_deliveries)),
         Err(_) => Err(defer(event)),
     })
@@ -285,8 +285,8 @@ impl PendingPublish {
     ) -> Result<Published, PublishError> {
         let deadline = Instant::now() + self.options.timeout;
         ensure_publishing(node, &self.topic, deadline).await?;
-        let needed = self.topic.outbox.lock().needed();
-        let outgoing = match (self.encode)(&self.event, &self.topic, needed, trace) {
+        let needed_encodings = self.topic.outbox.lock().needed_encodings();
+        let outgoing = match (self.encode)(&self.event, &self.topic, needed_encodings, trace) {
             Ok(outgoing) => outgoing,
             Err(error) => return Err(drop_invalid(self.event, error)),
         };
@@ -303,7 +303,7 @@ impl PendingPublish {
         key: &[u8],
         deadline: Instant,
     ) -> Result<(), PublishError> {
-        let wanted = self.options.at_least;
+        let wanted = self.options.min_receivers;
         loop {
             let changed = self.topic.changed.notified();
             let found = self.topic.count_receivers(key);
@@ -323,18 +323,18 @@ impl PendingPublish {
         trace: Option<TraceContext>,
         deadline: Instant,
     ) -> Result<(PublishSummary, usize), PublishError> {
-        let Options { waits, acknowledged, timeout, .. } = self.options;
+        let Options { waits_for_capacity, needs_acks, timeout, .. } = self.options;
         loop {
             let changed = self.topic.changed.notified();
             let event = Some(&self.event);
-            match self.topic.publish(&outgoing, event, trace, waits, acknowledged) {
+            match self.topic.publish(&outgoing, event, trace, waits_for_capacity, needs_acks) {
                 Ok(queued) => return Ok(queued),
                 Err(NotPublished::Stopped) => return Err(PublishError::NodeStopped),
-                Err(NotPublished::Incomplete) => {
-                    let all = NeededEncodings { compact: true, named: true };
+                Err(NotPublished::MissingEncoding) => {
+                    let all = NeededEncodings { compact: true, cbor: true };
                     outgoing = (self.encode)(&self.event, &self.topic, all, trace)?;
                 }
-                Err(NotPublished::NoRoom) => {
+                Err(NotPublished::QueueFull) => {
                     if timeout_at(deadline, changed).await.is_err() {
                         return Err(PublishError::NoRoom { waited: timeout });
                     }
@@ -369,7 +369,7 @@ impl Published {
 fn encode<E: Event>(
     event: &E,
     topic: &Topic,
-    needed: NeededEncodings,
+    needed_encodings: NeededEncodings,
     trace: Option<TraceContext>,
 ) -> Result<OutgoingEvent, PublishError> {
     let key = |out: &mut Vec<u8>| encode_key(event.key(), out);
@@ -379,20 +379,20 @@ fn encode<E: Event>(
         let body = |out: &mut Vec<u8>| codec::encode_into(event, format, out);
         EncodedEvent::encode(format, trace, time, key, body)
     };
-    let needs_compact = needed.compact || topic.has_subscribers() || cfg!(debug_assertions);
+    let needs_compact = needed_encodings.compact || topic.has_subscribers() || cfg!(debug_assertions);
     let compact = match needs_compact.then(|| encode(topic.compact_format())) {
         Some(Err(error)) if error.needs_field_names() => Some(encode(Format::Cbor)?),
         compact => compact.transpose()?,
     };
-    let named = if needed.named { Some(encode(Format::Cbor)?) } else { None };
-    let key = match compact.as_ref().or(named.as_ref()) {
+    let cbor = if needed_encodings.cbor { Some(encode(Format::Cbor)?) } else { None };
+    let key = match compact.as_ref().or(cbor.as_ref()) {
         Some(encoded) => encoded.key(),
         None => key_bytes(event.key())?.into(),
     };
     if key.len() > MAX_KEY_BYTES {
         return Err(PublishError::KeyTooLarge { bytes: key.len(), limit: MAX_KEY_BYTES });
     }
-    let outgoing = OutgoingEvent { key, compact, named };
+    let outgoing = OutgoingEvent { key, compact, cbor };
     match outgoing.len() {
         bytes if bytes > MAX_EVENT_BYTES => {
             Err(PublishError::TooLarge { bytes, limit: MAX_EVENT_BYTES })
@@ -404,11 +404,11 @@ fn encode<E: Event>(
 fn encode_shared<E: Event>(
     event: &SharedEvent,
     topic: &Topic,
-    needed: NeededEncodings,
+    needed_encodings: NeededEncodings,
     trace: Option<TraceContext>,
 ) -> Result<OutgoingEvent, PublishError> {
     match event.downcast_ref::<E>() {
-        Some(event) => encode(event, topic, needed, trace),
+        Some(event) => encode(event, topic, needed_encodings, trace),
         // Unreachable: the event was created with this type.
         None => Err(PublishError::NodeStopped),
     }

@@ -31,8 +31,8 @@ pub(super) enum Recipient {
 }
 
 /// Sends events until their queue is closed.
-pub(super) async fn send_events(topic: Arc<Topic>, node: Node, to: Recipient, wake: Arc<Notify>) {
-    let (peer, service) = match &to {
+pub(super) async fn send_events(topic: Arc<Topic>, node: Node, recipient: Recipient, wake: Arc<Notify>) {
+    let (peer, service) = match &recipient {
         Recipient::Node(peer) => (*peer, &topic.service),
         Recipient::Feed(feed) => (feed.node, &feed.service),
     };
@@ -47,12 +47,12 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, to: Recipient, wa
         }
     };
     let deliver = method_id(service, "deliver");
-    let reports_unreadable = node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
+    let reports_undecodable = node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
     let mut calls = FuturesUnordered::new();
     loop {
         loop {
-            let next = |it: &mut PeerQueue| (it.next_batch(), it.is_half_empty(), it.confirmed());
-            let Some((batch, has_capacity, confirmed)) = with_queue(&topic, &to, &wake, next)
+            let next = |it: &mut PeerQueue| (it.next_batch(), it.is_half_empty(), it.acked_until());
+            let Some((batch, has_capacity, acked_until)) = with_queue(&topic, &recipient, &wake, next)
             else {
                 return;
             };
@@ -60,29 +60,29 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, to: Recipient, wa
                 topic.notify_changed();
             }
             let Some(mut batch) = batch else { break };
-            if matches!(to, Recipient::Feed(_)) {
+            if matches!(recipient, Recipient::Feed(_)) {
                 batch.map_events(|it| it.with_key(&topic.cbor_key(it).unwrap_or_default()));
             }
             calls.push(send(
                 &client,
                 peer,
                 batch.encode(),
-                reports_unreadable.then_some(confirmed),
+                reports_undecodable.then_some(acked_until),
             ));
         }
         tokio::select! {
-            Some((batch, answer, time)) = calls.next() => {
-                let settle = |queue: &mut PeerQueue| match answer {
-                    Ok((BatchReply::Next(next), unreadable)) => {
-                        queue.record_round_trip(time);
-                        queue.reject(&unreadable);
-                        queue.confirm(batch, next);
+            Some((batch, reply, elapsed)) = calls.next() => {
+                let apply_reply = |queue: &mut PeerQueue| match reply {
+                    Ok((BatchReply::Next(next), undecodable)) => {
+                        queue.record_round_trip(elapsed);
+                        queue.fail_undecodable(&undecodable);
+                        queue.on_ack(batch, next);
                     }
                     Ok((BatchReply::Reopen, _)) => queue.reopen(batch),
-                    Err(error) if is_unsendable(&error) => queue.abandon(batch),
+                    Err(error) if is_permanent_error(&error) => queue.abandon(batch),
                     Err(_) => queue.retransmit(batch),
                 };
-                if with_queue(&topic, &to, &wake, settle).is_none() {
+                if with_queue(&topic, &recipient, &wake, apply_reply).is_none() {
                     return;
                 }
             }
@@ -108,12 +108,12 @@ impl Topic {
 /// Calls `work` with the queue of this task, if it still exists.
 fn with_queue<R>(
     topic: &Topic,
-    to: &Recipient,
+    recipient: &Recipient,
     wake: &Arc<Notify>,
     work: impl FnOnce(&mut PeerQueue) -> R,
 ) -> Option<R> {
     let mut outbox = topic.outbox.lock();
-    let (queue, owner) = match to {
+    let (queue, owner) = match recipient {
         Recipient::Node(peer) => outbox.peers.get_mut(peer).map(|it| (&mut it.queue, &it.wake)),
         Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id).map(|it| (&mut it.queue, &it.wake)),
     }?;
@@ -121,29 +121,29 @@ fn with_queue<R>(
 }
 
 /// Whether the error is permanent, so that retrying the same message would fail again.
-pub(super) fn is_unsendable(error: &CallError) -> bool {
+pub(super) fn is_permanent_error(error: &CallError) -> bool {
     matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
 }
 
 /// Sends a batch, and returns it with the reply and the elapsed time. After a failure, sleeps
-/// before returning. `confirmed` is set if the peer reports undecodable events.
+/// before returning. `acked_until` is set if the peer reports undecodable events.
 async fn send(
     client: &EventReceiverClient,
     peer: NodeId,
     batch: EventBatch,
-    confirmed: Option<u64>,
+    acked_until: Option<u64>,
 ) -> (EventBatch, Result<(BatchReply, Vec<u64>), CallError>, Duration) {
     let sent_at = Instant::now();
     let events = batch.events.clone();
-    let answer = match confirmed {
-        Some(confirmed) => client.deliver(batch.head, events, confirmed).to(peer).await,
+    let reply = match acked_until {
+        Some(acked_until) => client.deliver(batch.head, events, acked_until).to(peer).await,
         None => client.receive(batch.head, events).to(peer).await.map(|it| (it, Vec::new())),
     };
-    let time = sent_at.elapsed();
-    match &answer {
-        Ok((BatchReply::Next(_), _)) => return (batch, answer, time),
+    let elapsed = sent_at.elapsed();
+    match &reply {
+        Ok((BatchReply::Next(_), _)) => return (batch, reply, elapsed),
         Ok((BatchReply::Reopen, _)) => {}
-        Err(error) if is_unsendable(error) => {
+        Err(error) if is_permanent_error(error) => {
             tracing::warn!(target: "nebula::pubsub::transfer", %error, "cannot send event batch");
         }
         Err(error) => tracing::debug!(
@@ -153,5 +153,5 @@ async fn send(
         ),
     }
     tokio::time::sleep(RETRANSMIT_DELAY).await;
-    (batch, answer, time)
+    (batch, reply, elapsed)
 }

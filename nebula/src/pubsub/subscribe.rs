@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use nebula_codec::Format;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::announce::{PUBLISHER, announce, announce_to, spread_record};
+use super::announce::{PUBLISHER, announce, announce_to, broadcast_record};
 use super::contract::{EventSourceClient, KeptEvents};
 use super::error::SubscribeError;
 use super::event::{Event, KeyedEvent, TextKey};
@@ -57,7 +57,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 #[must_use = "a subscription does not start until it is awaited: `.await`"]
 pub struct Subscribe<'n, E, Keys = AllKeys> {
     node: &'n Node,
-    wanted: Result<KeySelection, SubscribeError>,
+    key_selection: Result<KeySelection, SubscribeError>,
     buffer: usize,
     is_lossless: bool,
     excludes_local: bool,
@@ -74,10 +74,10 @@ pub enum SomeKeys {}
 
 impl<'n, E: Event> Subscribe<'n, E> {
     pub(super) fn new(node: &'n Node) -> Self {
-        let wanted = Ok(KeySelection::Everything);
+        let key_selection = Ok(KeySelection::Everything);
         Self {
             node,
-            wanted,
+            key_selection,
             buffer: DEFAULT_BUFFER_CAPACITY,
             is_lossless: false,
             excludes_local: false,
@@ -90,9 +90,9 @@ impl<'n, E: Event> Subscribe<'n, E> {
     /// Call this first. Groups do not support the other options, and the worker fails to start if
     /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
-        let has_options =
+        let has_unsupported_options =
             self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.excludes_local;
-        JoinGroup::new(self.node, name.into(), has_options)
+        JoinGroup::new(self.node, name.into(), has_unsupported_options)
     }
 }
 
@@ -174,9 +174,9 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         interest: Result<Interest, SubscribeError>,
     ) -> Subscribe<'n, E, SomeKeys> {
         let mut subscribe: Subscribe<'n, E, SomeKeys> = self.with_keys();
-        match (&mut subscribe.wanted, interest) {
+        match (&mut subscribe.key_selection, interest) {
             (Ok(KeySelection::Only(interests)), Ok(interest)) => drop(interests.insert(interest)),
-            (wanted @ Ok(_), Err(error)) => *wanted = Err(error),
+            (key_selection @ Ok(_), Err(error)) => *key_selection = Err(error),
             _ => {}
         }
         subscribe
@@ -184,12 +184,12 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
     /// Switches the typestate to `SomeKeys`.
     fn with_keys(self) -> Subscribe<'n, E, SomeKeys> {
-        let Self { node, wanted, buffer, is_lossless, excludes_local, .. } = self;
-        let wanted = wanted.map(|wanted| match wanted {
+        let Self { node, key_selection, buffer, is_lossless, excludes_local, .. } = self;
+        let key_selection = key_selection.map(|key_selection| match key_selection {
             KeySelection::Everything => KeySelection::Only(Default::default()),
             only => only,
         });
-        Subscribe { node, wanted, buffer, is_lossless, excludes_local, kind: PhantomData }
+        Subscribe { node, key_selection, buffer, is_lossless, excludes_local, kind: PhantomData }
     }
 
     /// Returns a future that resolves the topic by calling `topic`, and subscribes to it.
@@ -197,11 +197,11 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         self,
         topic: impl FnOnce(&Node) -> Result<Arc<Topic>, SubscribeError> + Send + 'static,
     ) -> BoxFuture<'n, Result<Subscription<E>, SubscribeError>> {
-        let Self { node, wanted, buffer, is_lossless, excludes_local, .. } = self;
+        let Self { node, key_selection, buffer, is_lossless, excludes_local, .. } = self;
         Box::pin(in_runtime(node, async move {
             let topic = topic(node)?;
             let skipped = excludes_local.then_some(node.id());
-            let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
+            let subscriber = LocalSubscription::new(key_selection?, is_lossless, skipped, buffer);
             let registered = register(node, topic, subscriber, E::INFO.keep_last, excludes_local);
             Ok(Subscription::new(registered.await?))
         }))
@@ -222,20 +222,20 @@ pub(super) fn register(
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
         let has_started =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
-        hub.follow_publishers(node);
+        hub.watch_publishers(node);
         // A node that starts publishing later discovers this node and notifies it.
         if has_started {
-            spread_record(node).await;
+            broadcast_record(node).await;
         } else {
             wait_for_directory(node).await;
         }
         // Announcements to slower publishers finish in the background.
         if keep_last {
-            let retained = registration.fetch_last_events(excludes_local).await;
+            let retained = registration.fetch_retained_events(excludes_local).await;
             registration.seed_retained(retained);
         } else {
             let _ = timeout(ANNOUNCE_TIMEOUT, announce(&topic, node)).await;
-            registration.subscriber.begin();
+            registration.subscriber.skip_past_losses();
         }
         topic.notify_changed();
         Ok(registration)
@@ -284,11 +284,11 @@ impl SubscriptionGuard {
     ) -> Result<Self, SubscribeError> {
         let subscriber = Arc::new(subscriber);
         let mut subscribers = topic.subscribers.write();
-        let has_patterns = subscriber.wanted.has_patterns();
+        let has_patterns = subscriber.key_selection.has_patterns();
         if subscribers.len() >= MAX_SUBSCRIPTIONS {
             return Err(SubscribeError::TooMany { limit: MAX_SUBSCRIPTIONS });
         }
-        if has_patterns && subscribers.with_patterns() >= MAX_PATTERN_SUBSCRIPTIONS {
+        if has_patterns && subscribers.pattern_subscription_count() >= MAX_PATTERN_SUBSCRIPTIONS {
             return Err(SubscribeError::TooManyPatterns { limit: MAX_PATTERN_SUBSCRIPTIONS });
         }
         let id = subscribers.add(&subscriber).ok_or(SubscribeError::NodeStopped)?;
@@ -299,7 +299,7 @@ impl SubscriptionGuard {
 
     /// Announces the subscription to each publisher, and fetches its retained events. Publishers
     /// that do not reply in time are skipped.
-    async fn fetch_last_events(&self, excludes_local: bool) -> Vec<(NodeRef, KeptEvents)> {
+    async fn fetch_retained_events(&self, excludes_local: bool) -> Vec<(NodeRef, KeptEvents)> {
         let deadline = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);
         let fetch = async |publisher: NodeRef| {
@@ -307,9 +307,9 @@ impl SubscriptionGuard {
                 announce_to(Arc::clone(&self.topic), self.node.clone(), publisher.id);
             let _ = spawn(&self.node, announcement).await;
             let has_same_key_type =
-                self.topic.link(publisher.id).has_same_key_type.load(Ordering::SeqCst);
-            let wanted = self.subscriber.wanted.interests().filter(|_| has_same_key_type);
-            let call = client.last_events(self.topic.service.clone(), wanted);
+                self.topic.publisher_state(publisher.id).has_same_key_type.load(Ordering::SeqCst);
+            let key_selection = self.subscriber.key_selection.interests().filter(|_| has_same_key_type);
+            let call = client.last_events(self.topic.service.clone(), key_selection);
             match call.to(publisher.id).no_wait().await {
                 Ok(retained) => Some((publisher, retained?)),
                 Err(error) => {
@@ -330,7 +330,7 @@ impl SubscriptionGuard {
         }
         if self.topic.is_published() && !excludes_local {
             let retained =
-                self.topic.retained_events(self.subscriber.wanted.interests(), true, true);
+                self.topic.retained_events(self.subscriber.key_selection.interests(), true, true);
             all.push((NodeRef::clone(&self.topic.this_node), retained));
         }
         all
@@ -358,22 +358,22 @@ impl SubscriptionGuard {
                     continue;
                 };
                 let key = (self.topic.encoded_key)(&event)
-                    .filter(|key| self.subscriber.wanted.passes(key));
+                    .filter(|key| self.subscriber.key_selection.matches(key));
                 let Some(key) = key else { continue };
                 let time = (latest, publisher.id);
                 let known = newest.entry(key.clone()).or_insert(time);
                 *known = time.max(*known);
                 let bytes = frame.key.len() + frame.body.len();
                 let publisher = Arc::clone(&publisher);
-                let number = frame.number;
+                let seq = frame.seq;
                 let trace = frame.trace.map(Box::new);
                 let cluster = frame.cluster.map(Arc::from);
-                let event = BufferedEvent { publisher, number, event, trace, cluster, bytes };
+                let event = BufferedEvent { publisher, seq, event, trace, cluster, bytes };
                 last.push((time, key, event));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
-            self.topic.newest.lock().add(key, *time);
+            self.topic.newest_event_times.lock().add(key, *time);
         }
         // Nodes of 0.1.0-beta do not send publish times.
         last.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));

@@ -28,7 +28,7 @@ pub(super) struct DeliveredEvent<'e> {
     pub(super) publisher: &'e Arc<NodeRef>,
     /// The publisher's random run id, as in a [batch](super::logic::peer_queue::BatchHeader).
     pub(super) run: u64,
-    pub(super) number: u64,
+    pub(super) seq: u64,
     pub(super) key: &'e [u8],
     pub(super) event: &'e SharedEvent,
     pub(super) trace: Option<TraceContext>,
@@ -39,12 +39,12 @@ pub(super) struct DeliveredEvent<'e> {
 /// Work that is deferred until all locks are released, because it runs application code: dropping
 /// events and waking tasks.
 #[derive(Default)]
-pub(super) struct AfterUnlock {
+pub(super) struct DeferredWork {
     dropped: Vec<SharedEvent>,
     wakers: Vec<Waker>,
 }
 
-impl AfterUnlock {
+impl DeferredWork {
     /// Runs the deferred work. Returns the number of events that were dropped because a buffer was
     /// full.
     pub(super) fn run(self) -> u64 {
@@ -63,7 +63,7 @@ const BUFFER_BYTES: usize = 4 << 20;
 
 /// A subscription.
 pub(super) struct LocalSubscription {
-    pub(super) wanted: KeySelection,
+    pub(super) key_selection: KeySelection,
     pub(super) is_lossless: bool,
     /// The node whose events are excluded.
     excluded_node: Option<NodeId>,
@@ -84,7 +84,7 @@ struct SubscriptionState {
 
 impl LocalSubscription {
     pub(super) fn new(
-        wanted: KeySelection,
+        key_selection: KeySelection,
         is_lossless: bool,
         excluded_node: Option<NodeId>,
         max_events: usize,
@@ -96,24 +96,24 @@ impl LocalSubscription {
             start_positions: BTreeMap::new(),
             is_closed: false,
         });
-        Self { wanted, is_lossless, excluded_node, observer: None, state }
+        Self { key_selection, is_lossless, excluded_node, observer: None, state }
     }
 
     /// Buffers the events that are not excluded. Returns whether any event was buffered.
     fn push<'e>(
         &self,
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
-        deferred: &mut AfterUnlock,
+        deferred: &mut DeferredWork,
     ) -> bool {
         if self.observer.is_some() {
             return false;
         }
         let mut state = self.state.lock();
         let mut accepted = false;
-        for &DeliveredEvent { publisher, run, number, event, trace, cluster, bytes, .. } in events {
+        for &DeliveredEvent { publisher, run, seq, event, trace, cluster, bytes, .. } in events {
             let begin = state.start_positions.get(&publisher.id);
             let is_before_start =
-                begin.is_some_and(|&(known, first)| known == run && number < first);
+                begin.is_some_and(|&(known, first)| known == run && seq < first);
             if self.excluded_node == Some(publisher.id) || is_before_start {
                 continue;
             }
@@ -121,7 +121,7 @@ impl LocalSubscription {
             let event = Arc::clone(event);
             let event = BufferedEvent {
                 publisher,
-                number,
+                seq,
                 event,
                 trace: trace.map(Box::new),
                 cluster: cluster.map(Arc::from),
@@ -136,7 +136,7 @@ impl LocalSubscription {
         accepted
     }
 
-    pub(super) fn push_missed(&self, missed: Missed, deferred: &mut AfterUnlock) {
+    pub(super) fn push_missed(&self, missed: Missed, deferred: &mut DeferredWork) {
         let mut state = self.state.lock();
         state.buffer.push_missed(missed, &mut deferred.dropped);
         deferred.wakers.extend(state.waker.take());
@@ -160,36 +160,36 @@ impl LocalSubscription {
     }
 
     /// Starts the subscription now: earlier losses are not reported.
-    pub(super) fn begin(&self) {
+    pub(super) fn skip_past_losses(&self) {
         let before = self.state.lock().buffer.skip_past_losses();
         drop(before);
     }
 
-    /// Moves the next events and losses into `taken`, which must be empty. Returns whether the
+    /// Moves the next events and losses into `prefetched`, which must be empty. Returns whether the
     /// buffer was full, or `None` at the end of the stream.
     pub(super) fn poll_take(
         &self,
-        task: &mut Context<'_>,
-        taken: &mut VecDeque<BufferEntry>,
+        cx: &mut Context<'_>,
+        prefetched: &mut VecDeque<BufferEntry>,
     ) -> Poll<Option<bool>> {
         let mut state = self.state.lock();
         let was_full = state.buffer.is_full();
-        taken.extend(std::iter::from_fn(|| state.buffer.pop()).take(TAKE_BATCH_SIZE));
-        if !taken.is_empty() {
+        prefetched.extend(std::iter::from_fn(|| state.buffer.pop()).take(TAKE_BATCH_SIZE));
+        if !prefetched.is_empty() {
             return Poll::Ready(Some(was_full));
         }
         if state.is_closed {
             return Poll::Ready(None);
         }
         match &mut state.waker {
-            Some(waker) => waker.clone_from(task.waker()),
-            none => *none = Some(task.waker().clone()),
+            Some(waker) => waker.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
         }
         Poll::Pending
     }
 
     /// Closes the subscription. Buffered events are still delivered.
-    fn close(&self, deferred: &mut AfterUnlock) {
+    fn close(&self, deferred: &mut DeferredWork) {
         let mut state = self.state.lock();
         state.is_closed = true;
         deferred.wakers.extend(state.waker.take());
@@ -202,7 +202,7 @@ pub(super) struct LocalSubscriptions {
     pub(super) interests: NodeInterests,
     all: BTreeMap<u64, Arc<LocalSubscription>>,
     /// Subscriptions to all events.
-    everything: BTreeMap<u64, Arc<LocalSubscription>>,
+    unfiltered: BTreeMap<u64, Arc<LocalSubscription>>,
     /// Subscriptions with exact keys only.
     by_key: BTreeMap<Bytes, BTreeMap<u64, Arc<LocalSubscription>>>,
     /// Subscriptions with patterns.
@@ -221,13 +221,13 @@ impl LocalSubscriptions {
         }
         let id = self.next_id;
         self.next_id += 1;
-        self.interests.add(&subscriber.wanted, subscriber.is_lossless);
+        self.interests.add(&subscriber.key_selection, subscriber.is_lossless);
         if subscriber.is_lossless {
             self.lossless.insert(id, Arc::clone(subscriber));
         }
         self.all.insert(id, Arc::clone(subscriber));
-        match &subscriber.wanted {
-            KeySelection::Everything => drop(self.everything.insert(id, Arc::clone(subscriber))),
+        match &subscriber.key_selection {
+            KeySelection::Everything => drop(self.unfiltered.insert(id, Arc::clone(subscriber))),
             KeySelection::Only(interests) => {
                 let patterns = interests.iter().filter_map(|interest| match interest {
                     Interest::Pattern(text) => text.parse().ok(),
@@ -250,11 +250,11 @@ impl LocalSubscriptions {
     /// Removes a subscription. Returns whether the publishers' filters should be narrowed.
     pub(super) fn remove(&mut self, id: u64) -> bool {
         let Some(subscriber) = self.all.remove(&id) else { return false };
-        let narrows = self.interests.remove(&subscriber.wanted, subscriber.is_lossless);
+        let narrows = self.interests.remove(&subscriber.key_selection, subscriber.is_lossless);
         self.lossless.remove(&id);
-        self.everything.remove(&id);
+        self.unfiltered.remove(&id);
         self.with_patterns.remove(&id);
-        let KeySelection::Only(interests) = &subscriber.wanted else { return narrows };
+        let KeySelection::Only(interests) = &subscriber.key_selection else { return narrows };
         for key in keys(interests) {
             if let Some(known) = self.by_key.get_mut(key) {
                 known.remove(&id);
@@ -271,17 +271,17 @@ impl LocalSubscriptions {
     }
 
     pub(super) fn observers(&self) -> Vec<Observer> {
-        self.everything.values().filter_map(|it| it.observer.clone()).collect()
+        self.unfiltered.values().filter_map(|it| it.observer.clone()).collect()
     }
 
     /// The number of subscriptions with patterns.
-    pub(super) fn with_patterns(&self) -> usize {
+    pub(super) fn pattern_subscription_count(&self) -> usize {
         self.with_patterns.len()
     }
 
     /// Whether any subscription matches this key.
     pub(super) fn wants(&self, key: &[u8]) -> bool {
-        !self.everything.is_empty()
+        !self.unfiltered.is_empty()
             || self.by_key.contains_key(key)
             || self.matching(key).next().is_some()
     }
@@ -290,7 +290,7 @@ impl LocalSubscriptions {
     pub(super) fn wants_from(&self, publisher: NodeId, key: &[u8]) -> bool {
         let mut all = self.all.values();
         all.any(|candidate| {
-            candidate.excluded_node != Some(publisher) && candidate.wanted.passes(key)
+            candidate.excluded_node != Some(publisher) && candidate.key_selection.matches(key)
         })
     }
 
@@ -307,10 +307,10 @@ impl LocalSubscriptions {
     pub(super) fn deliver(
         &self,
         events: &[DeliveredEvent<'_>],
-        deferred: &mut AfterUnlock,
+        deferred: &mut DeferredWork,
     ) -> usize {
         let mut accepted_all = false;
-        for subscriber in self.everything.values() {
+        for subscriber in self.unfiltered.values() {
             accepted_all |= subscriber.push(events, deferred);
         }
         if self.by_key.is_empty() && self.with_patterns.is_empty() {
@@ -321,12 +321,12 @@ impl LocalSubscriptions {
             let recipients = by_key.chain(self.matching(event.key));
             recipients.filter(|subscriber| subscriber.push([event], deferred)).count() > 0
         };
-        let taken = events.iter().map(deliver).filter(|accepted| *accepted || accepted_all);
-        taken.count()
+        let delivered = events.iter().map(deliver).filter(|accepted| *accepted || accepted_all);
+        delivered.count()
     }
 
     /// Reports a loss to all subscriptions.
-    pub(super) fn push_missed(&self, missed: &Missed, deferred: &mut AfterUnlock) {
+    pub(super) fn push_missed(&self, missed: &Missed, deferred: &mut DeferredWork) {
         self.all.values().for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
@@ -335,15 +335,15 @@ impl LocalSubscriptions {
         &self,
         key: &[u8],
         missed: &Missed,
-        deferred: &mut AfterUnlock,
+        deferred: &mut DeferredWork,
     ) {
         let by_key = self.by_key.get(key).into_iter().flat_map(BTreeMap::values);
-        let recipients = self.everything.values().chain(by_key).chain(self.matching(key));
+        let recipients = self.unfiltered.values().chain(by_key).chain(self.matching(key));
         recipients.for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
     /// Closes all subscriptions on node shutdown.
-    pub(super) fn close(&mut self, deferred: &mut AfterUnlock) {
+    pub(super) fn close(&mut self, deferred: &mut DeferredWork) {
         self.is_closed = true;
         self.all.values().for_each(|subscriber| subscriber.close(deferred));
     }
@@ -354,7 +354,7 @@ impl LocalSubscriptions {
         self.with_patterns.values().filter_map(move |(patterns, subscriber)| {
             let matches =
                 text.is_some_and(|text| patterns.iter().any(|candidate| candidate.matches(text)));
-            let KeySelection::Only(interests) = &subscriber.wanted else { return None };
+            let KeySelection::Only(interests) = &subscriber.key_selection else { return None };
             let is_wanted = matches || keys(interests).any(|known| **known == *key);
             is_wanted.then_some(subscriber)
         })

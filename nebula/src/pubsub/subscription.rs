@@ -27,26 +27,26 @@ use crate::context::trace::TraceContext;
 pub struct Subscription<E> {
     registration: SubscriptionGuard,
     /// Entries taken from the buffer but not yet yielded.
-    taken: VecDeque<BufferEntry>,
+    prefetched: VecDeque<BufferEntry>,
     event: PhantomData<fn() -> E>,
 }
 
 impl<E: Event> Subscription<E> {
     pub(super) fn new(registration: SubscriptionGuard) -> Self {
-        Self { registration, taken: VecDeque::new(), event: PhantomData }
+        Self { registration, prefetched: VecDeque::new(), event: PhantomData }
     }
 
     /// Receives the next event, or the number of events missed at this position. Returns `None`
     /// once the node has stopped and the buffer is drained. This method is cancel safe.
     pub async fn next(&mut self) -> Option<Result<Received<E>, Missed>> {
-        poll_fn(|task| self.poll_event(task)).await
+        poll_fn(|cx| self.poll_event(cx)).await
     }
 
-    fn poll_event(&mut self, task: &mut Context<'_>) -> Poll<Option<Result<Received<E>, Missed>>> {
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Received<E>, Missed>>> {
         // A reading loop must yield to the tasks that receive events.
-        ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
+        ready!(pin!(tokio::task::coop::consume_budget()).poll(cx));
         loop {
-            match self.taken.pop_front() {
+            match self.prefetched.pop_front() {
                 Some(Ok(incoming)) => {
                     let BufferedEvent { publisher, event, trace, cluster, .. } = incoming;
                     // The downcast cannot fail, because a topic has a single event type.
@@ -59,7 +59,7 @@ impl<E: Event> Subscription<E> {
                 Some(Err(missed)) => return Poll::Ready(Some(Err(missed))),
                 None => {
                     let SubscriptionGuard { subscriber, topic, .. } = &self.registration;
-                    match ready!(subscriber.poll_take(task, &mut self.taken)) {
+                    match ready!(subscriber.poll_take(cx, &mut self.prefetched)) {
                         None => return Poll::Ready(None),
                         Some(true) if subscriber.is_lossless => topic.notify_changed(),
                         Some(_) => {}
@@ -73,8 +73,8 @@ impl<E: Event> Subscription<E> {
 impl<E: Event> Stream for Subscription<E> {
     type Item = Result<Received<E>, Missed>;
 
-    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_event(task)
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_event(cx)
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) struct EventTap {
     sender: TapSender,
     events: mpsc::Receiver<(usize, EncodedEvent)>,
     /// The retained events, if requested.
-    last: Option<VecDeque<(usize, EncodedEvent)>>,
+    retained: Option<VecDeque<(usize, EncodedEvent)>>,
 }
 
 /// A copy of an event.
@@ -83,8 +83,8 @@ impl EventTap {
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
         let hub = EventHub::for_node(node);
         let topics = Vec::new();
-        let last = wanted.begins_with_last.then(VecDeque::new);
-        let mut tap = Self { hub, wanted, topics, sender, events: receiver, last };
+        let retained = wanted.begins_with_last.then(VecDeque::new);
+        let mut tap = Self { hub, wanted, topics, sender, events: receiver, retained };
         tap.attach_to_new_types();
         tap
     }
@@ -96,9 +96,9 @@ impl EventTap {
             if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
                 let index = self.topics.len();
                 let mut outbox = topic.outbox.lock();
-                if let Some(last) = &mut self.last {
-                    let (events, _) = outbox.last_events(|_| true);
-                    last.extend(events.into_iter().map(|(_, event)| (index, event)));
+                if let Some(retained) = &mut self.retained {
+                    let (events, _) = outbox.retained_events(|_| true);
+                    retained.extend(events.into_iter().map(|(_, event)| (index, event)));
                 }
                 outbox.add_tap(TapSender { topic: index, ..self.sender.clone() });
                 drop(outbox);
@@ -111,9 +111,9 @@ impl EventTap {
     /// The next event.
     pub(crate) async fn next(&mut self) -> EventCopy {
         loop {
-            let last = self.last.as_mut().and_then(VecDeque::pop_front);
-            let (topic, event) = match last {
-                Some(last) => last,
+            let retained = self.retained.as_mut().and_then(VecDeque::pop_front);
+            let (topic, event) = match retained {
+                Some(retained) => retained,
                 // The tap holds a sender itself, so the channel never closes.
                 None => match self.events.recv().await {
                     Some(event) => event,
@@ -154,7 +154,7 @@ impl Drop for EventTap {
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
     let topics = EventHub::for_node(node).published().into_iter();
     topics
-        .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().next() - 1))
+        .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().next_seq() - 1))
         .collect()
 }
 

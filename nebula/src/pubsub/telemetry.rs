@@ -121,12 +121,12 @@ pub(super) fn are_spans_enabled() -> bool {
 /// Starts the publish span, if spans are enabled. Returns the event's trace context: this span, or
 /// else the enclosing one.
 pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
-    let outer = TraceContext::current();
+    let parent = TraceContext::current();
     if !are_spans_enabled() {
-        return (Span::none(), outer);
+        return (Span::none(), parent);
     }
-    let context = match &outer {
-        Some(outer) => outer.child(rand::random),
+    let context = match &parent {
+        Some(parent) => parent.child(rand::random),
         None => TraceContext::root(rand::random),
     };
     let span = debug_span!(
@@ -134,8 +134,8 @@ pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
         trace_id = %context.trace_hex(), span_id = %context.span_hex(), parent_id = Empty,
         nodes = Empty, groups = Empty, dropped = Empty, outcome = Empty,
     );
-    if let Some(outer) = outer {
-        span.record("parent_id", display(outer.span_hex()));
+    if let Some(parent) = parent {
+        span.record("parent_id", display(parent.span_hex()));
     }
     (span, Some(context))
 }

@@ -20,9 +20,9 @@ use super::logic::event_times::NewestEventTimes;
 use super::logic::key_bytes::key_bytes;
 use super::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
 use super::logic::subscribing_nodes::EventTypeKeys;
-use super::subscribers::{AfterUnlock, DeliveredEvent, LocalSubscriptions, SharedEvent};
+use super::subscribers::{DeferredWork, DeliveredEvent, LocalSubscriptions, SharedEvent};
 use super::telemetry::TopicMetrics;
-use super::transfer::PublisherLink;
+use super::transfer::PublisherState;
 use crate::client::reply::NodeRef;
 use crate::codec::{self, CodecError};
 use crate::context::trace::TraceContext;
@@ -37,7 +37,7 @@ pub(super) struct Topic {
     pub(super) service: String,
     pub(super) type_id: TypeId,
     pub(super) type_name: &'static str,
-    pub(super) types: EventTypeKeys,
+    pub(super) type_keys: EventTypeKeys,
     /// Whether its events have keys.
     pub(super) has_keys: bool,
     pub(super) decode: fn(&[u8], Format, &DroppedFieldLog) -> Result<SharedEvent, String>,
@@ -50,18 +50,18 @@ pub(super) struct Topic {
     pub(super) outbox: Mutex<Outbox>,
     /// The encodings that receivers need, cached for lock-free reads: bit 0 for the compact
     /// encoding, bit 1 for the encoding with field names.
-    needed: AtomicU8,
+    needed_encodings: AtomicU8,
     has_subscribers: AtomicBool,
     /// Whether this node has published events of this type.
     pub(super) is_published: AtomicBool,
     pub(super) subscribers: RwLock<LocalSubscriptions>,
     /// The newest event times, if the type has `keep_last`.
-    pub(super) newest: Mutex<NewestEventTimes>,
+    pub(super) newest_event_times: Mutex<NewestEventTimes>,
     /// How far this node has received the events that bridges republish.
-    pub(super) origins: Mutex<EventCursor>,
+    pub(super) republished_cursor: Mutex<EventCursor>,
     /// Whether a warning about a subscribing node's mismatched key type was already logged.
     pub(super) has_logged_key_mismatch: AtomicBool,
-    pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
+    pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherState>>>,
     /// Notified when capacity may be available, and when subscribers join or leave. Uses
     /// `notify_waiters`, so a `Notified` future receives wakeups as soon as it is created.
     pub(super) changed: Notify,
@@ -75,7 +75,7 @@ pub(super) struct Topic {
 }
 
 /// A fingerprint of an event's key type, hashed from its type key and the name of the key field.
-fn key_type(type_key: u64, field: &str) -> u64 {
+fn key_type_fingerprint(type_key: u64, field: &str) -> u64 {
     fnv1a(type_key, field.as_bytes())
 }
 
@@ -83,10 +83,10 @@ fn key_type(type_key: u64, field: &str) -> u64 {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum NotPublished {
     /// A queue that may not drop events is full.
-    NoRoom,
+    QueueFull,
     /// The event lacks an encoding that a receiver needs, or the unencoded value that local
     /// subscriptions need.
-    Incomplete,
+    MissingEncoding,
     /// The node has stopped.
     Stopped,
 }
@@ -99,9 +99,9 @@ impl Topic {
             service: E::INFO.service(),
             type_id: TypeId::of::<E>(),
             type_name: type_name::<E>(),
-            types: EventTypeKeys {
+            type_keys: EventTypeKeys {
                 event: codec::type_key::<E>(),
-                key: codec::type_key::<E::Key>().map(|key| key_type(key, E::INFO.key)),
+                key: codec::type_key::<E::Key>().map(|key| key_type_fingerprint(key, E::INFO.key)),
             },
             has_keys: size_of::<E::Key>() > 0,
             dropped_fields: Arc::clone(&node.server().dropped_fields),
@@ -114,12 +114,12 @@ impl Topic {
             },
             this_node,
             outbox: Mutex::new(Outbox::new(rand::random(), E::INFO.keep_last)),
-            needed: AtomicU8::new(0),
+            needed_encodings: AtomicU8::new(0),
             has_subscribers: AtomicBool::new(false),
             is_published: AtomicBool::new(false),
             subscribers: RwLock::default(),
-            newest: Mutex::default(),
-            origins: Mutex::default(),
+            newest_event_times: Mutex::default(),
+            republished_cursor: Mutex::default(),
             has_logged_key_mismatch: AtomicBool::new(false),
             publishers: Mutex::default(),
             changed: Notify::new(),
@@ -138,11 +138,11 @@ impl Topic {
     /// The timestamp for an event published now, in nanoseconds since the Unix epoch.
     pub(super) fn next_timestamp(&self, key: &[u8]) -> u64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        self.newest.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
+        self.newest_event_times.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
     }
 
     /// Publishes an event to the local subscribers and the peer queues. Also returns 1 if any local
-    /// subscription got it, else 0. With `waits`, no queue may drop events to make room.
+    /// subscription got it, else 0. With `waits_for_capacity`, no queue may drop events to make room.
     ///
     /// # Errors
     ///
@@ -152,10 +152,10 @@ impl Topic {
         outgoing: &OutgoingEvent,
         event: Option<&SharedEvent>,
         trace: Option<TraceContext>,
-        waits: bool,
+        waits_for_capacity: bool,
         needs_receipts: bool,
     ) -> Result<(PublishSummary, usize), NotPublished> {
-        let mut deferred = AfterUnlock::default();
+        let mut deferred = DeferredWork::default();
         // Held to the end, so that all subscribers see the same order.
         let mut outbox = self.outbox.lock();
         if outbox.is_closed() {
@@ -163,22 +163,22 @@ impl Topic {
         }
         let subscribers = self.subscribers.read();
         if !outbox.can_send(outgoing) || (event.is_none() && subscribers.len() > 0) {
-            return Err(NotPublished::Incomplete);
+            return Err(NotPublished::MissingEncoding);
         }
         let key = &outgoing.key;
-        if !outbox.has_capacity(outgoing, waits)
+        if !outbox.has_capacity(outgoing, waits_for_capacity)
             || (subscribers.is_blocked(self.this_node.id) && subscribers.wants(key))
         {
-            return Err(NotPublished::NoRoom);
+            return Err(NotPublished::QueueFull);
         }
         let queued = outbox.publish(outgoing, needs_receipts);
         let local_deliveries = event.map_or(0, |event| {
             let publisher = &self.this_node;
             let run = outbox.run();
-            let number = queued.number;
+            let seq = queued.seq;
             let bytes = outgoing.len();
             let delivered =
-                DeliveredEvent { publisher, run, number, key, event, trace, cluster: None, bytes };
+                DeliveredEvent { publisher, run, seq, key, event, trace, cluster: None, bytes };
             subscribers.deliver(&[delivered], &mut deferred)
         });
         drop((subscribers, outbox));
@@ -189,13 +189,13 @@ impl Topic {
 
     /// The format of events for nodes with the same types.
     pub(super) fn compact_format(&self) -> Format {
-        if self.types.event.is_some() { Format::Postcard } else { Format::Cbor }
+        if self.type_keys.event.is_some() { Format::Postcard } else { Format::Cbor }
     }
 
     /// The encodings that receivers need. May be stale: [`publish`](Self::publish) rechecks.
     pub(super) fn needed_encodings(&self) -> NeededEncodings {
-        let needed = self.needed.load(Ordering::Relaxed);
-        NeededEncodings { compact: needed & 1 != 0, named: needed & 2 != 0 }
+        let needed_encodings = self.needed_encodings.load(Ordering::Relaxed);
+        NeededEncodings { compact: needed_encodings & 1 != 0, cbor: needed_encodings & 2 != 0 }
     }
 
     /// Whether this node has subscriptions. May be stale.
@@ -208,12 +208,12 @@ impl Topic {
         self.changed.notify_waiters();
     }
 
-    /// Refreshes the cached `needed` and `has_subscribers`, after subscribers have joined or left.
+    /// Refreshes the cached `needed_encodings` and `has_subscribers`, after subscribers have joined or left.
     pub(super) fn refresh_cached_flags(&self) {
         // Hold the lock across both stores, so that a racing update cannot write stale values.
         let outbox = self.outbox.lock();
-        let NeededEncodings { compact, named } = outbox.needed();
-        self.needed.store(u8::from(compact) | u8::from(named) << 1, Ordering::Relaxed);
+        let NeededEncodings { compact, cbor } = outbox.needed_encodings();
+        self.needed_encodings.store(u8::from(compact) | u8::from(cbor) << 1, Ordering::Relaxed);
         self.has_subscribers.store(self.subscribers.read().len() > 0, Ordering::Relaxed);
     }
 
@@ -226,7 +226,7 @@ impl Topic {
 
     /// Closes the subscriptions on node shutdown.
     pub(super) fn close_subscriptions(&self) {
-        let mut deferred = AfterUnlock::default();
+        let mut deferred = DeferredWork::default();
         self.subscribers.write().close(&mut deferred);
         deferred.run();
         self.notify_changed();

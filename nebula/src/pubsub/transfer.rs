@@ -18,7 +18,7 @@ use super::logic::subscribing_nodes::{
     EventTypeKeys, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
 };
 use super::opaque::OpaqueEvent;
-use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
+use super::subscribers::{DeferredWork, DeliveredEvent, SharedEvent};
 use super::topic::Topic;
 use crate::builtin::{StopHook, since_epoch, spawn};
 use crate::client::reply::NodeRef;
@@ -28,27 +28,27 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
 /// A subscribing node's state for one publisher.
 #[derive(Debug, Default)]
-pub(super) struct PublisherLink {
+pub(super) struct PublisherState {
     /// Locked while events are decoded and delivered, to preserve their order. The mutex is async
     /// because decoding runs application code, which must not block other threads.
-    sequence: tokio::sync::Mutex<BatchSequencer>,
+    sequencer: tokio::sync::Mutex<BatchSequencer>,
     /// The interests announced to the publisher so far. Locked during an announcement.
     pub(super) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
     /// How many sessions the publisher has opened. Each new session resets its copy of the
     /// interests.
-    pub(super) sessions: AtomicU64,
+    pub(super) session_count: AtomicU64,
     /// Whether the publisher's key type matches the local one, according to its last session.
     pub(super) has_same_key_type: AtomicBool,
     /// The run and the sequence number of each undecodable event. Every reply repeats them until
     /// the publisher confirms them, because replies can be lost.
-    unreadable: Mutex<Vec<(u64, u64)>>,
+    undecodable: Mutex<Vec<(u64, u64)>>,
 }
 
 /// The interests that were announced to a publisher.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AnnouncedInterests {
     /// The publisher's session count at that time.
-    pub(super) sessions: u64,
+    pub(super) session_count: u64,
     /// `None` if the node does not publish this type. A node opens a session before it starts
     /// publishing.
     pub(super) position: Option<InterestPosition>,
@@ -74,14 +74,14 @@ impl EventReceiver for EventReceiverService {
     ) -> (BatchReply, Vec<u64>) {
         let Some(caller) = cx.caller() else { return (BatchReply::Reopen, Vec::new()) };
         let publisher = Arc::new(NodeRef { id: caller.id, name: caller.name.as_ref().into() });
-        let EventTypeKeys { event, key } = self.topic.types;
+        let EventTypeKeys { event, key } = self.topic.type_keys;
         if head.type_key.is_some() && ![event, key].contains(&head.type_key) {
             return (BatchReply::Reopen, Vec::new());
         }
-        let link = self.topic.link(publisher.id);
+        let state = self.topic.publisher_state(publisher.id);
         if head.opened.is_some() {
-            link.has_same_key_type.store(head.type_key.is_some(), Ordering::SeqCst);
-            link.sessions.fetch_add(1, Ordering::SeqCst);
+            state.has_same_key_type.store(head.type_key.is_some(), Ordering::SeqCst);
+            state.session_count.fetch_add(1, Ordering::SeqCst);
             let topic = Arc::clone(&self.topic);
             let node = self.node.clone();
             spawn(&self.node, announce_to(topic, node, publisher.id));
@@ -89,21 +89,21 @@ impl EventReceiver for EventReceiverService {
         let batch = EventBatch { head, events };
         let reply = loop {
             let changed = self.topic.changed.notified();
-            match self.topic.receive(&publisher, &link, &batch).await {
+            match self.topic.receive(&publisher, &state, &batch).await {
                 Some(reply) => break reply,
                 None => changed.await,
             }
         };
-        let mut unreadable = link.unreadable.lock();
-        unreadable.retain(|(run, number)| *run == head.run && *number >= confirmed);
-        unreadable.truncate(MAX_EVENTS);
-        (reply, unreadable.iter().map(|(_, number)| *number).collect())
+        let mut undecodable = state.undecodable.lock();
+        undecodable.retain(|(run, seq)| *run == head.run && *seq >= confirmed);
+        undecodable.truncate(MAX_EVENTS);
+        (reply, undecodable.iter().map(|(_, seq)| *seq).collect())
     }
 }
 
 impl Topic {
     /// The state of a publishing node.
-    pub(super) fn link(&self, publisher: macula::identity::NodeId) -> Arc<PublisherLink> {
+    pub(super) fn publisher_state(&self, publisher: macula::identity::NodeId) -> Arc<PublisherState> {
         Arc::clone(self.publishers.lock().entry(publisher).or_default())
     }
 
@@ -112,16 +112,16 @@ impl Topic {
     async fn receive(
         &self,
         publisher: &Arc<NodeRef>,
-        link: &PublisherLink,
+        state: &PublisherState,
         batch: &EventBatch,
     ) -> Option<BatchReply> {
-        let mut sequence = link.sequence.lock().await;
-        if sequence.is_next(batch) && self.subscribers.read().is_blocked(publisher.id) {
+        let mut sequencer = state.sequencer.lock().await;
+        if sequencer.is_next(batch) && self.subscribers.read().is_blocked(publisher.id) {
             return None;
         }
         let mut batch = batch.clone();
         let numbers = frames::read(&batch.events)
-            .map(|frames| frames.iter().map(|frame| frame.number).collect::<Vec<_>>());
+            .map(|frames| frames.iter().map(|frame| frame.seq).collect::<Vec<_>>());
         let numbers = numbers.unwrap_or_else(|| {
             tracing::warn!(
                 target: "nebula::pubsub::transfer",
@@ -134,23 +134,23 @@ impl Topic {
             Vec::new()
         });
         let count = |range: std::ops::Range<u64>| {
-            numbers.iter().filter(|number| range.contains(number)).count() as u64
+            numbers.iter().filter(|seq| range.contains(seq)).count() as u64
         };
-        let Ok(in_order) = sequence.accept(batch, count) else {
+        let Ok(ordered) = sequencer.accept(batch, count) else {
             return Some(BatchReply::Reopen);
         };
-        in_order.iter().for_each(|ordered| self.deliver(publisher, link, ordered));
-        Some(BatchReply::Next(sequence.next()))
+        ordered.iter().for_each(|ordered| self.deliver(publisher, state, ordered));
+        Some(BatchReply::Next(sequencer.next()))
     }
 
     /// Delivers the events of a batch to the subscriptions.
-    fn deliver(&self, publisher: &Arc<NodeRef>, link: &PublisherLink, in_order: &OrderedBatch) {
-        let OrderedBatch { missed, batch, from } = in_order;
-        if self.is_opaque() && !self.notify_observers(publisher, in_order) {
+    fn deliver(&self, publisher: &Arc<NodeRef>, state: &PublisherState, ordered: &OrderedBatch) {
+        let OrderedBatch { missed, batch, from } = ordered;
+        if self.is_opaque() && !self.notify_observers(publisher, ordered) {
             return;
         }
         let head = &batch.head;
-        let mut deferred = AfterUnlock::default();
+        let mut deferred = DeferredWork::default();
         for (count, reason) in
             [(*missed, MissedReason::Disconnected), (head.lost, MissedReason::SlowConnection)]
         {
@@ -167,13 +167,13 @@ impl Topic {
         let mut received = 0;
         for DecodedEvent { frame, key, event } in &decoded {
             if let (Some(event), Some(key)) = (event, key) {
-                let &EventFrame { number, trace, cluster, .. } = frame;
+                let &EventFrame { seq, trace, cluster, .. } = frame;
                 let run = head.run;
                 let bytes = frame.key.len() + frame.body.len();
                 events.push(DeliveredEvent {
                     publisher,
                     run,
-                    number,
+                    seq,
                     key,
                     event,
                     trace,
@@ -185,7 +185,7 @@ impl Topic {
                 received += subscribers.deliver(&events, &mut deferred);
                 events.clear();
                 if subscribers.len() > 0 {
-                    link.unreadable.lock().push((head.run, frame.number));
+                    state.undecodable.lock().push((head.run, frame.seq));
                 }
                 let missed = Missed::new(publisher, 1, MissedReason::Unreadable);
                 self.metrics.missed(missed.reason, 1);
@@ -215,7 +215,7 @@ impl Topic {
         let from = batch.head.opened.filter(|_| self.is_opaque()).map_or(from, |at| at.max(from));
         let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {
-            frame.number >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
+            frame.seq >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
         };
         let mut wanted: Vec<_> = frames.filter(wants).collect();
         drop(subscribers);
@@ -223,7 +223,7 @@ impl Topic {
         wanted.retain(|frame| {
             frame
                 .origin
-                .is_none_or(|it| self.origins.lock().advance(it.run, it.number.saturating_add(1)))
+                .is_none_or(|it| self.republished_cursor.lock().advance(it.run, it.seq.saturating_add(1)))
         });
         let decode = |frame: EventFrame<'b>| {
             let decode = || (self.decode)(frame.body, frame.format, &self.dropped_fields);
@@ -248,20 +248,20 @@ impl Topic {
             };
             DecodedEvent { frame, key, event }
         };
-        let is_current = |event: &DecodedEvent<'_>| self.is_current(event, batch.head.opened);
-        wanted.into_iter().map(decode).filter(is_current).collect()
+        let is_not_superseded = |event: &DecodedEvent<'_>| self.is_not_superseded(event, batch.head.opened);
+        wanted.into_iter().map(decode).filter(is_not_superseded).collect()
     }
 
     /// Returns `false` for a retained event that another node has superseded with a newer event of
     /// the same key. A session starts with retained events, whose numbers are less than `opened`.
-    fn is_current(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
+    fn is_not_superseded(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
         let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
-        let mut newest = self.newest.lock();
-        if event.frame.origin.is_some_and(|origin| origin.is_retained) && newest.covers(key, time) {
+        let mut newest = self.newest_event_times.lock();
+        if event.frame.origin.is_some_and(|origin| origin.is_retained) && newest.has_same_or_newer(key, time) {
             return false;
         }
         let is_newest = newest.add(key, time);
-        is_newest || opened.is_none_or(|start| event.frame.number >= start)
+        is_newest || opened.is_none_or(|start| event.frame.seq >= start)
     }
 }
 
@@ -283,21 +283,21 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         let service = EventReceiverService { topic: Arc::clone(&topic), node: node.clone() };
         let stop = StopHook::new("CloseSubscriptionsOnStop", &topic, close_subscriptions);
         let mut service = Service::new(service).name(&topic.service).plugin(stop);
-        if let Some(key) = topic.types.event {
+        if let Some(key) = topic.type_keys.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
         }
         // Always set, because its presence signals that this release advertises its key type.
-        let key = topic.types.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
+        let key = topic.type_keys.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
         service = service.metadata(KEY_TYPE_METADATA, key).metadata(ORIGINS_METADATA, "1");
         let service = node.serve(service).await?;
-        topic.receiving_since.store(started(&service), Ordering::SeqCst);
+        topic.receiving_since.store(started_at_millis(&service), Ordering::SeqCst);
         *receiver = Some(service);
     }
     Ok(is_missing)
 }
 
 /// When a service was started, in milliseconds since the Unix epoch.
-pub(super) fn started(service: &ServiceHandle) -> u64 {
+pub(super) fn started_at_millis(service: &ServiceHandle) -> u64 {
     since_epoch(service.info().started).as_millis() as u64
 }
 
@@ -370,7 +370,7 @@ mod tests {
         let topic = crate::testing::run(1, async |mut cluster| {
             Topic::new::<Slow>(&*cluster.node("a").start().await)
         });
-        let link = PublisherLink::default();
+        let state = PublisherState::default();
         let batch = |first: u64| {
             let event = encoded(Format::Postcard, None, &[], &[u8::from(first == 0)]);
             let opened = (first == 0).then_some(0);
@@ -378,7 +378,7 @@ mod tests {
                 BatchHeader { run: 1, type_key: None, first, end: first + 1, lost: 0, opened };
             EventBatch { head, events: frames::write_all(&[(first, event)], true).into() }
         };
-        let receive = |first| topic.receive(&topic.this_node, &link, &batch(first)).now_or_never();
+        let receive = |first| topic.receive(&topic.this_node, &state, &batch(first)).now_or_never();
         let (polled, result) = mpsc::channel();
         let second = thread::scope(|scope| {
             let first = thread::Builder::new().name("first batch".into());

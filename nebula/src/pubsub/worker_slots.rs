@@ -1,7 +1,7 @@
 //! The concurrency limit of a worker: an event holds a slot while it is handled.
 //!
 //! Events wait for a slot as long as the worker makes progress. If no event starts or finishes for
-//! [`BUSY_AFTER`], the worker is busy, and publishers send their events to other workers. A
+//! [`STALL_TIMEOUT`], the worker is busy, and publishers send their events to other workers. A
 //! publisher may also reserve a slot before it sends an event.
 
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// A worker is busy if no event has started or finished for this long.
-const BUSY_AFTER: Duration = Duration::from_millis(20);
+const STALL_TIMEOUT: Duration = Duration::from_millis(20);
 /// Extra wait for events from 0.1.0-beta publishers, which retry the same worker every 20 ms.
-const EXTRA_WAIT: Duration = Duration::from_millis(30);
+const LEGACY_EXTRA_WAIT: Duration = Duration::from_millis(30);
 /// The maximum time that an event waits for a slot.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 /// The maximum time that a probe waits. It is long, because a distant publisher would lose its
@@ -33,7 +33,7 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_millis(250);
 /// The slots of a worker.
 pub(super) struct WorkerSlots {
     count: u32,
-    free: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     /// When an event last started or finished.
     last_progress: Mutex<Instant>,
     /// Notified when no event has started or finished for some time.
@@ -52,7 +52,7 @@ impl WorkerSlots {
     pub(super) fn new(count: u32) -> Arc<Self> {
         Arc::new(Self {
             count,
-            free: Arc::new(Semaphore::new(count as usize)),
+            semaphore: Arc::new(Semaphore::new(count as usize)),
             last_progress: Mutex::new(Instant::now()),
             stalled: Notify::new(),
             reservations: Mutex::default(),
@@ -67,19 +67,19 @@ impl WorkerSlots {
     pub(super) async fn take(
         self: &Arc<Self>,
         publisher: NodeId,
-        waits_longer: bool,
+        is_legacy_publisher: bool,
     ) -> Option<WorkerSlot> {
         let reserved = self.reservations.lock().remove(&publisher);
         let permit = match reserved {
             Some((_, permit)) => permit,
-            None => self.wait(waits_longer).await?,
+            None => self.wait(is_legacy_publisher).await?,
         };
         self.record_progress();
         Some(WorkerSlot { slots: Arc::clone(self), _permit: permit })
     }
 
-    async fn wait(&self, waits_longer: bool) -> Option<OwnedSemaphorePermit> {
-        let mut permit = pin!(Arc::clone(&self.free).acquire_owned());
+    async fn wait(&self, is_legacy_publisher: bool) -> Option<OwnedSemaphorePermit> {
+        let mut permit = pin!(Arc::clone(&self.semaphore).acquire_owned());
         let mut stalled = pin!(self.stalled.notified());
         stalled.as_mut().enable();
         let is_busy = async {
@@ -93,14 +93,14 @@ impl WorkerSlots {
             () = is_busy => {}
             () = sleep(MAX_WAIT) => return None,
         }
-        let extra_wait = if waits_longer { EXTRA_WAIT } else { Duration::ZERO };
+        let extra_wait = if is_legacy_publisher { LEGACY_EXTRA_WAIT } else { Duration::ZERO };
         timeout(extra_wait, permit).await.ok()?.ok()
     }
 
     /// Waits for a slot, and reserves it briefly for `publisher`. Returns `false` if the worker is
     /// busy.
     pub(super) async fn reserve(self: &Arc<Self>, publisher: NodeId) -> bool {
-        let permit = timeout(MAX_PROBE_WAIT, Arc::clone(&self.free).acquire_owned()).await;
+        let permit = timeout(MAX_PROBE_WAIT, Arc::clone(&self.semaphore).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return false };
         let slots = Arc::clone(self);
         let expires_at = Instant::now() + RESERVATION_TIMEOUT;
@@ -119,7 +119,7 @@ impl WorkerSlots {
     /// Waits until all in-flight events have finished.
     pub(super) async fn drained(&self) {
         // The semaphore is never closed.
-        let _ = self.free.acquire_many(self.count).await;
+        let _ = self.semaphore.acquire_many(self.count).await;
     }
 
     fn record_progress(&self) {
@@ -127,13 +127,13 @@ impl WorkerSlots {
     }
 
     fn is_stalled(&self) -> bool {
-        *self.last_progress.lock() + BUSY_AFTER <= Instant::now()
+        *self.last_progress.lock() + STALL_TIMEOUT <= Instant::now()
     }
 
     /// Watchdog, run whenever a slot is taken. Notifies the waiting events if the worker then
     /// stalls, so that they need not check the time themselves.
     async fn detect_stall(&self) {
-        sleep(BUSY_AFTER).await;
+        sleep(STALL_TIMEOUT).await;
         // After a whole-process pause, let handlers that finished meanwhile run first.
         yield_now().await;
         if self.is_stalled() {
@@ -242,7 +242,7 @@ mod tests {
     async fn slot_is_reserved_for_the_probing_node() {
         let slots = WorkerSlots::new(1);
         assert!(slots.reserve(node(2)).await);
-        assert_eq!(handle(&slots, 1, MS).await, Err(BUSY_AFTER));
+        assert_eq!(handle(&slots, 1, MS).await, Err(STALL_TIMEOUT));
         assert_eq!(handle(&slots, 2, MS).await, Ok(Duration::ZERO));
         assert!(slots.reserve(node(2)).await);
         sleep(RESERVATION_TIMEOUT + MS).await;

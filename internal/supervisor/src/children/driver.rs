@@ -48,21 +48,21 @@ impl Children {
         let slots =
             children.into_iter().map(|child| ChildSlot { child, generation: 0, stop: None });
         let stop = CancellationToken::new();
-        let stop_now = CancellationToken::new();
+        let stop_all = CancellationToken::new();
         let mut driver = SupervisorTask {
             plugin: plugin.into(),
             supervisor,
             slots: slots.collect(),
             tasks: FuturesUnordered::new(),
-            backlog: VecDeque::new(),
+            pending_exits: VecDeque::new(),
             grace,
-            root_token: stop_now.clone(),
+            root_token: stop_all.clone(),
             shared_deadline: None,
             on_escalate: Some(Box::new(on_escalate)),
         };
         (0..count).for_each(|index| driver.start(index));
         let task = (count > 0).then(|| tokio::spawn(driver.run(stop.clone()).boxed()));
-        Ok(ChildrenHandle { stop, stop_now, task: task.map(AbortOnDropHandle::new) })
+        Ok(ChildrenHandle { stop, stop_all, task: task.map(AbortOnDropHandle::new) })
     }
 }
 
@@ -71,7 +71,7 @@ impl Children {
 pub struct ChildrenHandle {
     stop: CancellationToken,
     /// Cancels all remaining children simultaneously.
-    stop_now: CancellationToken,
+    stop_all: CancellationToken,
     task: Option<AbortOnDropHandle<()>>,
 }
 
@@ -84,7 +84,7 @@ impl ChildrenHandle {
         self.stop.cancel();
         let Some(task) = &mut self.task else { return };
         if timeout(limit, &mut *task).await.is_err() {
-            self.stop_now.cancel();
+            self.stop_all.cancel();
             let _ = task.await;
         }
     }
@@ -99,7 +99,7 @@ struct SupervisorTask {
     /// The current runs. Dropping one aborts it.
     tasks: FuturesUnordered<BoxFuture<'static, ChildExit>>,
     /// Runs that exited while the driver was waiting for another run.
-    backlog: VecDeque<ChildExit>,
+    pending_exits: VecDeque<ChildExit>,
     grace: Duration,
     /// The parent of the tokens of all runs.
     root_token: CancellationToken,
@@ -128,7 +128,7 @@ impl SupervisorTask {
     async fn run(mut self, stop: CancellationToken) {
         loop {
             if !stop.is_cancelled()
-                && let Some(exit) = self.backlog.pop_front()
+                && let Some(exit) = self.pending_exits.pop_front()
             {
                 self.on_exit(exit).await;
                 continue;
@@ -138,7 +138,7 @@ impl SupervisorTask {
                 biased;
                 () = stop.cancelled() => break,
                 Some(exit) = self.tasks.next(), if !self.tasks.is_empty() => {
-                    self.backlog.push_back(exit);
+                    self.pending_exits.push_back(exit);
                 }
                 () = or_pending(next.map(sleep_until)) => {
                     for index in self.supervisor.take_due(Instant::now()) {
@@ -223,7 +223,7 @@ impl SupervisorTask {
         let generation = slot.generation;
         let name = Arc::clone(&slot.child.name);
         token.cancel();
-        let grace = self.grace();
+        let grace = self.remaining_grace();
         if timeout(grace, self.wait_for_exit(index, generation)).await.is_ok() {
             return;
         }
@@ -247,7 +247,7 @@ impl SupervisorTask {
     }
 
     /// Returns the grace period of a child that is stopped now.
-    fn grace(&mut self) -> Duration {
+    fn remaining_grace(&mut self) -> Duration {
         if !self.root_token.is_cancelled() {
             return self.grace;
         }
@@ -258,14 +258,14 @@ impl SupervisorTask {
 
     async fn wait_for_exit(&mut self, index: usize, generation: u64) {
         let is_awaited = |exit: &ChildExit| (exit.index, exit.generation) == (index, generation);
-        if self.backlog.iter().any(is_awaited) {
+        if self.pending_exits.iter().any(is_awaited) {
             return;
         }
         while let Some(exit) = self.tasks.next().await {
             if is_awaited(&exit) {
                 return;
             }
-            self.backlog.push_back(exit);
+            self.pending_exits.push_back(exit);
         }
     }
 }

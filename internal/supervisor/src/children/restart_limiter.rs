@@ -38,7 +38,7 @@ impl RestartLimiter {
     /// The first restart in the window is immediate; the backoff then doubles from 0.1 s. The delay
     /// is capped, so that a child that always fails can exceed the limit within the window. For the
     /// same reason, the delay is rounded down to whole milliseconds, the timer's resolution.
-    pub(crate) fn restart(&mut self, now: Instant) -> Option<Duration> {
+    pub(crate) fn record_restart(&mut self, now: Instant) -> Option<Duration> {
         while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.window) {
             self.restarts.pop_front();
         }
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn restart_over_the_limit_is_rejected_until_an_earlier_one_leaves_the_window() {
         let (mut intensity, now) = (RestartLimiter::new(3, 5 * SECOND), start());
-        let at = |intensity: &mut RestartLimiter, time| intensity.restart(now + time);
+        let at = |intensity: &mut RestartLimiter, time| intensity.record_restart(now + time);
         assert_eq!(at(&mut intensity, Duration::ZERO), Some(Duration::ZERO));
         assert_eq!(at(&mut intensity, SECOND), Some(100 * MS));
         assert_eq!(at(&mut intensity, 2 * SECOND), Some(200 * MS));
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn restart_limit_of_zero_allows_no_restart() {
-        assert_eq!(RestartLimiter::new(0, SECOND).restart(start()), None);
+        assert_eq!(RestartLimiter::new(0, SECOND).record_restart(start()), None);
     }
 
     proptest! {
@@ -100,7 +100,7 @@ mod tests {
         fn child_that_always_fails_exceeds_any_restart_limit(max_restarts: u32, window in 0_u64..100_000) {
             let mut intensity = RestartLimiter::new(max_restarts, Duration::from_millis(window));
             let (mut now, mut restarts) = (start(), 0);
-            while let Some(delay) = intensity.restart(now) {
+            while let Some(delay) = intensity.record_restart(now) {
                 prop_assert_eq!(delay.subsec_nanos() % 1_000_000, 0);
                 // Some time passes between restarts, less than the resolution of the timer.
                 now += delay + Duration::from_nanos(500);

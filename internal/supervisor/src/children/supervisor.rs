@@ -29,7 +29,7 @@ pub(crate) struct Supervisor {
     /// The name and the policy of each child.
     children: Vec<(Arc<str>, Restart)>,
     strategy: Strategy,
-    intensity: RestartLimiter,
+    limiter: RestartLimiter,
     escalated: bool,
     /// The scheduled start time of each child with a pending restart.
     pending_restarts: BTreeMap<usize, Instant>,
@@ -40,11 +40,11 @@ impl Supervisor {
     pub(crate) fn new(
         children: impl IntoIterator<Item = (Arc<str>, Restart)>,
         strategy: Strategy,
-        intensity: RestartLimiter,
+        limiter: RestartLimiter,
     ) -> Self {
         let children = children.into_iter().collect();
         let pending_restarts = BTreeMap::new();
-        Self { children, strategy, intensity, escalated: false, pending_restarts }
+        Self { children, strategy, limiter, escalated: false, pending_restarts }
     }
 
     /// Returns the reaction to a child that exited on its own.
@@ -65,12 +65,12 @@ impl Supervisor {
         if !should_restart || self.escalated {
             return ChildExitReaction::Nothing;
         }
-        let Some(delay) = self.intensity.restart(now) else {
+        let Some(delay) = self.limiter.record_restart(now) else {
             self.escalated = true;
             self.pending_restarts.clear();
             let reason = Safe(result.as_ref().err().map_or("completed normally", String::as_str));
             let name = Safe(name);
-            let limit = self.intensity.describe_limit();
+            let limit = self.limiter.describe_limit();
             return ChildExitReaction::Escalate(format!(
                 "child `{name}` exited: {reason}; {limit}"
             ));

@@ -30,14 +30,14 @@ pub(super) enum LifecycleCommand {
     /// Transition to the requested state, which for a new service is its initial state.
     Start,
     /// Transition to this state, with a reason.
-    SetAdmin(DesiredState, Arc<str>),
+    SetDesired(DesiredState, Arc<str>),
     /// Stop permanently, with a reason.
     Shutdown(Arc<str>),
     /// Reject new calls. Does not wait for in-flight calls.
     Drain,
-    /// Re-run the readiness hooks, if readiness is being checked. With `unchecked`, the service
+    /// Re-run the readiness hooks, if readiness is being checked. With `resets_readiness`, the service
     /// counts as not ready until they return.
-    Refresh { unchecked: bool },
+    Refresh { resets_readiness: bool },
 }
 
 /// A command whose caller waits for its completion.
@@ -92,17 +92,17 @@ impl LifecycleDriver {
                 biased;
                 event = or_pending(work.as_mut()) => {
                     self.work = None;
-                    self.on(event).await;
+                    self.handle_event(event).await;
                 }
                 Some(cause) = or_pending(failures.as_mut().map(mpsc::Receiver::recv)) => {
                     self.failures = None;
-                    self.on(LifecycleEvent::ChildFailed(cause)).await;
+                    self.handle_event(LifecycleEvent::ChildFailed(cause)).await;
                 }
                 () = or_pending(machine.retry_at().map(sleep_until)) => {
-                    self.on(LifecycleEvent::RetryDue).await;
+                    self.handle_event(LifecycleEvent::RetryDue).await;
                 }
                 is_ready = or_pending(readiness.as_mut().map(|poller| poller.next(hooks))) => {
-                    self.on(LifecycleEvent::Ready(is_ready)).await;
+                    self.handle_event(LifecycleEvent::Ready(is_ready)).await;
                 }
                 Some(request) = commands.recv(), if has_capacity => self.on_command(request).await,
                 () = waiter_cancelled(waiters), if !has_capacity => {}
@@ -118,7 +118,7 @@ impl LifecycleDriver {
         for LifecycleRequest { command, reply } in waiters {
             let _ = reply.send(match command {
                 LifecycleCommand::Shutdown(_)
-                | LifecycleCommand::SetAdmin(DesiredState::Inactive, _) => Ok(()),
+                | LifecycleCommand::SetDesired(DesiredState::Inactive, _) => Ok(()),
                 _ => Err(LifecycleError::Stopped),
             });
         }
@@ -126,28 +126,28 @@ impl LifecycleDriver {
 
     async fn on_command(&mut self, request: LifecycleRequest) {
         match &request.command {
-            LifecycleCommand::Start | LifecycleCommand::SetAdmin(..)
+            LifecycleCommand::Start | LifecycleCommand::SetDesired(..)
                 if self.machine.is_shutting_down() =>
             {
                 let _ = request.reply.send(Err(LifecycleError::Stopped));
                 return;
             }
             LifecycleCommand::Start => {
-                if let Some(admin) = self.initial.take() {
-                    self.on(LifecycleEvent::SetAdmin(admin, "start".into())).await;
+                if let Some(desired) = self.initial.take() {
+                    self.handle_event(LifecycleEvent::SetDesired(desired, "start".into())).await;
                 }
             }
-            LifecycleCommand::SetAdmin(admin, reason) => {
+            LifecycleCommand::SetDesired(desired, reason) => {
                 self.initial = None;
-                self.on(LifecycleEvent::SetAdmin(*admin, Arc::clone(reason))).await;
+                self.handle_event(LifecycleEvent::SetDesired(*desired, Arc::clone(reason))).await;
             }
             LifecycleCommand::Shutdown(reason) => {
-                self.on(LifecycleEvent::Shutdown(Arc::clone(reason))).await;
+                self.handle_event(LifecycleEvent::Shutdown(Arc::clone(reason))).await;
             }
-            LifecycleCommand::Drain => self.on(LifecycleEvent::Drain).await,
-            LifecycleCommand::Refresh { unchecked } => {
+            LifecycleCommand::Drain => self.handle_event(LifecycleEvent::Drain).await,
+            LifecycleCommand::Refresh { resets_readiness } => {
                 self.readiness = None;
-                if *unchecked {
+                if *resets_readiness {
                     self.step(LifecycleEvent::Ready(false)).await;
                 }
                 self.sync_readiness_poller().await;
@@ -157,17 +157,17 @@ impl LifecycleDriver {
     }
 
     /// Sends an event to the state machine, executes its actions, and updates the readiness checks.
-    async fn on(&mut self, event: LifecycleEvent) {
+    async fn handle_event(&mut self, event: LifecycleEvent) {
         self.step(event).await;
         self.sync_readiness_poller().await;
     }
 
     async fn step(&mut self, event: LifecycleEvent) {
-        let now = DualClockTime { at: Instant::now(), time: SystemTime::now() };
+        let now = DualClockTime { monotonic: Instant::now(), wall: SystemTime::now() };
         let jitter = jitter(&mut rand::rng());
-        for action in self.machine.on(event, now, jitter) {
+        for action in self.machine.handle_event(event, now, jitter) {
             match action {
-                LifecycleAction::Announce(old, new) => self.hooks.announce(&old, new).await,
+                LifecycleAction::Transition(old, new) => self.hooks.notify_transition(&old, new).await,
                 LifecycleAction::Publish(status) => self.hooks.cell.set(status),
                 LifecycleAction::Begin(work) => self.begin(work),
                 LifecycleAction::Cancel => self.work = None,
@@ -206,7 +206,7 @@ impl LifecycleDriver {
 
     /// Starts or stops the readiness checks, depending on the state.
     async fn sync_readiness_poller(&mut self) {
-        if !self.machine.wants_readiness() {
+        if !self.machine.needs_readiness_checks() {
             self.readiness = None;
         } else if self.readiness.is_none() {
             if self.hooks.managed.watches_readiness() {
@@ -223,11 +223,11 @@ impl LifecycleDriver {
         let status = self.machine.status();
         // A start is complete only when the readiness hooks have returned once.
         let checked = self.readiness.as_ref().is_none_or(ReadinessPoller::has_result);
-        let settled = self.machine.settled() && checked;
+        let settled = self.machine.is_idle() && checked;
         let is_complete = |waiter: &mut LifecycleRequest| match waiter.command {
             _ if waiter.reply.is_closed() => true,
             LifecycleCommand::Start => settled,
-            LifecycleCommand::SetAdmin(admin, _) => settled || admin != status.admin,
+            LifecycleCommand::SetDesired(desired, _) => settled || desired != status.admin,
             LifecycleCommand::Shutdown(_) => false,
             LifecycleCommand::Drain => true,
             LifecycleCommand::Refresh { .. } => checked,
@@ -242,7 +242,7 @@ fn reply_to(command: &LifecycleCommand, status: &ServiceStatus) -> Result<(), Li
     let superseded = match command {
         LifecycleCommand::Drain | LifecycleCommand::Refresh { .. } => return Ok(()),
         LifecycleCommand::Start => status.running == ServiceState::Stopped,
-        LifecycleCommand::SetAdmin(admin, _) => *admin != status.admin,
+        LifecycleCommand::SetDesired(desired, _) => *desired != status.admin,
         LifecycleCommand::Shutdown(_) => false,
     };
     match &status.error {

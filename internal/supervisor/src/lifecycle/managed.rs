@@ -41,9 +41,9 @@ pub trait ManagedService: Send + Sync + 'static {
     /// plugins that were started. `reporter` receives later failures.
     fn start(&self, reporter: FailureReporter) -> BoxFuture<'_, Result<(), FailureCause>>;
 
-    /// Stops the started plugins top-down, each once. `limit` is a per-hook timeout, so a slow hook
+    /// Stops the started plugins top-down, each once. `timeout` is a per-hook timeout, so a slow hook
     /// does not use up the time of the others. Children have their own grace periods.
-    fn stop(&self, limit: Duration) -> BoxFuture<'_, ()>;
+    fn stop(&self, timeout: Duration) -> BoxFuture<'_, ()>;
 
     /// Advertises the service in the cluster.
     fn advertise(&self);
@@ -51,25 +51,25 @@ pub trait ManagedService: Send + Sync + 'static {
     /// Withdraws the service from the cluster.
     fn withdraw(&self);
 
-    /// Calls the status hooks of all plugins top-down, each with a timeout of `limit`. A failed
+    /// Calls the status hooks of all plugins top-down, each with a timeout of `timeout`. A failed
     /// hook does not stop the others.
     fn changed(
         &self,
         old: &ServiceStatus,
         new: &ServiceStatus,
-        limit: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, ()>;
 
     /// Returns whether there are readiness hooks. If not, `ready` is never called.
     fn watches_readiness(&self) -> bool;
 
     /// Returns the components that are not ready for calls, with reasons. An empty list means
-    /// ready. Called only while the service runs. A hook that exceeds `limit` counts as not ready.
-    fn ready(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
+    /// ready. Called only while the service runs. A hook that exceeds `timeout` counts as not ready.
+    fn ready(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>>;
 
     /// Returns the components that still have work in flight from before the drain, with a
-    /// description. A hook that exceeds `limit` counts as not drained.
-    fn drained(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
+    /// description. A hook that exceeds `timeout` counts as not drained.
+    fn drained(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>>;
 
     /// Waits until no call is running or queued.
     fn idle(&self) -> BoxFuture<'_, ()>;
@@ -245,15 +245,15 @@ impl StatusCell {
     /// Returns the actual state.
     #[inline]
     pub fn running(&self) -> ServiceState {
-        let number = self.packed.load(SeqCst) & STATE_MASK;
-        ServiceState::ALL.get(usize::from(number)).copied().unwrap_or(ServiceState::Stopped)
+        let discriminant = self.packed.load(SeqCst) & STATE_MASK;
+        ServiceState::ALL.get(usize::from(discriminant)).copied().unwrap_or(ServiceState::Stopped)
     }
 
     /// Returns the desired state.
     #[inline]
     pub fn admin(&self) -> DesiredState {
-        let number = self.packed.load(SeqCst) >> DESIRED_STATE_SHIFT;
-        DesiredState::ALL.get(usize::from(number)).copied().unwrap_or(DesiredState::Inactive)
+        let discriminant = self.packed.load(SeqCst) >> DESIRED_STATE_SHIFT;
+        DesiredState::ALL.get(usize::from(discriminant)).copied().unwrap_or(DesiredState::Inactive)
     }
 
     /// Returns the complete status.

@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 
 use self::driver::{LifecycleCommand, LifecycleRequest, READY_HOOK_TIMEOUT};
 use self::managed::{ManagedService, SERVICE, StatusCell};
-use self::runner::drained;
+use self::runner::wait_until_drained;
 pub use driver::{HookRunner, LifecycleError};
 pub use managed::NotReady;
 pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
@@ -100,7 +100,7 @@ impl LifecycleHandle {
         admin: DesiredState,
         reason: impl Into<Arc<str>>,
     ) -> Result<(), LifecycleError> {
-        self.request(LifecycleCommand::SetAdmin(admin, reason.into())).await
+        self.request(LifecycleCommand::SetDesired(admin, reason.into())).await
     }
 
     /// Withdraws the service and rejects new calls, then waits until in-flight calls have finished
@@ -117,7 +117,7 @@ impl LifecycleHandle {
         let Some(managed) = self.managed.upgrade() else { return Ok(()) };
         tokio::select! {
             biased;
-            outcome = drained(&*managed, self.cell.hook_scope(), timeout) => {
+            outcome = wait_until_drained(&*managed, self.cell.hook_scope(), timeout) => {
                 outcome.map_err(LifecycleError::NotDrained)
             }
             _ = changes.wait_for(|status| status.accepts_calls()) => {
@@ -133,9 +133,9 @@ impl LifecycleHandle {
     }
 
     /// Re-runs the readiness hooks after they have changed, and waits for them if the service is
-    /// running. With `unchecked`, the service counts as not ready until they return.
-    pub async fn refresh(&self, unchecked: bool) -> Result<(), LifecycleError> {
-        self.request(LifecycleCommand::Refresh { unchecked }).await
+    /// running. With `resets_readiness`, the service counts as not ready until they return.
+    pub async fn refresh(&self, resets_readiness: bool) -> Result<(), LifecycleError> {
+        self.request(LifecycleCommand::Refresh { resets_readiness }).await
     }
 
     /// Returns the parts that are not ready for calls, with reasons. An empty list means ready. The

@@ -50,8 +50,8 @@ use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
 /// The state of one service.
 #[derive(Debug)]
 pub(crate) struct LifecycleMachine {
-    admin: DesiredState,
-    running: ServiceState,
+    desired: DesiredState,
+    state: ServiceState,
     reason: Arc<str>,
     since: SystemTime,
     failure: Option<Failure>,
@@ -63,7 +63,7 @@ pub(crate) struct LifecycleMachine {
     /// A failure that was reported during the start.
     early_failure: Option<FailureCause>,
     /// The number of consecutive failures.
-    attempts: u32,
+    consecutive_failures: u32,
     retry_at: Option<Instant>,
     /// The operator has requested a drain.
     draining: bool,
@@ -82,8 +82,8 @@ impl LifecycleMachine {
     pub(crate) fn new(now: SystemTime) -> Self {
         let published = Arc::new(ServiceStatus::fresh(now));
         Self {
-            admin: published.admin,
-            running: published.running,
+            desired: published.admin,
+            state: published.running,
             reason: Arc::clone(&published.reason),
             since: now,
             failure: None,
@@ -91,7 +91,7 @@ impl LifecycleMachine {
             started_at: None,
             current_work: None,
             early_failure: None,
-            attempts: 0,
+            consecutive_failures: 0,
             retry_at: None,
             draining: false,
             drained: false,
@@ -110,7 +110,7 @@ impl LifecycleMachine {
 
     /// Returns whether no work is in progress. The state then changes only by a request, a retry or
     /// a failure.
-    pub(crate) fn settled(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.current_work.is_none()
     }
 
@@ -121,8 +121,8 @@ impl LifecycleMachine {
 
     /// Returns whether readiness must be checked: the service is running, and is not draining
     /// before a stop.
-    pub(crate) fn wants_readiness(&self) -> bool {
-        self.running == ServiceState::Running && self.current_work.is_none()
+    pub(crate) fn needs_readiness_checks(&self) -> bool {
+        self.state == ServiceState::Running && self.current_work.is_none()
     }
 
     /// Returns the time at which [`LifecycleEvent::RetryDue`] is due.
@@ -132,7 +132,7 @@ impl LifecycleMachine {
 
     /// Applies an event and returns the actions in the order of their execution. `jitter` comes
     /// from [`jitter`](jitter).
-    pub(crate) fn on(
+    pub(crate) fn handle_event(
         &mut self,
         event: LifecycleEvent,
         now: DualClockTime,
@@ -152,14 +152,14 @@ impl LifecycleMachine {
         use DesiredState::{Active, Inactive};
         use ServiceState::{Failed, Paused, Pausing, Running, Starting, Stopped, Stopping};
 
-        if self.current_work == Some(LifecycleWork::Drain) && self.admin != Inactive {
+        if self.current_work == Some(LifecycleWork::Drain) && self.desired != Inactive {
             self.cancel_drain();
         }
         if self.current_work.is_some() {
             return false;
         }
         let is_started = self.started_at.is_some();
-        match (self.admin, self.running) {
+        match (self.desired, self.state) {
             (Active, Stopped | Paused) => self.enter(Starting, now),
             (Active, Starting) if is_started => self.enter(Running, now),
             (Active, Starting) => self.begin(LifecycleWork::Start),
@@ -180,7 +180,7 @@ impl LifecycleMachine {
             (Inactive, Stopped) => return false,
 
             (_, Failed | Stopping) if is_started => self.begin(LifecycleWork::Stop),
-            (Active, Failed) if self.retry_at.is_none_or(|at| at <= now.at) => {
+            (Active, Failed) if self.retry_at.is_none_or(|at| at <= now.monotonic) => {
                 self.enter(Starting, now);
             }
             (_, Failed) => return false,
@@ -199,18 +199,18 @@ impl LifecycleMachine {
 
     fn apply(&mut self, event: LifecycleEvent, now: DualClockTime, jitter: u32) {
         match event {
-            LifecycleEvent::SetAdmin(..) | LifecycleEvent::Shutdown(_) if self.is_shutting_down => {
+            LifecycleEvent::SetDesired(..) | LifecycleEvent::Shutdown(_) if self.is_shutting_down => {
             }
-            LifecycleEvent::SetAdmin(admin, reason) => self.set_target(admin, reason),
+            LifecycleEvent::SetDesired(desired, reason) => self.set_desired(desired, reason),
             LifecycleEvent::Shutdown(reason) => {
                 self.is_shutting_down = true;
-                self.set_target(DesiredState::Inactive, Arc::clone(&reason));
+                self.set_desired(DesiredState::Inactive, Arc::clone(&reason));
                 self.reason = reason;
             }
             LifecycleEvent::Drain => self.draining = true,
             LifecycleEvent::Started(outcome) if self.current_work == Some(LifecycleWork::Start) => {
                 self.current_work = None;
-                self.started_at = outcome.is_ok().then_some(now.at);
+                self.started_at = outcome.is_ok().then_some(now.monotonic);
                 if let Some(cause) = outcome.err().or(self.early_failure.take()) {
                     self.fail(cause, now, jitter);
                 }
@@ -230,12 +230,12 @@ impl LifecycleMachine {
             }
             LifecycleEvent::ChildFailed(cause)
                 if self.started_at.is_some()
-                    && matches!(self.running, ServiceState::Running | ServiceState::Paused) =>
+                    && matches!(self.state, ServiceState::Running | ServiceState::Paused) =>
             {
                 self.cancel_drain();
                 self.fail(cause, now, jitter);
             }
-            LifecycleEvent::Ready(ready) if self.running == ServiceState::Running => {
+            LifecycleEvent::Ready(ready) if self.state == ServiceState::Running => {
                 self.ready = ready
             }
             // Stale events, and `RetryDue`, which only advances the time.
@@ -250,18 +250,18 @@ impl LifecycleMachine {
 
     /// Sets the desired state. Idempotent, with two exceptions: activation cancels a drain, and
     /// retries a failed service without backoff.
-    fn set_target(&mut self, admin: DesiredState, reason: Arc<str>) {
-        if admin == DesiredState::Active {
+    fn set_desired(&mut self, desired: DesiredState, reason: Arc<str>) {
+        if desired == DesiredState::Active {
             self.draining = false;
         }
-        let is_retry = admin == DesiredState::Active && self.running == ServiceState::Failed;
-        if admin == self.admin && !is_retry {
+        let is_retry = desired == DesiredState::Active && self.state == ServiceState::Failed;
+        if desired == self.desired && !is_retry {
             return;
         }
-        self.admin = admin;
+        self.desired = desired;
         self.reason = reason;
         // A new request resets the backoff.
-        self.attempts = 0;
+        self.consecutive_failures = 0;
         self.retry_at = None;
         if let Some(failure) = &mut self.failure {
             failure.retry_at = None;
@@ -269,27 +269,27 @@ impl LifecycleMachine {
     }
 
     fn fail(&mut self, cause: FailureCause, now: DualClockTime, jitter: u32) {
-        if self.started_at.is_some_and(|since| now.at.duration_since(since) >= MAX_BACKOFF) {
-            self.attempts = 0;
+        if self.started_at.is_some_and(|since| now.monotonic.duration_since(since) >= MAX_BACKOFF) {
+            self.consecutive_failures = 0;
         }
-        self.attempts = self.attempts.saturating_add(1);
-        let delay = (self.admin == DesiredState::Active).then(|| backoff(self.attempts, jitter));
-        self.retry_at = delay.map(|delay| now.at + delay);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        let delay = (self.desired == DesiredState::Active).then(|| backoff(self.consecutive_failures, jitter));
+        self.retry_at = delay.map(|delay| now.monotonic + delay);
         self.failure = Some(Failure {
             who: cause.component,
             message: cause.message,
-            since: now.time,
-            attempt: self.attempts,
-            retry_at: delay.map(|delay| now.time + delay),
+            since: now.wall,
+            attempt: self.consecutive_failures,
+            retry_at: delay.map(|delay| now.wall + delay),
         });
         self.enter(ServiceState::Failed, now);
     }
 
-    fn enter(&mut self, running: ServiceState, now: DualClockTime) {
+    fn enter(&mut self, state: ServiceState, now: DualClockTime) {
         self.withdraw();
-        self.running = running;
-        self.since = now.time;
-        match running {
+        self.state = state;
+        self.since = now.wall;
+        match state {
             ServiceState::Starting => self.retry_at = None,
             ServiceState::Running | ServiceState::Paused => self.failure = None,
             ServiceState::Stopped => {
@@ -302,7 +302,7 @@ impl LifecycleMachine {
         self.drained = false;
         let new = Arc::new(self.snapshot());
         let old = std::mem::replace(&mut self.published, Arc::clone(&new));
-        self.actions.push(LifecycleAction::Announce(old, new));
+        self.actions.push(LifecycleAction::Transition(old, new));
     }
 
     fn begin(&mut self, work: LifecycleWork) {
@@ -337,8 +337,8 @@ impl LifecycleMachine {
 
     fn snapshot(&self) -> ServiceStatus {
         ServiceStatus {
-            admin: self.admin,
-            running: self.running,
+            admin: self.desired,
+            running: self.state,
             reason: Arc::clone(&self.reason),
             since: self.since,
             error: self.failure.clone(),
@@ -350,15 +350,15 @@ impl LifecycleMachine {
 /// A timestamp on both clocks: the monotonic clock for computations, the wall clock for display.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DualClockTime {
-    pub(crate) at: Instant,
-    pub(crate) time: SystemTime,
+    pub(crate) monotonic: Instant,
+    pub(crate) wall: SystemTime,
 }
 
 /// An input of the state machine.
 #[derive(Clone, Debug)]
 pub(crate) enum LifecycleEvent {
     /// The operator requests a state, with a reason.
-    SetAdmin(DesiredState, Arc<str>),
+    SetDesired(DesiredState, Arc<str>),
     /// The operator requests a drain.
     Drain,
     /// The start has completed. A failed start has already been cleaned up.
@@ -389,7 +389,7 @@ pub(crate) enum LifecycleWork {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum LifecycleAction {
     /// Set the new status and call the status hooks with the old and the new one.
-    Announce(Arc<ServiceStatus>, Arc<ServiceStatus>),
+    Transition(Arc<ServiceStatus>, Arc<ServiceStatus>),
     /// Set the new status without calling hooks, because `running` has not changed.
     Publish(Arc<ServiceStatus>),
     /// Begin this work.

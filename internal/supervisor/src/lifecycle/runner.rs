@@ -35,7 +35,7 @@ pub struct HookRunner {
 }
 
 impl HookRunner {
-    pub(super) async fn announce(&self, old: &ServiceStatus, new: Arc<ServiceStatus>) {
+    pub(super) async fn notify_transition(&self, old: &ServiceStatus, new: Arc<ServiceStatus>) {
         self.cell.set(Arc::clone(&new));
         if new.running == ServiceState::Failed {
             tracing::error!(
@@ -92,7 +92,7 @@ impl HookRunner {
     }
 
     pub(super) async fn drain(&self) {
-        if let Err(remaining) = drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
+        if let Err(remaining) = wait_until_drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
             tracing::warn!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
@@ -124,7 +124,7 @@ pub(super) struct ReadinessPoller {
     /// The current or next call of the hooks.
     next_check: BoxFuture<'static, Vec<NotReady>>,
     /// The components that were not ready at the last check.
-    last: Option<Vec<NotReady>>,
+    last_not_ready: Option<Vec<NotReady>>,
     backoff: Backoff,
 }
 
@@ -133,19 +133,19 @@ impl ReadinessPoller {
     pub(super) fn new(hooks: &HookRunner) -> Self {
         Self {
             next_check: check_readiness_at(hooks, Instant::now()),
-            last: None,
+            last_not_ready: None,
             backoff: NOT_READY_BACKOFF,
         }
     }
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self { next_check: Box::pin(pending()), last: Some(Vec::new()), backoff: NOT_READY_BACKOFF }
+        Self { next_check: Box::pin(pending()), last_not_ready: Some(Vec::new()), backoff: NOT_READY_BACKOFF }
     }
 
     /// Returns whether the hooks have returned at least once.
     pub(super) fn has_result(&self) -> bool {
-        self.last.is_some()
+        self.last_not_ready.is_some()
     }
 
     /// Waits for the next check, and returns whether the service is ready. Cancel safe.
@@ -159,7 +159,7 @@ impl ReadinessPoller {
             self.backoff.next_delay()
         };
         self.next_check = check_readiness_at(hooks, Instant::now() + delay);
-        if self.last.as_ref() != Some(&waiting) {
+        if self.last_not_ready.as_ref() != Some(&waiting) {
             match waiting.as_slice() {
                 // Internal services log their own problems.
                 components if hooks.managed.is_internal() => tracing::debug!(
@@ -181,7 +181,7 @@ impl ReadinessPoller {
                 ),
             }
         }
-        self.last = Some(waiting);
+        self.last_not_ready = Some(waiting);
         is_ready
     }
 }
@@ -199,7 +199,7 @@ const DRAIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration:
 
 /// Waits for in-flight calls and then polls the drain hooks, because a call may leave background
 /// work running. After `timeout`, returns the components that are still busy.
-pub(crate) async fn drained(
+pub(crate) async fn wait_until_drained(
     managed: &dyn ManagedService,
     scope: HookScope,
     timeout: Duration,

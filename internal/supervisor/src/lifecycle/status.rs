@@ -118,16 +118,16 @@ impl FromStr for ServiceState {
 
 /// The error returned when parsing an unknown state. Nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("invalid status `{}`: expected one of {known}", Safe(.text))]
+#[error("invalid status `{}`: expected one of {expected}", Safe(.text))]
 pub struct UnknownStatus {
     text: String,
-    known: String,
+    expected: String,
 }
 
 impl UnknownStatus {
-    fn new(text: &str, known: &[&str]) -> Self {
+    fn new(text: &str, expected: &[&str]) -> Self {
         let text = text[..text.floor_char_boundary(MAX_QUOTED_BYTES)].to_owned();
-        Self { text, known: known.join(", ") }
+        Self { text, expected: expected.join(", ") }
     }
 }
 

@@ -3,7 +3,7 @@
 //! A busy worker replies `Busy` immediately, and is skipped until it finishes an event from this
 //! node or reports that it is free. The next event goes to the free worker with the fewest
 //! in-flight events from this node relative to its concurrency. A worker may have up to
-//! [`MAX_WAITING`] events beyond its concurrency, so that fast handlers do not wait for the
+//! [`MAX_QUEUED`] events beyond its concurrency, so that fast handlers do not wait for the
 //! network.
 //!
 //! An event waits for a busy worker rather than go to an ejected one, which would fail the backlog.
@@ -17,7 +17,7 @@ use std::time::SystemTime;
 use macula::identity::NodeId;
 
 /// How many events from this node a worker may have beyond its concurrency.
-const MAX_WAITING: usize = 64;
+const MAX_QUEUED: usize = 64;
 
 /// Identifies one run of a worker. The id changes when the worker's node is upgraded.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -30,7 +30,7 @@ pub(crate) struct WorkerId {
 /// The workers of a group, one on each node.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerBalancer {
-    all: BTreeMap<WorkerId, WorkerLoad>,
+    workers: BTreeMap<WorkerId, WorkerLoad>,
     /// The number of events dispatched so far.
     dispatched: u64,
     pub(crate) ejected: Vec<NodeId>,
@@ -42,7 +42,7 @@ struct WorkerLoad {
     max_concurrent: Option<usize>,
     state: WorkerState,
     /// The worker's in-flight events from this node.
-    events: usize,
+    in_flight: usize,
     /// How many events the worker may have beyond its concurrency. Adjusted by AIMD: halved when
     /// the worker is busy, and incremented for each finished event.
     max_queued: usize,
@@ -63,15 +63,15 @@ enum WorkerState {
 impl WorkerBalancer {
     /// Sets the current workers and their concurrency, which is `None` for an older release.
     pub(crate) fn set(&mut self, current: &BTreeMap<WorkerId, Option<usize>>) {
-        self.all.retain(|id, worker| current.get(id) == Some(&worker.max_concurrent));
+        self.workers.retain(|id, worker| current.get(id) == Some(&worker.max_concurrent));
         for (id, &max_concurrent) in current {
             let state =
                 if max_concurrent.is_none() { WorkerState::Busy } else { WorkerState::Free };
-            self.all.entry(*id).or_insert(WorkerLoad {
+            self.workers.entry(*id).or_insert(WorkerLoad {
                 max_concurrent,
                 state,
-                events: 0,
-                max_queued: MAX_WAITING,
+                in_flight: 0,
+                max_queued: MAX_QUEUED,
                 last_dispatch: 0,
             });
         }
@@ -87,16 +87,16 @@ impl WorkerBalancer {
         &mut self,
         incompatible_workers: &BTreeSet<WorkerId>,
     ) -> Option<WorkerId> {
-        let can_read = |id: &WorkerId| !incompatible_workers.contains(id);
+        let can_decode = |id: &WorkerId| !incompatible_workers.contains(id);
         let is_healthy = |id: &WorkerId| !self.ejected.contains(&id.node);
-        let has_healthy = self.all.keys().any(|id| can_read(id) && is_healthy(id));
-        let free = (self.all.iter_mut()).filter(|(id, it)| {
-            it.has_capacity() && can_read(id) && (is_healthy(id) || !has_healthy)
+        let has_healthy = self.workers.keys().any(|id| can_decode(id) && is_healthy(id));
+        let free = (self.workers.iter_mut()).filter(|(id, it)| {
+            it.has_capacity() && can_decode(id) && (is_healthy(id) || !has_healthy)
         });
-        let load = |worker: &WorkerLoad| worker.events / worker.max_concurrent.unwrap_or(1).max(1);
+        let load = |worker: &WorkerLoad| worker.in_flight / worker.max_concurrent.unwrap_or(1).max(1);
         let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last_dispatch))?;
         self.dispatched += 1;
-        worker.events += 1;
+        worker.in_flight += 1;
         worker.last_dispatch = self.dispatched;
         if worker.max_concurrent.is_none() {
             worker.state = WorkerState::Busy;
@@ -105,21 +105,21 @@ impl WorkerBalancer {
     }
 
     pub(crate) fn contains(&self, worker: &WorkerId) -> bool {
-        self.all.contains_key(worker)
+        self.workers.contains_key(worker)
     }
 
     /// Whether there are workers, and all of them are in `incompatible_workers`.
-    pub(crate) fn are_all_in(&self, incompatible_workers: &BTreeSet<WorkerId>) -> bool {
-        !self.all.is_empty() && self.all.keys().all(|id| incompatible_workers.contains(id))
+    pub(crate) fn are_all_incompatible(&self, incompatible_workers: &BTreeSet<WorkerId>) -> bool {
+        !self.workers.is_empty() && self.workers.keys().all(|id| incompatible_workers.contains(id))
     }
 
     /// Records that an event is no longer in flight at a worker. `has_capacity` is whether the
     /// worker may take another.
     pub(crate) fn finished(&mut self, id: WorkerId, has_capacity: bool) {
-        let Some(worker) = self.all.get_mut(&id) else { return };
-        worker.events = worker.events.saturating_sub(1);
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        worker.in_flight = worker.in_flight.saturating_sub(1);
         worker.max_queued = if has_capacity {
-            MAX_WAITING.min(worker.max_queued + 1)
+            MAX_QUEUED.min(worker.max_queued + 1)
         } else {
             worker.max_queued / 2
         };
@@ -132,7 +132,7 @@ impl WorkerBalancer {
 
     /// Returns the busy workers that have no probe in flight, and marks them as probed.
     pub(crate) fn probe_busy(&mut self) -> impl Iterator<Item = WorkerId> {
-        let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
+        let busy = self.workers.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
         busy.map(|(id, worker)| {
             worker.state = WorkerState::Probing;
             *id
@@ -141,13 +141,13 @@ impl WorkerBalancer {
 
     /// Clears all in-flight probes.
     pub(crate) fn clear_probes(&mut self) {
-        let probing = self.all.values_mut().filter(|worker| worker.state == WorkerState::Probing);
+        let probing = self.workers.values_mut().filter(|worker| worker.state == WorkerState::Probing);
         probing.for_each(|worker| worker.state = WorkerState::Busy);
     }
 
     /// Records a probe reply: the worker has capacity, or must be probed again.
     pub(crate) fn on_reply(&mut self, id: WorkerId, has_capacity: bool) {
-        if let Some(worker) = self.all.get_mut(&id)
+        if let Some(worker) = self.workers.get_mut(&id)
             && worker.state == WorkerState::Probing
         {
             worker.state = if has_capacity { WorkerState::Free } else { WorkerState::Busy };
@@ -158,7 +158,7 @@ impl WorkerBalancer {
 impl WorkerLoad {
     fn has_capacity(&self) -> bool {
         let limit = self.max_concurrent.unwrap_or(1).saturating_add(self.max_queued);
-        self.state == WorkerState::Free && self.events < limit
+        self.state == WorkerState::Free && self.in_flight < limit
     }
 }
 
@@ -198,7 +198,7 @@ mod tests {
         let mut workers = workers(&[Some(1), Some(3)]);
         let first: Vec<_> = (0..8).filter_map(|_| workers.next()).collect();
         assert_eq!(first.iter().filter(|worker| **worker == id(1)).count(), 6);
-        assert_eq!(std::iter::from_fn(|| workers.next()).count(), 4 + 2 * MAX_WAITING - 8);
+        assert_eq!(std::iter::from_fn(|| workers.next()).count(), 4 + 2 * MAX_QUEUED - 8);
         workers.finished(id(0), true);
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), None));
     }
@@ -234,11 +234,11 @@ mod tests {
         workers.finished(id(2), false);
         // The only remaining worker is busy.
         assert_eq!(workers.next_except(&[id(1), id(0)].into()), None);
-        assert!(!workers.are_all_in(&[id(1), id(0)].into()));
-        assert!(workers.are_all_in(&[id(2), id(1), id(0)].into()));
+        assert!(!workers.are_all_incompatible(&[id(1), id(0)].into()));
+        assert!(workers.are_all_incompatible(&[id(2), id(1), id(0)].into()));
         assert_eq!(workers.next(), Some(id(0)));
         workers.set(&BTreeMap::new());
-        assert!(!workers.are_all_in(&[id(0)].into()));
+        assert!(!workers.are_all_incompatible(&[id(0)].into()));
     }
 
     #[test]

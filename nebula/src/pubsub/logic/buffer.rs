@@ -23,7 +23,7 @@ const MAX_LOSS_ENTRIES: usize = 1024;
 pub(crate) struct BufferedEvent<E> {
     pub(crate) publisher: Arc<NodeRef>,
     /// The sequence number among the publisher's events of this type.
-    pub(crate) number: u64,
+    pub(crate) seq: u64,
     pub(crate) event: E,
     /// The span in which it was published.
     pub(crate) trace: Option<Box<TraceContext>>,
@@ -118,14 +118,14 @@ impl<E> SubscriptionBuffer<E> {
     ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
         self.max_events += last.len();
         self.max_bytes += last.iter().map(|(_, event)| event.bytes).sum::<usize>();
-        let id = |event: &BufferedEvent<E>| (event.publisher.id, event.number);
+        let id = |event: &BufferedEvent<E>| (event.publisher.id, event.seq);
         let mut missing: BTreeSet<_> =
             last.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
         let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.entries).into_iter().partition(|entry| match entry {
                 Ok(event) => {
                     let begin = start_positions.get(&event.publisher.id);
-                    begin.is_none_or(|next| event.number >= *next) || missing.remove(&id(event))
+                    begin.is_none_or(|next| event.seq >= *next) || missing.remove(&id(event))
                 }
                 Err(missed) => !start_positions.contains_key(&missed.publisher.id),
             });
@@ -253,9 +253,9 @@ mod tests {
         NodeRef { id: NodeId::from_bytes([id; 32]), name: format!("n{id}").into() }
     }
 
-    fn event(publisher: u8, number: u64, bytes: usize) -> BufferedEvent<u64> {
+    fn event(publisher: u8, seq: u64, bytes: usize) -> BufferedEvent<u64> {
         let publisher = Arc::new(node(publisher));
-        BufferedEvent { publisher, number, event: number, trace: None, cluster: None, bytes }
+        BufferedEvent { publisher, seq, event: seq, trace: None, cluster: None, bytes }
     }
 
     fn rest(buffer: &mut SubscriptionBuffer<u64>) -> Vec<Result<u64, u64>> {
@@ -266,13 +266,13 @@ mod tests {
     #[test]
     fn buffer_drops_the_oldest_events_and_counts_them_when_it_is_full() {
         let mut buffer = SubscriptionBuffer::new(3, 100, false);
-        for number in 0..5 {
-            buffer.push(event(1, number, 10), &mut Vec::new());
+        for seq in 0..5 {
+            buffer.push(event(1, seq, 10), &mut Vec::new());
         }
         assert!(buffer.is_full());
         assert_eq!(rest(&mut buffer), [Err(2), Ok(2), Ok(3), Ok(4)]);
-        for number in 0..3 {
-            buffer.push(event(1, number, 60), &mut Vec::new());
+        for seq in 0..3 {
+            buffer.push(event(1, seq, 60), &mut Vec::new());
         }
         assert_eq!(rest(&mut buffer), [Err(2), Ok(2)]);
         // A single event that is larger than the buffer still fits.
@@ -295,8 +295,8 @@ mod tests {
     #[test]
     fn lossless_buffer_drops_nothing() {
         let mut buffer = SubscriptionBuffer::new(2, 100, true);
-        for number in 0..10 {
-            buffer.push(event(1, number, 50), &mut Vec::new());
+        for seq in 0..10 {
+            buffer.push(event(1, seq, 50), &mut Vec::new());
         }
         let missed = Missed::new(&node(1), 3, MissedReason::Unreadable);
         buffer.push_missed(missed, &mut Vec::new());
@@ -307,9 +307,9 @@ mod tests {
     #[test]
     fn unread_buffer_keeps_a_bounded_number_of_losses() {
         let mut buffer = SubscriptionBuffer::new(4, 100, false);
-        for number in 0..1000 {
-            let publisher = (number % 3) as u8;
-            buffer.push(event(publisher, number, 1), &mut Vec::new());
+        for seq in 0..1000 {
+            let publisher = (seq % 3) as u8;
+            buffer.push(event(publisher, seq, 1), &mut Vec::new());
             buffer.push_missed(
                 Missed::new(&node(publisher), 1, MissedReason::Disconnected),
                 &mut Vec::new(),
@@ -323,8 +323,8 @@ mod tests {
     #[test]
     fn buffer_begins_after_the_last_loss_when_a_subscription_is_ready() {
         let mut buffer = SubscriptionBuffer::new(10, 100, false);
-        for number in [1, 2] {
-            buffer.push(event(1, number, 1), &mut Vec::new());
+        for seq in [1, 2] {
+            buffer.push(event(1, seq, 1), &mut Vec::new());
             buffer
                 .push_missed(Missed::new(&node(1), 3, MissedReason::Disconnected), &mut Vec::new());
         }

@@ -27,7 +27,7 @@ pub struct EventCursor {
 #[derive(Clone, Copy, Debug)]
 struct RunPosition {
     next: u64,
-    advanced: u64,
+    last_advanced_at: u64,
 }
 
 impl EventCursor {
@@ -50,7 +50,7 @@ impl EventCursor {
             return false;
         }
         self.clock += 1;
-        self.runs.insert(run, RunPosition { next, advanced: self.clock });
+        self.runs.insert(run, RunPosition { next, last_advanced_at: self.clock });
         if self.runs.len() > Self::MAX_RUNS {
             // Evict in bulk, so that the cost per run is constant.
             for (run, _) in self.positions().into_iter().take(Self::MAX_RUNS / 8) {
@@ -82,7 +82,7 @@ impl EventCursor {
     /// Each run with its next sequence number, least recently advanced first.
     pub fn positions(&self) -> Vec<(u64, u64)> {
         let mut runs = Vec::from_iter(&self.runs);
-        runs.sort_unstable_by_key(|(_, position)| position.advanced);
+        runs.sort_unstable_by_key(|(_, position)| position.last_advanced_at);
         runs.into_iter().map(|(run, position)| (*run, position.next)).collect()
     }
 }

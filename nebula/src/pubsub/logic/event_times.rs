@@ -1,7 +1,7 @@
 //! The latest publish time that this node has seen for each key. When several nodes have retained
 //! an event with the same key, the latest timestamp wins.
 //!
-//! Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are evicted.
+//! Limits: [`MAX_KEYS`]. Beyond it, the keys with the oldest events are evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::key_bytes::MAX_KEY_BYTES;
 
 /// The maximum number of keys.
-const MAX_TIMED_KEYS: usize = 16_384;
+const MAX_KEYS: usize = 16_384;
 
 /// The times of the newest events, in nanoseconds since the Unix epoch.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl NewestEventTimes {
         let key = Bytes::copy_from_slice(key);
         self.keys.insert((time, key.clone()));
         self.times.insert(key, time);
-        if self.times.len() > MAX_TIMED_KEYS
+        if self.times.len() > MAX_KEYS
             && let Some((_, oldest)) = self.keys.pop_first()
         {
             self.times.remove(&oldest);
@@ -48,7 +48,7 @@ impl NewestEventTimes {
     }
 
     /// Whether an event with this key and time, or a newer one, is known.
-    pub(crate) fn covers(&self, key: &[u8], time: u64) -> bool {
+    pub(crate) fn has_same_or_newer(&self, key: &[u8], time: u64) -> bool {
         self.times.get(key).is_some_and(|known| *known >= time)
     }
 
@@ -96,10 +96,10 @@ mod tests {
     #[test]
     fn oldest_keys_are_evicted_when_there_are_too_many() {
         let mut newest = NewestEventTimes::default();
-        for time in 1..3 * MAX_TIMED_KEYS as u64 {
+        for time in 1..3 * MAX_KEYS as u64 {
             newest.add(&(time / 2).to_be_bytes(), time);
         }
-        assert_eq!((newest.times.len(), newest.keys.len()), (MAX_TIMED_KEYS, MAX_TIMED_KEYS));
-        assert!(!newest.add(&(3 * MAX_TIMED_KEYS as u64 / 2 - 1).to_be_bytes(), 1));
+        assert_eq!((newest.times.len(), newest.keys.len()), (MAX_KEYS, MAX_KEYS));
+        assert!(!newest.add(&(3 * MAX_KEYS as u64 / 2 - 1).to_be_bytes(), 1));
     }
 }

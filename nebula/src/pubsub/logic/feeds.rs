@@ -61,9 +61,9 @@ pub(crate) struct FeedQueue {
 
 impl FeedQueue {
     /// Appends an event. Returns how many older ones were dropped to make room.
-    pub(crate) fn push(&mut self, number: u64, event: &EncodedEvent) -> u64 {
+    pub(crate) fn push(&mut self, seq: u64, event: &EncodedEvent) -> u64 {
         let shed = if self.queue.has_capacity(event.len()) { 0 } else { self.queue.shed(shed) };
-        let dropped = shed + self.queue.push(number, event.clone(), None);
+        let dropped = shed + self.queue.push(seq, event.clone(), None);
         if self.queue.has_batch() {
             self.wake.notify_one();
         }
@@ -78,7 +78,7 @@ impl Drop for FeedQueue {
 }
 
 /// The number of lost events that a frame stands for, if it is a marker. Only markers are not CBOR.
-pub(crate) fn marked_loss(frame: &EventFrame<'_>) -> Option<u64> {
+pub(crate) fn loss_marker_count(frame: &EventFrame<'_>) -> Option<u64> {
     let count = frame.body.try_into().ok().filter(|_| frame.format == Format::Postcard);
     count.map(u64::from_be_bytes)
 }
@@ -98,8 +98,8 @@ fn cost(queued: &QueuedEvent) -> usize {
     queued.event.len().max(MAX_BYTES / MAX_EVENTS)
 }
 
-fn loss_in(queued: &QueuedEvent) -> Option<u64> {
-    marked_loss(&queued.event.frame()?)
+fn queued_loss_count(queued: &QueuedEvent) -> Option<u64> {
+    loss_marker_count(&queued.event.frame()?)
 }
 
 #[derive(Default)]
@@ -112,7 +112,7 @@ struct KeyBacklog {
 /// Frees at least a third of a full queue, so that the amortized cost per event is low. Returns the
 /// number of dropped events, and the number of lost events that no marker reports.
 fn shed(events: &mut VecDeque<QueuedEvent>) -> (u64, u64) {
-    let count_events = |all: &VecDeque<_>| all.iter().filter(|it| loss_in(it).is_none()).count();
+    let count_events = |all: &VecDeque<_>| all.iter().filter(|it| queued_loss_count(it).is_none()).count();
     let before = count_events(events);
     let mut longest = longest_backlogs(events);
     // A key keeps its newest event, and the entry before it becomes the marker.
@@ -120,7 +120,7 @@ fn shed(events: &mut VecDeque<QueuedEvent>) -> (u64, u64) {
         let key = queued.event.key();
         let Some(backlog) = longest.get_mut(&key) else { return true };
         backlog.entries -= 1;
-        backlog.lost += loss_in(queued).unwrap_or(1);
+        backlog.lost += queued_loss_count(queued).unwrap_or(1);
         if backlog.entries == 1 {
             queued.event = marker(&key, backlog.lost);
         }
@@ -133,7 +133,7 @@ fn shed(events: &mut VecDeque<QueuedEvent>) -> (u64, u64) {
         && let Some(oldest) = events.pop_front()
     {
         total -= cost(&oldest);
-        unmarked += loss_in(&oldest).unwrap_or(1);
+        unmarked += queued_loss_count(&oldest).unwrap_or(1);
     }
     ((before - count_events(events)) as u64, unmarked)
 }

@@ -1,13 +1,13 @@
 //! The encoding of the events in a batch.
 //!
 //! ```text
-//! events = { number: u64, flags: u8, key length: u16, body length: u32, [ origin ], [ cluster ], [ trace ], [ time: u64 ], key, body }
-//! origin = run: u64, number: u64
+//! events = { seq: u64, flags: u8, key length: u16, body length: u32, [ origin ], [ cluster ], [ trace ], [ time: u64 ], key, body }
+//! origin = run: u64, seq: u64
 //! cluster = length: u8, name
 //! trace  = trace id: 16 bytes, span id: 8 bytes
 //! ```
 //!
-//! Integers are big endian. `number` is the event's sequence number for its type and publisher. Bit
+//! Integers are big endian. `seq` is the event's sequence number for its type and publisher. Bit
 //! 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
 //! bit 2 if the trace is sampled. Bit 3 is set if there is a publish time, in nanoseconds since the
 //! Unix epoch. Nodes of 0.1.0-beta reject this bit. Bit 4 is set if there is an [origin](Origin),
@@ -23,7 +23,7 @@ use nebula_codec::Format;
 use crate::context::trace::TraceContext;
 
 /// The length of the sequence number.
-const NUMBER_BYTES: usize = 8;
+const SEQ_BYTES: usize = 8;
 /// The length of the flags and length fields that follow the sequence number.
 const HEADER_BYTES: usize = 7;
 /// The encoded length of a trace context.
@@ -52,7 +52,7 @@ thread_local! {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Origin {
     pub(crate) run: u64,
-    pub(crate) number: u64,
+    pub(crate) seq: u64,
     /// Whether the event is replayed as the last one of its key, so that a newer one supersedes it.
     pub(crate) is_retained: bool,
 }
@@ -109,9 +109,9 @@ impl EncodedEvent {
     }
 
     /// A copy of this event, which must have no origin, with an origin.
-    pub(crate) fn with_origin(&self, Origin { run, number, is_retained }: Origin) -> Self {
+    pub(crate) fn with_origin(&self, Origin { run, seq, is_retained }: Origin) -> Self {
         let flags = HAS_ORIGIN | if is_retained { IS_RETAINED } else { 0 };
-        self.with_fields(flags, [&run.to_be_bytes(), &number.to_be_bytes()])
+        self.with_fields(flags, [&run.to_be_bytes(), &seq.to_be_bytes()])
     }
 
     /// A copy of this event, which must have no origin or cluster, with a cluster of up to 255
@@ -155,7 +155,7 @@ impl EncodedEvent {
 
     /// The length of the event's frame.
     pub(crate) fn len(&self) -> usize {
-        NUMBER_BYTES + self.0.len()
+        SEQ_BYTES + self.0.len()
     }
 
     /// The key.
@@ -187,8 +187,8 @@ impl EncodedEvent {
     }
 
     /// Appends the frame, omitting the timestamp if the receiver does not support timestamps.
-    pub(crate) fn write(&self, number: u64, supports_timestamps: bool, out: &mut Vec<u8>) {
-        out.put_u64(number);
+    pub(crate) fn write(&self, seq: u64, supports_timestamps: bool, out: &mut Vec<u8>) {
+        out.put_u64(seq);
         let flags = self.0.first().copied().unwrap_or_default();
         let time = HEADER_BYTES + if flags & HAS_TRACE != 0 { TRACE_BYTES } else { 0 };
         let parts = (self.0.get(1..time), self.0.get(time + TIME_BYTES..));
@@ -206,14 +206,14 @@ impl EncodedEvent {
 /// Encodes the frames of numbered events, with timestamps only if the receiver supports them.
 pub(crate) fn write_all(events: &[(u64, EncodedEvent)], supports_timestamps: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(events.iter().map(|(_, event)| event.len()).sum());
-    events.iter().for_each(|(number, event)| event.write(*number, supports_timestamps, &mut out));
+    events.iter().for_each(|(seq, event)| event.write(*seq, supports_timestamps, &mut out));
     out
 }
 
 /// An event in a received batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct EventFrame<'b> {
-    pub(crate) number: u64,
+    pub(crate) seq: u64,
     pub(crate) format: Format,
     pub(crate) origin: Option<Origin>,
     pub(crate) cluster: Option<&'b str>,
@@ -228,14 +228,14 @@ pub(crate) struct EventFrame<'b> {
 pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
-        let number = bytes.try_get_u64().ok()?;
-        frames.push(read_frame(number, &mut bytes)?);
+        let seq = bytes.try_get_u64().ok()?;
+        frames.push(read_frame(seq, &mut bytes)?);
     }
     Some(frames)
 }
 
 /// Parses the part of a frame that follows its sequence number.
-fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
+fn read_frame<'b>(seq: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let flags = bytes.try_get_u8().ok()?;
     if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME | HAS_ORIGIN | IS_RETAINED | HAS_CLUSTER)
         != 0
@@ -249,7 +249,7 @@ fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
         0 => None,
         _ => Some(Origin {
             run: bytes.try_get_u64().ok()?,
-            number: bytes.try_get_u64().ok()?,
+            seq: bytes.try_get_u64().ok()?,
             is_retained: flags & IS_RETAINED != 0,
         }),
     };
@@ -265,7 +265,7 @@ fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let (key, rest) = bytes.split_at_checked(key)?;
     let (body, rest) = rest.split_at_checked(body)?;
     *bytes = rest;
-    Some(EventFrame { number, format, origin, cluster, trace, time, key, body })
+    Some(EventFrame { seq, format, origin, cluster, trace, time, key, body })
 }
 
 fn read_cluster<'b>(bytes: &mut &'b [u8]) -> Option<&'b str> {
@@ -302,7 +302,7 @@ pub(crate) mod tests {
 
     #[test]
     fn frame_with_an_origin_keeps_its_format() {
-        let origin = Origin { run: 2, number: 3, is_retained: true };
+        let origin = Origin { run: 2, seq: 3, is_retained: true };
         let event = encoded_at(4, Format::Cbor, None, b"k", b"v").with_origin(origin);
         let sample = b"\0\0\0\0\0\0\0\x01\x39\0\x01\0\0\0\x01\
             \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04kv";
@@ -316,7 +316,7 @@ pub(crate) mod tests {
         let plain = encoded_at(4, Format::Cbor, None, b"k", b"v");
         let imported = plain.with_cluster("hq");
         assert_eq!(imported.without_cluster(), plain);
-        let event = imported.with_origin(Origin { run: 2, number: 3, is_retained: false });
+        let event = imported.with_origin(Origin { run: 2, seq: 3, is_retained: false });
         let sample = b"\0\0\0\0\0\0\0\x01\x59\0\x01\0\0\0\x01\
             \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\x02hq\0\0\0\0\0\0\0\x04kv";
         assert_eq!(write_all(&[(1, event)], true), sample);
@@ -365,12 +365,12 @@ pub(crate) mod tests {
             supports_timestamps in any::<bool>(),
         ) {
             let mut out = Vec::new();
-            for ((number, format, trace, key, body), time) in events.iter().zip(&times) {
+            for ((seq, format, trace, key, body), time) in events.iter().zip(&times) {
                 let event = encoded_at(*time, *format, *trace, key, body);
                 prop_assert_eq!((&*event.key(), &*event.body()), (&**key, &**body));
                 prop_assert_eq!(event.trace(), *trace);
                 let before = out.len();
-                event.write(*number, supports_timestamps, &mut out);
+                event.write(*seq, supports_timestamps, &mut out);
                 let omitted = if *time > 0 && !supports_timestamps { TIME_BYTES } else { 0 };
                 prop_assert_eq!(out.len() - before, event.len() - omitted);
             }
@@ -379,8 +379,8 @@ pub(crate) mod tests {
             for (frame, time) in frames.iter().zip(&times) {
                 prop_assert_eq!(frame.time, if supports_timestamps { *time } else { 0 });
             }
-            for (frame, (number, format, trace, key, body)) in frames.iter().zip(&events) {
-                prop_assert_eq!((frame.number, frame.format), (*number, *format));
+            for (frame, (seq, format, trace, key, body)) in frames.iter().zip(&events) {
+                prop_assert_eq!((frame.seq, frame.format), (*seq, *format));
                 prop_assert_eq!((frame.trace, frame.key, frame.body), (*trace, &**key, &**body));
             }
             if let Some(cut) = out.len().checked_sub(1) {
@@ -395,7 +395,7 @@ pub(crate) mod tests {
             if let Some(frames) = read(&bytes) {
                 let length = frames.iter().map(|one| {
                     let trace = one.trace.map_or(0, |_| TRACE_BYTES);
-                    NUMBER_BYTES + HEADER_BYTES + trace + one.key.len() + one.body.len()
+                    SEQ_BYTES + HEADER_BYTES + trace + one.key.len() + one.body.len()
                 });
                 let without_times = length.sum::<usize>();
                 let times = bytes.len() - without_times;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::balancer::{WorkerBalancer, WorkerId};
 use super::frames::EncodedEvent;
 use super::peer_queue::{MAX_BYTES, MAX_EVENTS};
-use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
+use super::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
 use crate::pubsub::contract::HandleReply;
 
 /// The maximum number of workers that may be lost while handling the same event.
@@ -21,7 +21,7 @@ pub(crate) const MAX_FAILURES: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct GroupJob {
     /// The sequence number of the event.
-    number: u64,
+    seq: u64,
     pub(crate) event: EncodedEvent,
     pub(crate) receipt: Option<ReceiptSender>,
     /// How many workers were lost while handling the event.
@@ -36,7 +36,7 @@ pub(crate) struct GroupJob {
 
 /// Why a worker did not report the outcome of an event.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum UnansweredJob {
+pub(crate) enum DispatchFailure {
     /// The worker may have handled the event. If `timed_out` is set, the call timed out and the
     /// handler is still running.
     MayHaveRun { timed_out: bool },
@@ -45,9 +45,9 @@ pub(crate) enum UnansweredJob {
 }
 
 impl GroupJob {
-    pub(crate) fn new(number: u64, event: EncodedEvent, receipt: Option<ReceiptSender>) -> Self {
+    pub(crate) fn new(seq: u64, event: EncodedEvent, receipt: Option<ReceiptSender>) -> Self {
         Self {
-            number,
+            seq,
             event,
             receipt,
             failures: 0,
@@ -67,7 +67,7 @@ impl GroupJob {
     pub(crate) fn on_reply(
         mut self,
         worker: WorkerId,
-        answer: Result<HandleReply, UnansweredJob>,
+        answer: Result<HandleReply, DispatchFailure>,
         is_idempotent: bool,
     ) -> Option<Self> {
         let delivery = match answer {
@@ -77,8 +77,8 @@ impl GroupJob {
                 self.record_decode_failure(worker, error);
                 None
             }
-            Ok(HandleReply::Busy) | Err(UnansweredJob::NotRun) => None,
-            Err(UnansweredJob::MayHaveRun { timed_out }) => {
+            Ok(HandleReply::Busy) | Err(DispatchFailure::NotRun) => None,
+            Err(DispatchFailure::MayHaveRun { timed_out }) => {
                 self.may_have_run = true;
                 self.failures += 1;
                 let is_final = timed_out || !is_idempotent || self.failures >= MAX_FAILURES;
@@ -86,7 +86,7 @@ impl GroupJob {
             }
         };
         if let Some(delivery) = delivery {
-            settle(self.receipt, delivery);
+            report_outcome(self.receipt, delivery);
             return None;
         }
         if let Some(receipt) = self.receipt.as_ref().filter(|_| !self.may_have_run) {
@@ -101,13 +101,13 @@ impl GroupJob {
     }
 
     /// Reports to the publisher that no worker can decode the event.
-    pub(crate) fn fail_as_unreadable(mut self) {
+    pub(crate) fn fail_as_undecodable(mut self) {
         let error = std::mem::take(&mut self.error);
         self.report_failure(DeliveryOutcome::Failed(error));
     }
 
     fn report_failure(self, delivery: DeliveryOutcome) {
-        settle(self.receipt, if self.may_have_run { DeliveryOutcome::Unknown } else { delivery });
+        report_outcome(self.receipt, if self.may_have_run { DeliveryOutcome::Unknown } else { delivery });
     }
 
     pub(crate) fn is_withdrawn(&self) -> bool {
@@ -121,7 +121,7 @@ pub(crate) struct JobQueue {
     jobs: VecDeque<GroupJob>,
     bytes: usize,
     /// Jobs that some workers could not decode, by number. They count as in flight.
-    unreadable: BTreeMap<u64, GroupJob>,
+    undecodable: BTreeMap<u64, GroupJob>,
     /// The number of dequeued jobs that have not finished.
     in_flight: usize,
     in_flight_bytes: usize,
@@ -150,7 +150,7 @@ impl JobQueue {
 
     /// The number of jobs that no worker has.
     pub(crate) fn backlog(&self) -> usize {
-        self.jobs.len() + self.unreadable.len()
+        self.jobs.len() + self.undecodable.len()
     }
 
     /// Appends a job. Returns how many older ones were dropped to make room.
@@ -191,24 +191,24 @@ impl JobQueue {
     }
 
     /// Whether any job that some workers could not decode is waiting for another worker.
-    pub(crate) fn has_unreadable(&self) -> bool {
-        !self.unreadable.is_empty()
+    pub(crate) fn has_undecodable(&self) -> bool {
+        !self.undecodable.is_empty()
     }
 
     /// Dequeues the first job that can be redelivered now after a decode failure, and returns it
     /// with its new worker. The worker is `None` if the job is finished, because no other worker is
     /// left or the job was withdrawn.
-    pub(crate) fn take_unreadable(
+    pub(crate) fn take_undecodable(
         &mut self,
         workers: &mut WorkerBalancer,
     ) -> Option<(GroupJob, Option<WorkerId>)> {
-        let (number, worker) = self.unreadable.iter().find_map(|(number, job)| {
-            let is_finished = workers.are_all_in(&job.incompatible_workers) || job.is_withdrawn();
+        let (seq, worker) = self.undecodable.iter().find_map(|(seq, job)| {
+            let is_finished = workers.are_all_incompatible(&job.incompatible_workers) || job.is_withdrawn();
             let worker =
                 if is_finished { None } else { workers.next_except(&job.incompatible_workers) };
-            (is_finished || worker.is_some()).then_some((*number, worker))
+            (is_finished || worker.is_some()).then_some((*seq, worker))
         })?;
-        let mut job = self.unreadable.remove(&number)?;
+        let mut job = self.undecodable.remove(&seq)?;
         // Keeps the set from growing much larger than the number of workers.
         job.incompatible_workers.retain(|worker| workers.contains(worker));
         if worker.is_none() {
@@ -217,11 +217,11 @@ impl JobQueue {
         Some((job, worker))
     }
 
-    /// Requeues an unfinished job at the front, or in `unreadable` if a worker has failed to decode
+    /// Requeues an unfinished job at the front, or in `undecodable` if a worker has failed to decode
     /// it.
     pub(crate) fn requeue(&mut self, job: GroupJob) {
         if !job.incompatible_workers.is_empty() {
-            self.unreadable.insert(job.number, job);
+            self.undecodable.insert(job.seq, job);
             return;
         }
         self.finish(job.event.len());
@@ -238,8 +238,8 @@ impl JobQueue {
     /// Closes the queue because the group has no workers left. Returns how many jobs remained.
     pub(crate) fn close(&mut self) -> usize {
         let remaining = self.backlog();
-        let unreadable = std::mem::take(&mut self.unreadable).into_values();
-        let jobs = std::mem::take(&mut self.jobs).into_iter().chain(unreadable);
+        let undecodable = std::mem::take(&mut self.undecodable).into_values();
+        let jobs = std::mem::take(&mut self.jobs).into_iter().chain(undecodable);
         jobs.for_each(GroupJob::abandon);
         self.bytes = 0;
         remaining
@@ -274,8 +274,8 @@ mod tests {
 
     fn queue(events: u64) -> JobQueue {
         let mut queue = JobQueue::default();
-        for number in 0..events {
-            queue.push(GroupJob::new(number, event(), None));
+        for seq in 0..events {
+            queue.push(GroupJob::new(seq, event(), None));
         }
         queue
     }
@@ -293,7 +293,7 @@ mod tests {
         queue: &mut JobQueue,
         workers: &mut WorkerBalancer,
     ) -> Option<(u64, Option<WorkerId>)> {
-        queue.take_unreadable(workers).map(|(job, worker)| (job.number, worker))
+        queue.take_undecodable(workers).map(|(job, worker)| (job.seq, worker))
     }
 
     #[test]
@@ -308,12 +308,12 @@ mod tests {
             workers.finished(old, true);
             assert_eq!(take_again(&mut queue, &mut workers), None);
         }
-        assert!(queue.has_next() && queue.has_unreadable());
-        assert_eq!((workers.next(), queue.take().unwrap().number), (Some(old), 2));
+        assert!(queue.has_next() && queue.has_undecodable());
+        assert_eq!((workers.next(), queue.take().unwrap().seq), (Some(old), 2));
         workers.finished(new, true);
         assert_eq!(take_again(&mut queue, &mut workers), Some((0, Some(new))));
         assert_eq!(take_again(&mut queue, &mut workers), Some((1, Some(new))));
-        assert!(!queue.has_unreadable() && !queue.is_idle());
+        assert!(!queue.has_undecodable() && !queue.is_idle());
     }
 
     #[test]
@@ -325,7 +325,7 @@ mod tests {
         set(&mut workers, &[]);
         assert_eq!(take_again(&mut queue, &mut workers), None);
         set(&mut workers, &[worker(0, 9)]);
-        let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
+        let (mut job, next) = queue.take_undecodable(&mut workers).unwrap();
         assert_eq!(next, Some(worker(0, 9)));
         job.record_decode_failure(worker(0, 9), "unknown variant".to_owned());
         queue.requeue(job);
@@ -343,7 +343,7 @@ mod tests {
             assert_eq!(workers.next(), Some(worker(0, 0)));
             fail_to_decode_next(&mut queue, worker(0, 0));
             for node in 1..old {
-                let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
+                let (mut job, next) = queue.take_undecodable(&mut workers).unwrap();
                 assert_eq!(next, Some(worker(node, 0)));
                 job.record_decode_failure(worker(node, 0), "unknown variant".to_owned());
                 queue.requeue(job);
@@ -362,12 +362,12 @@ mod tests {
         fail_to_decode_next(&mut queue, worker(0, 0));
         for start in 1..100 {
             set(&mut workers, &[worker(0, start), worker(1, 0)]);
-            let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
+            let (mut job, next) = queue.take_undecodable(&mut workers).unwrap();
             assert_eq!(next, Some(worker(0, start)));
             job.record_decode_failure(worker(0, start), "unknown variant".to_owned());
             queue.requeue(job);
         }
-        assert!(queue.unreadable[&0].incompatible_workers.len() <= 2);
+        assert!(queue.undecodable[&0].incompatible_workers.len() <= 2);
     }
 
     /// The outcome reported to the publisher after `end` has finished the job.
@@ -402,14 +402,14 @@ mod tests {
             assert_eq!(reported_outcome(may_have_run, is_left_and_unreadable).await, expected);
             let is_dropped = |mut queue: JobQueue, job| {
                 queue.requeue(job);
-                let later = |number| GroupJob::new(number, event(), None);
+                let later = |seq| GroupJob::new(seq, event(), None);
                 assert_eq!((1..=MAX_EVENTS as u64).map(|it| queue.push(later(it))).sum::<u64>(), 1);
             };
             assert_eq!(reported_outcome(may_have_run, is_dropped).await, expected);
         }
         let is_unreadable = |_, mut job: GroupJob| {
             job.record_decode_failure(worker(0, 0), "unknown variant".to_owned());
-            job.fail_as_unreadable();
+            job.fail_as_undecodable();
         };
         let expected = DeliveryOutcome::Failed("unknown variant".to_owned());
         assert_eq!(reported_outcome(false, is_unreadable).await, expected);
@@ -420,6 +420,6 @@ mod tests {
     fn unreadable_events_are_among_those_that_are_left() {
         let mut queue = queue(3);
         fail_to_decode_next(&mut queue, worker(0, 0));
-        assert_eq!((queue.close(), queue.has_unreadable()), (3, false));
+        assert_eq!((queue.close(), queue.has_undecodable()), (3, false));
     }
 }

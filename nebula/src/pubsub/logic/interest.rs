@@ -45,7 +45,7 @@ impl KeySelection {
     }
 
     /// Whether the selection includes events with this key.
-    pub(crate) fn passes(&self, key: &[u8]) -> bool {
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
         let Self::Only(interests) = self else { return true };
         interests.iter().any(|interest| match interest {
             Interest::Key(known) => **known == *key,
@@ -70,14 +70,14 @@ pub(crate) struct NodeInterests {
     /// Increases when publishers must replace their filter instead of extending it.
     epoch: u64,
     /// The number of unfiltered subscriptions.
-    everything: usize,
+    unfiltered_count: usize,
     /// The number of subscriptions that apply backpressure to publishers.
     lossless: usize,
     /// How many subscriptions want each key or pattern. Zero for an unused entry that is still in
     /// the publishers' filters.
     counts: BTreeMap<Interest, usize>,
     /// The keys of `counts`, in insertion order.
-    order: Vec<Interest>,
+    insertion_order: Vec<Interest>,
     unused: usize,
 }
 
@@ -104,15 +104,15 @@ pub(crate) struct FilterUpdate {
 
 impl NodeInterests {
     /// Adds a subscription's interests.
-    pub(crate) fn add(&mut self, wanted: &KeySelection, lossless: bool) {
+    pub(crate) fn add(&mut self, selection: &KeySelection, lossless: bool) {
         let before = self.mode();
         self.lossless += usize::from(lossless);
-        match wanted {
-            KeySelection::Everything => self.everything += 1,
+        match selection {
+            KeySelection::Everything => self.unfiltered_count += 1,
             KeySelection::Only(interests) => {
                 for interest in interests {
                     let count = self.counts.entry(interest.clone()).or_insert_with(|| {
-                        self.order.push(interest.clone());
+                        self.insertion_order.push(interest.clone());
                         self.unused += 1;
                         0
                     });
@@ -130,12 +130,12 @@ impl NodeInterests {
 
     /// Removes a subscription's interests. Returns whether the publishers' filters should be
     /// narrowed.
-    pub(crate) fn remove(&mut self, wanted: &KeySelection, lossless: bool) -> bool {
+    pub(crate) fn remove(&mut self, selection: &KeySelection, lossless: bool) -> bool {
         let before = self.mode();
         let epoch = self.epoch;
         self.lossless -= usize::from(lossless);
-        match wanted {
-            KeySelection::Everything => self.everything = self.everything.saturating_sub(1),
+        match selection {
+            KeySelection::Everything => self.unfiltered_count = self.unfiltered_count.saturating_sub(1),
             KeySelection::Only(interests) => {
                 for interest in interests {
                     if let Some(count) = self.counts.get_mut(interest).filter(|count| **count > 0) {
@@ -153,7 +153,7 @@ impl NodeInterests {
     }
 
     fn wants_everything(&self) -> bool {
-        self.everything > 0 || self.counts.len() - self.unused > MAX_INTERESTS
+        self.unfiltered_count > 0 || self.counts.len() - self.unused > MAX_INTERESTS
     }
 
     /// The settings that can change only by replacing the publishers' filters.
@@ -165,25 +165,25 @@ impl NodeInterests {
     fn begin_epoch(&mut self) {
         self.epoch += 1;
         self.counts.retain(|_, count| *count > 0);
-        self.order.retain(|interest| self.counts.contains_key(interest));
+        self.insertion_order.retain(|interest| self.counts.contains_key(interest));
         self.unused = 0;
     }
 
     /// The update for a publisher that knows the interests up to `position`, and its new position.
     /// `None` if the publisher is up to date.
-    pub(crate) fn since(
+    pub(crate) fn update_since(
         &self,
         position: Option<InterestPosition>,
     ) -> Option<(FilterUpdate, InterestPosition)> {
         let everything = self.wants_everything();
-        let length = if everything { 0 } else { self.order.len() };
+        let length = if everything { 0 } else { self.insertion_order.len() };
         let current = InterestPosition { epoch: self.epoch, length };
         if position == Some(current) {
             return None;
         }
         let known = position.filter(|known| known.epoch == self.epoch);
         let from = known.map_or(0, |known| known.length);
-        let added = self.order.get(from..).unwrap_or_default();
+        let added = self.insertion_order.get(from..).unwrap_or_default();
         let only = (!everything).then(|| added.to_vec());
         let replaces = known.is_none();
         let lossless = self.lossless > 0;
@@ -246,7 +246,7 @@ impl KeyFilter {
     }
 
     /// Whether an event with this key passes the filter.
-    pub(crate) fn passes(&self, key: &[u8]) -> bool {
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
         let Some((keys, patterns)) = &self.only else { return true };
         keys.contains(key)
             || (!patterns.is_empty()
@@ -291,28 +291,28 @@ mod tests {
         interests.add(&pattern, false);
         interests.add(&only(["lobby"]), false);
         let mut filter = KeyFilter::default();
-        assert!(filter.passes(&key("other")));
-        filter.update(interests.since(None).unwrap().0);
-        assert!(filter.passes(&key("lobby")) && filter.passes(&key("eu.de.orders")));
-        assert!(!filter.passes(&key("other")) && !filter.passes(&key("eu.orders")));
+        assert!(filter.matches(&key("other")));
+        filter.update(interests.update_since(None).unwrap().0);
+        assert!(filter.matches(&key("lobby")) && filter.matches(&key("eu.de.orders")));
+        assert!(!filter.matches(&key("other")) && !filter.matches(&key("eu.orders")));
     }
 
     #[test]
     fn only_new_keys_are_announced_until_many_are_unused() {
         let mut interests = NodeInterests::default();
         interests.add(&only(["a", "b"]), false);
-        let (_, known) = interests.since(None).unwrap();
+        let (_, known) = interests.update_since(None).unwrap();
         interests.add(&only(["b", "c"]), false);
-        let (update, known) = interests.since(Some(known)).unwrap();
+        let (update, known) = interests.update_since(Some(known)).unwrap();
         assert!(!update.replaces);
         assert_eq!(update.only.unwrap(), [Interest::Key(key("c"))]);
         interests.remove(&only(["a"]), false);
-        assert_eq!(interests.since(Some(known)), None);
+        assert_eq!(interests.update_since(Some(known)), None);
         for number in 0..=MAX_UNUSED {
             interests.add(&only([&*number.to_string()]), false);
             interests.remove(&only([&*number.to_string()]), false);
         }
-        let (update, _) = interests.since(Some(known)).unwrap();
+        let (update, _) = interests.update_since(Some(known)).unwrap();
         assert!(update.replaces && update.only.unwrap().len() < MAX_UNUSED);
     }
 
@@ -321,9 +321,9 @@ mod tests {
         let mut interests = NodeInterests::default();
         let keys: Vec<_> = (0..=MAX_INTERESTS).map(|n| only([&*n.to_string()])).collect();
         keys.iter().for_each(|key| interests.add(key, false));
-        assert_eq!(interests.since(None).unwrap().0.only, None);
+        assert_eq!(interests.update_since(None).unwrap().0.only, None);
         interests.remove(&keys[0], false);
-        assert_eq!(interests.since(None).unwrap().0.only.unwrap().len(), MAX_INTERESTS);
+        assert_eq!(interests.update_since(None).unwrap().0.only.unwrap().len(), MAX_INTERESTS);
     }
 
     #[derive(Clone, Debug)]
@@ -347,7 +347,7 @@ mod tests {
     proptest! {
         #[test]
         fn filter_passes_all_that_subscribers_want_after_each_update(steps in steps()) {
-            let wanted = |index: usize| match index {
+            let selection = |index: usize| match index {
                 0 => KeySelection::Everything,
                 index => only([&*format!("k{}", index % 8), &*format!("k{}", index / 2)]),
             };
@@ -357,17 +357,17 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Add(index) => {
-                        interests.add(&wanted(index), false);
+                        interests.add(&selection(index), false);
                         live.push(index);
                         continue;
                     }
                     Step::Remove(index) => {
                         let Some(at) = live.iter().position(|it| *it == index) else { continue };
                         live.swap_remove(at);
-                        interests.remove(&wanted(index), false);
+                        interests.remove(&selection(index), false);
                     }
                     Step::Announce { repeated } => {
-                        if let Some((update, current)) = interests.since(known) {
+                        if let Some((update, current)) = interests.update_since(known) {
                             filter.update(update.clone());
                             if repeated {
                                 last.iter().cloned().for_each(|old| filter.update(old));
@@ -375,11 +375,11 @@ mod tests {
                             (known, last) = (Some(current), Some(update));
                         }
                         for index in &live {
-                            match wanted(*index) {
-                                KeySelection::Everything => prop_assert!(filter.passes(&key("any"))),
+                            match selection(*index) {
+                                KeySelection::Everything => prop_assert!(filter.matches(&key("any"))),
                                 KeySelection::Only(keys) => for interest in keys {
                                     let Interest::Key(key) = interest else { unreachable!() };
-                                    prop_assert!(filter.passes(&key));
+                                    prop_assert!(filter.matches(&key));
                                 },
                             }
                         }

@@ -31,10 +31,10 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     let may_have_negative_zero =
         |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
     if out.get(start..).is_some_and(may_have_negative_zero) {
-        let mut named = encode_with_field_names(key)?;
-        if clear_negative_zeros(&mut named) {
+        let mut cbor = encode_with_field_names(key)?;
+        if clear_negative_zeros(&mut cbor) {
             out.truncate(start);
-            let key: K = codec::decode(&named, Format::Cbor)?;
+            let key: K = codec::decode(&cbor, Format::Cbor)?;
             codec::encode_into(&key, Format::Postcard, out)?;
         }
     }
@@ -55,8 +55,8 @@ pub(crate) fn has_deterministic_encoding<K: Wire>(key: &K) -> bool {
 }
 
 fn encode_with_field_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
-    let mut named = Vec::new();
-    codec::encode_into(key, Format::Cbor, &mut named).map(|()| named)
+    let mut cbor = Vec::new();
+    codec::encode_into(key, Format::Cbor, &mut cbor).map(|()| cbor)
 }
 
 #[cfg(test)]

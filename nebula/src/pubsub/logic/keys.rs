@@ -58,11 +58,11 @@ impl Pattern {
         let mut key = key.as_bytes().split(is_dot);
         // The backtracking point: the pattern segments after the last `#`, and the key segments to
         // retry them against.
-        let mut after_hash = None;
+        let mut backtrack_point = None;
         loop {
             let expected = pattern.next();
             if expected == Some(b"#") {
-                after_hash = Some((pattern.clone(), key.clone()));
+                backtrack_point = Some((pattern.clone(), key.clone()));
                 continue;
             }
             match (expected, key.next()) {
@@ -75,7 +75,7 @@ impl Pattern {
                 // cannot help, because it would only leave less of the key for the rest of the
                 // pattern.
                 _ => {
-                    let Some((rest, start)) = &mut after_hash else { return false };
+                    let Some((rest, start)) = &mut backtrack_point else { return false };
                     start.next();
                     pattern = rest.clone();
                     key = start.clone();
@@ -102,7 +102,7 @@ impl FromStr for Pattern {
     fn from_str(text: &str) -> Result<Self, BadPattern> {
         match check(text) {
             Ok(()) => Ok(Self(text.into())),
-            Err(fault) => Err(BadPattern { pattern: shorten(text), fault }),
+            Err(fault) => Err(BadPattern { pattern: truncate(text), fault }),
         }
     }
 }
@@ -113,11 +113,11 @@ impl FromStr for Pattern {
 pub struct BadPattern {
     /// The input, possibly truncated.
     pattern: String,
-    fault: PatternFault,
+    fault: PatternErrorKind,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-enum PatternFault {
+enum PatternErrorKind {
     #[error("must not be empty; use `#` to match every key")]
     Empty,
     #[error("has {0} bytes, but the limit is {MAX_BYTES}; replace some segments with `#`")]
@@ -134,31 +134,31 @@ enum PatternFault {
     WildcardInSegment(String),
 }
 
-fn check(text: &str) -> Result<(), PatternFault> {
+fn check(text: &str) -> Result<(), PatternErrorKind> {
     if text.is_empty() {
-        return Err(PatternFault::Empty);
+        return Err(PatternErrorKind::Empty);
     }
     if text.len() > MAX_BYTES {
-        return Err(PatternFault::TooManyBytes(text.len()));
+        return Err(PatternErrorKind::TooManyBytes(text.len()));
     }
     let segments = text.split('.').count();
     if segments > MAX_SEGMENTS {
-        return Err(PatternFault::TooManySegments(segments));
+        return Err(PatternErrorKind::TooManySegments(segments));
     }
     if let Some(c) = text.chars().find(|c| c.is_whitespace() || macula::text::is_hidden(*c)) {
-        return Err(PatternFault::Character(c));
+        return Err(PatternErrorKind::Character(c));
     }
     text.split('.').try_for_each(|segment| match segment {
         "*" | "#" => Ok(()),
-        "" => Err(PatternFault::EmptySegment),
-        "**" => Err(PatternFault::DoubleStar),
-        _ if segment.contains(['*', '#']) => Err(PatternFault::WildcardInSegment(shorten(segment))),
+        "" => Err(PatternErrorKind::EmptySegment),
+        "**" => Err(PatternErrorKind::DoubleStar),
+        _ if segment.contains(['*', '#']) => Err(PatternErrorKind::WildcardInSegment(truncate(segment))),
         _ => Ok(()),
     })
 }
 
 /// Truncates `text` with `…` if it is too long for an error message.
-fn shorten(text: &str) -> String {
+fn truncate(text: &str) -> String {
     let mut short: String = text.chars().take(MAX_QUOTED_CHARS).collect();
     if short.len() < text.len() {
         short.push('…');
@@ -182,7 +182,7 @@ mod tests {
     #[derive(Debug)]
     enum Expected {
         Valid,
-        Rejected(PatternFault),
+        Rejected(PatternErrorKind),
         Matches(&'static str),
         Differs(&'static str),
     }
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn pattern_passes_the_conformance_cases_of_macula() {
         use Expected::{Differs, Matches, Rejected, Valid};
-        use PatternFault::{Character, DoubleStar, Empty, EmptySegment, WildcardInSegment};
+        use PatternErrorKind::{Character, DoubleStar, Empty, EmptySegment, WildcardInSegment};
 
         let cases = [
             // Names without wildcards.
@@ -340,9 +340,9 @@ mod tests {
     fn pattern_is_rejected_when_it_exceeds_a_limit() {
         let fault = |text: &str| text.parse::<Pattern>().map_err(|error| error.fault);
         assert!(fault(&"a".repeat(1024)).is_ok());
-        assert_eq!(fault(&"a".repeat(1025)), Err(PatternFault::TooManyBytes(1025)));
+        assert_eq!(fault(&"a".repeat(1025)), Err(PatternErrorKind::TooManyBytes(1025)));
         assert!(fault(&["*"; 64].join(".")).is_ok());
-        assert_eq!(fault(&["*"; 65].join(".")), Err(PatternFault::TooManySegments(65)));
+        assert_eq!(fault(&["*"; 65].join(".")), Err(PatternErrorKind::TooManySegments(65)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::claims::{Claim, Claims};
 use super::feeds::{FeedQueue, ListedFeed};
 use super::frames::{EncodedEvent, Origin};
 use super::group_queue::{GroupJob, JobQueue};
-use super::pacing::{self, Level, Pace};
+use super::pacing::{self, FillLevel, ReceiverState};
 use super::peer_queue::{PeerQueue, SendSession};
 use super::receipt::{Receipt, ReceiptSender, receipt};
 use super::retained::RetainedEvents;
@@ -31,7 +31,7 @@ pub(crate) struct Outbox {
     /// A random id, regenerated at each process start.
     run: u64,
     /// The sequence number of the next event.
-    next: u64,
+    next_seq: u64,
     pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
     pub(crate) groups: BTreeMap<String, WorkerGroup>,
     /// By their ids. They neither count as receivers nor give receipts, because a browser must not
@@ -39,12 +39,12 @@ pub(crate) struct Outbox {
     pub(crate) feeds: BTreeMap<u64, FeedQueue>,
     pub(crate) claims: Claims,
     /// The retained events, if the type has `keep_last`.
-    last: Option<RetainedEvents>,
+    retained: Option<RetainedEvents>,
     /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
-    needed: NeededEncodings,
+    needed_encodings: NeededEncodings,
     /// The directory version from which `peers` and `groups` were last updated.
-    version: u64,
+    directory_version: u64,
     is_closed: bool,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct RemoteSubscriber {
     /// field names.
     needs_field_names: bool,
     pub(crate) queue: PeerQueue,
-    pace: Pace,
+    receiver_state: ReceiverState,
     /// Wakes the task that sends the events.
     pub(crate) wake: Arc<Notify>,
 }
@@ -65,7 +65,7 @@ pub(crate) struct RemoteSubscriber {
 #[derive(Debug, Default)]
 pub(crate) struct WorkerGroup {
     pub(crate) queue: JobQueue,
-    pace: Pace,
+    receiver_state: ReceiverState,
     /// Whether the directory lists a worker. If not, the queue is kept for a grace period.
     pub(crate) has_workers: bool,
     /// Wakes the task that calls the workers.
@@ -79,27 +79,27 @@ pub(crate) struct OutgoingEvent {
     /// The most compact encoding that the type allows.
     pub(crate) compact: Option<EncodedEvent>,
     /// The encoding with field names.
-    pub(crate) named: Option<EncodedEvent>,
+    pub(crate) cbor: Option<EncodedEvent>,
 }
 
 /// The encodings that the receivers of a type need.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct NeededEncodings {
     pub(crate) compact: bool,
-    pub(crate) named: bool,
+    pub(crate) cbor: bool,
 }
 
 impl OutgoingEvent {
     /// The length of the longest encoding.
     pub(crate) fn len(&self) -> usize {
-        [&self.compact, &self.named].into_iter().flatten().map(EncodedEvent::len).max().unwrap_or(0)
+        [&self.compact, &self.cbor].into_iter().flatten().map(EncodedEvent::len).max().unwrap_or(0)
     }
 }
 
 /// The destinations for which an event was queued.
 #[derive(Debug, Default)]
 pub(crate) struct PublishSummary {
-    pub(crate) number: u64,
+    pub(crate) seq: u64,
     pub(crate) nodes: usize,
     pub(crate) groups: usize,
     /// How many older events were dropped to make room.
@@ -132,18 +132,18 @@ pub enum Delivery {
 }
 
 impl Outbox {
-    pub(crate) fn new(run: u64, keeps_last: bool) -> Self {
+    pub(crate) fn new(run: u64, retains_events: bool) -> Self {
         Self {
             run,
-            next: 1,
+            next_seq: 1,
             peers: BTreeMap::new(),
             groups: BTreeMap::new(),
             feeds: BTreeMap::new(),
             claims: Claims::default(),
-            last: keeps_last.then(RetainedEvents::default),
+            retained: retains_events.then(RetainedEvents::default),
             taps: Vec::new(),
-            needed: NeededEncodings { compact: false, named: keeps_last },
-            version: 0,
+            needed_encodings: NeededEncodings { compact: false, cbor: retains_events },
+            directory_version: 0,
             is_closed: false,
         }
     }
@@ -153,21 +153,21 @@ impl Outbox {
     }
 
     /// The sequence number of the next event.
-    pub(crate) fn next(&self) -> u64 {
-        self.next
+    pub(crate) fn next_seq(&self) -> u64 {
+        self.next_seq
     }
 
     /// The encodings that receivers need. Retained events have field names, because their receivers
     /// are not known yet.
-    pub(crate) fn needed(&self) -> NeededEncodings {
-        self.needed
+    pub(crate) fn needed_encodings(&self) -> NeededEncodings {
+        self.needed_encodings
     }
 
-    fn set_needed(&mut self) {
+    fn update_needed_encodings(&mut self) {
         let needs_field_names = |peer: &RemoteSubscriber| peer.needs_field_names;
-        self.needed = NeededEncodings {
+        self.needed_encodings = NeededEncodings {
             compact: !self.peers.values().all(needs_field_names),
-            named: self.last.is_some()
+            cbor: self.retained.is_some()
                 || !self.taps.is_empty()
                 || !self.feeds.is_empty()
                 || !self.groups.is_empty()
@@ -177,25 +177,25 @@ impl Outbox {
 
     /// Whether an event has the encodings that receivers need.
     pub(crate) fn can_send(&self, event: &OutgoingEvent) -> bool {
-        let NeededEncodings { compact, named } = self.needed;
-        (event.compact.is_some() || !compact) && (event.named.is_some() || !named)
+        let NeededEncodings { compact, cbor } = self.needed_encodings;
+        (event.compact.is_some() || !compact) && (event.cbor.is_some() || !cbor)
     }
 
-    /// Whether an event can be published now. With `waits`, every destination queue must have
+    /// Whether an event can be published now. With `waits_for_capacity`, every destination queue must have
     /// capacity; otherwise only the queues to lossless nodes.
-    pub(crate) fn has_capacity(&self, event: &OutgoingEvent, waits: bool) -> bool {
-        self.fits(&event.key, event.len(), waits)
-            && (!waits || self.feeds.values().all(|feed| feed.queue.has_capacity(event.len())))
+    pub(crate) fn has_capacity(&self, event: &OutgoingEvent, waits_for_capacity: bool) -> bool {
+        self.has_capacity_for(&event.key, event.len(), waits_for_capacity)
+            && (!waits_for_capacity || self.feeds.values().all(|feed| feed.queue.has_capacity(event.len())))
     }
 
-    pub(crate) fn fits(&self, key: &[u8], length: usize, waits: bool) -> bool {
+    pub(crate) fn has_capacity_for(&self, key: &[u8], length: usize, waits_for_capacity: bool) -> bool {
         let blocks = |peer: &RemoteSubscriber| {
-            (waits || peer.queue.filter.is_lossless())
+            (waits_for_capacity || peer.queue.filter.is_lossless())
                 && !peer.queue.has_capacity(length)
-                && peer.queue.filter.passes(key)
+                && peer.queue.filter.matches(key)
         };
         !self.peers.values().any(blocks)
-            && (!waits || self.groups.values().all(|group| group.queue.has_capacity(length)))
+            && (!waits_for_capacity || self.groups.values().all(|group| group.queue.has_capacity(length)))
     }
 
     /// Assigns a sequence number to an event and enqueues it.
@@ -204,53 +204,53 @@ impl Outbox {
         event: &OutgoingEvent,
         needs_receipts: bool,
     ) -> PublishSummary {
-        let number = self.next;
-        self.next += 1;
-        let mut queued = PublishSummary { number, ..PublishSummary::default() };
-        let OutgoingEvent { key, compact, named } = event;
-        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(key)) {
-            let Some(event) = (if peer.needs_field_names { named } else { compact }) else {
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        let mut queued = PublishSummary { seq, ..PublishSummary::default() };
+        let OutgoingEvent { key, compact, cbor } = event;
+        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.matches(key)) {
+            let Some(event) = (if peer.needs_field_names { cbor } else { compact }) else {
                 continue;
             };
             let receiver = || EventDestination::Node(peer.subscribing_node.node.clone());
             let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
-            queued.dropped += peer.queue.push(number, event.clone(), receipt);
+            queued.dropped += peer.queue.push(seq, event.clone(), receipt);
             queued.nodes += 1;
             if peer.queue.has_batch() {
                 peer.wake.notify_one();
             }
         }
         for (name, group) in &mut self.groups {
-            let Some(named) = named else { continue };
+            let Some(cbor) = cbor else { continue };
             let receiver = || EventDestination::Group(name.clone());
             let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
-            queued.dropped += group.queue.push(GroupJob::new(number, named.clone(), receipt));
+            queued.dropped += group.queue.push(GroupJob::new(seq, cbor.clone(), receipt));
             queued.groups += 1;
             group.wake.notify_one();
         }
-        if let Some(named) = named {
-            if let Some(last) = &mut self.last {
-                self.claims.on_publish(named, last);
-                last.insert(number, named.clone());
+        if let Some(cbor) = cbor {
+            if let Some(retained) = &mut self.retained {
+                self.claims.on_publish(cbor, retained);
+                retained.insert(seq, cbor.clone());
             }
-            self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(number, named));
-            self.taps.iter().for_each(|tap| tap.send(named));
+            self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(seq, cbor));
+            self.taps.iter().for_each(|tap| tap.send(cbor));
         }
         queued
     }
 
     /// Whether an imported event of this length [has to wait](pacing) for a receiver.
-    pub(crate) fn delays_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
-        let fits = self.fits(key, length, may_wait);
+    pub(crate) fn must_delay_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
+        let can_enqueue = self.has_capacity_for(key, length, may_wait);
         // Subscribers of other keys count too, because their events wait behind this one.
-        let peers = self.peers.values_mut().map(|RemoteSubscriber { queue, pace, .. }| {
-            let has_capacity = queue.has_capacity(length) || !queue.filter.passes(key);
-            (pace, Level::new(has_capacity, queue.is_half_empty()))
+        let peers = self.peers.values_mut().map(|RemoteSubscriber { queue, receiver_state, .. }| {
+            let has_capacity = queue.has_capacity(length) || !queue.filter.matches(key);
+            (receiver_state, FillLevel::new(has_capacity, queue.is_half_empty()))
         });
-        let groups = self.groups.values_mut().map(|WorkerGroup { queue, pace, .. }| {
-            (pace, Level::new(queue.has_capacity(length), queue.is_half_empty()))
+        let groups = self.groups.values_mut().map(|WorkerGroup { queue, receiver_state, .. }| {
+            (receiver_state, FillLevel::new(queue.has_capacity(length), queue.is_half_empty()))
         });
-        pacing::must_wait(peers.chain(groups), may_wait, fits)
+        pacing::must_wait(peers.chain(groups), may_wait, can_enqueue)
     }
 
     /// Like [`publish`](Self::publish), for an event with an origin. With `retains`, it replaces
@@ -261,35 +261,35 @@ impl Outbox {
         (origin, cluster, delivery): (Origin, Option<&str>, Delivery),
         retains: bool,
     ) -> PublishSummary {
-        let number = self.next;
-        self.next += 1;
-        let mut queued = PublishSummary { number, ..PublishSummary::default() };
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        let mut queued = PublishSummary { seq, ..PublishSummary::default() };
         let imported = cluster.map_or_else(|| event.clone(), |name| event.with_cluster(name));
         let key = event.key();
         let with_origin = imported.with_origin(origin);
-        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(&key)) {
+        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.matches(&key)) {
             match (peer.subscribing_node.supports_origins, delivery) {
-                (true, _) => queued.dropped += peer.queue.push(number, with_origin.clone(), None),
+                (true, _) => queued.dropped += peer.queue.push(seq, with_origin.clone(), None),
                 (_, Delivery::New) => {
-                    queued.dropped += peer.queue.push(number, event.clone(), None)
+                    queued.dropped += peer.queue.push(seq, event.clone(), None)
                 }
-                (_, Delivery::Replay) => peer.queue.add_lost(number, 1),
+                (_, Delivery::Replay) => peer.queue.add_lost(seq, 1),
                 (_, Delivery::Retained) => {}
             }
             if peer.queue.has_batch() {
                 peer.wake.notify_one();
             }
         }
-        self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(number, &with_origin));
+        self.feeds.values_mut().for_each(|feed| queued.dropped += feed.push(seq, &with_origin));
         if delivery == Delivery::New {
             for group in self.groups.values_mut() {
-                queued.dropped += group.queue.push(GroupJob::new(number, imported.clone(), None));
+                queued.dropped += group.queue.push(GroupJob::new(seq, imported.clone(), None));
                 group.wake.notify_one();
             }
             self.taps.iter().for_each(|tap| tap.send(event));
         }
         if retains {
-            self.last.get_or_insert_default().insert(number, imported);
+            self.retained.get_or_insert_default().insert(seq, imported);
         }
         queued
     }
@@ -297,14 +297,14 @@ impl Outbox {
     /// Makes all subscribing nodes report `count` missed events.
     pub(crate) fn report_missed(&mut self, count: u64) {
         for peer in self.peers.values_mut() {
-            peer.queue.add_lost(self.next, count);
+            peer.queue.add_lost(self.next_seq, count);
             peer.wake.notify_one();
         }
         for feed in self.feeds.values_mut() {
-            feed.queue.add_lost(self.next, count);
+            feed.queue.add_lost(self.next_seq, count);
             feed.wake.notify_one();
         }
-        self.next += 1;
+        self.next_seq += 1;
     }
 
     /// Whether all subscribing nodes have acknowledged the events before the number `end`.
@@ -320,43 +320,43 @@ impl Outbox {
     /// Adds a tap that gets a copy of each event. The tap never delays a receiver.
     pub(crate) fn add_tap(&mut self, tap: TapSender) {
         self.taps.push(tap);
-        self.set_needed();
+        self.update_needed_encodings();
     }
 
     pub(crate) fn remove_closed_taps(&mut self) {
         self.taps.retain(|tap| !tap.is_closed());
-        self.set_needed();
+        self.update_needed_encodings();
     }
 
     /// The number of nodes subscribed to this key, plus the groups with workers.
     pub(crate) fn count_receivers(&self, key: &[u8]) -> usize {
-        let nodes = self.peers.values().filter(|peer| peer.queue.filter.passes(key)).count();
+        let nodes = self.peers.values().filter(|peer| peer.queue.filter.matches(key)).count();
         nodes + self.groups.values().filter(|group| group.has_workers).count()
     }
 
     /// The retained events whose key passes the filter, and how many such keys were evicted.
-    pub(crate) fn last_events(
+    pub(crate) fn retained_events(
         &self,
-        passes: impl Fn(&[u8]) -> bool,
+        matches: impl Fn(&[u8]) -> bool,
     ) -> (Vec<(u64, EncodedEvent)>, u64) {
-        let Some(last) = &self.last else { return Default::default() };
-        (last.passing(&passes), last.count_evicted(&passes))
+        let Some(retained) = &self.retained else { return Default::default() };
+        (retained.matching(&matches), retained.count_evicted(&matches))
     }
 
     /// Reconciles the queues with the directory: opens a queue for each new receiver, and closes
-    /// the queues of departed receivers. A stale `version` is ignored. `types` are the local type
+    /// the queues of departed receivers. A stale `directory_version` is ignored. `type_keys` are the local type
     /// keys. Returns the new receivers, each with the `Notify` that wakes its task.
     pub(crate) fn set_subscribing_nodes(
         &mut self,
-        version: u64,
+        directory_version: u64,
         current: &SubscribingNodes,
-        types: EventTypeKeys,
+        type_keys: EventTypeKeys,
     ) -> Vec<(EventDestination, Arc<Notify>)> {
         let mut new = Vec::new();
-        if !self.accepts_version(version) {
+        if !self.accepts_version(directory_version) {
             return new;
         }
-        self.version = version;
+        self.directory_version = directory_version;
         self.peers.retain(|_, peer| {
             let id = peer.subscribing_node.node.id;
             let index = current.nodes.binary_search_by_key(&id, |subscriber| subscriber.node.id);
@@ -369,21 +369,21 @@ impl Outbox {
         });
         for subscriber in &current.nodes {
             self.peers.entry(subscriber.node.id).or_insert_with(|| {
-                let type_key = subscriber.common_type(types);
+                let type_key = subscriber.shared_type_key(type_keys);
                 let supports_timestamps = !subscriber.is_legacy;
                 let session =
-                    SendSession { run: self.run, start: self.next, type_key, supports_timestamps };
-                let retained = self.last.as_ref().map(|last| last.passing(|_| true));
+                    SendSession { run: self.run, start: self.next_seq, type_key, supports_timestamps };
+                let retained = self.retained.as_ref().map(|retained| retained.matching(|_| true));
                 let queue = PeerQueue::new(session, retained.unwrap_or_default());
-                let needs_field_names = subscriber.needs_field_names(types);
+                let needs_field_names = subscriber.needs_field_names(type_keys);
                 let wake = Arc::new(Notify::new());
                 new.push((EventDestination::Node(subscriber.node.clone()), Arc::clone(&wake)));
-                let pace = Pace::default();
+                let receiver_state = ReceiverState::default();
                 RemoteSubscriber {
                     subscribing_node: subscriber.clone(),
                     needs_field_names,
                     queue,
-                    pace,
+                    receiver_state,
                     wake,
                 }
             });
@@ -401,13 +401,13 @@ impl Outbox {
                 group
             });
         }
-        self.set_needed();
+        self.update_needed_encodings();
         new
     }
 
     /// Whether the queues may be reconciled with this version of the directory.
-    pub(crate) fn accepts_version(&self, version: u64) -> bool {
-        !self.is_closed && version >= self.version
+    pub(crate) fn accepts_version(&self, directory_version: u64) -> bool {
+        !self.is_closed && directory_version >= self.directory_version
     }
 
     /// Opens and closes the queues of feeds. Returns the new feeds.
@@ -419,17 +419,17 @@ impl Outbox {
             self.feeds.entry(feed.id).or_insert_with(|| {
                 let session = SendSession {
                     run: self.run,
-                    start: self.next,
+                    start: self.next_seq,
                     type_key: Some(feed.id),
                     supports_timestamps: true,
                 };
-                let retained = self.last.as_ref().map(|last| last.passing(|_| true));
+                let retained = self.retained.as_ref().map(|retained| retained.matching(|_| true));
                 let wake = Arc::new(Notify::new());
                 new.push((feed.clone(), Arc::clone(&wake)));
                 FeedQueue { queue: PeerQueue::new(session, retained.unwrap_or_default()), wake }
             });
         }
-        self.set_needed();
+        self.update_needed_encodings();
         new
     }
 
@@ -439,13 +439,13 @@ impl Outbox {
         listed: BTreeSet<NodeId>,
         this_node: NodeId,
     ) -> Vec<(NodeId, Arc<Notify>)> {
-        let Some(last) = &self.last else { return Vec::new() };
-        self.claims.set_publishers(listed, this_node, last)
+        let Some(retained) = &self.retained else { return Vec::new() };
+        self.claims.set_publishers(listed, this_node, retained)
     }
 
     pub(crate) fn on_claim(&mut self, from: NodeId, claim: &Claim) {
-        if let Some(last) = &mut self.last {
-            self.claims.on_claim(from, claim, last);
+        if let Some(retained) = &mut self.retained {
+            self.claims.on_claim(from, claim, retained);
         }
     }
 
@@ -465,7 +465,7 @@ impl Outbox {
     /// Closes the queue of a group. Returns how many events were left.
     pub(crate) fn close_group(&mut self, name: &str) -> usize {
         let remaining = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
-        self.set_needed();
+        self.update_needed_encodings();
         remaining
     }
 

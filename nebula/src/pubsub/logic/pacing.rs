@@ -6,7 +6,7 @@
 
 /// The state of one receiver.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) enum Pace {
+pub(super) enum ReceiverState {
     #[default]
     KeepingUp,
     Draining,
@@ -15,13 +15,13 @@ pub(super) enum Pace {
 
 /// How full a receiver's queue is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Level {
+pub(super) enum FillLevel {
     Low,
     High,
     Full,
 }
 
-impl Level {
+impl FillLevel {
     pub(super) fn new(has_capacity: bool, is_half_empty: bool) -> Self {
         match (has_capacity, is_half_empty) {
             (false, _) => Self::Full,
@@ -32,23 +32,23 @@ impl Level {
 }
 
 /// Updates the receivers, and returns whether an event has to wait. `may_wait` is false once its
-/// wait has timed out, and `fits` says whether every queue either has capacity or accepts a loss.
+/// wait has timed out, and `can_enqueue` says whether every queue either has capacity or accepts a loss.
 pub(super) fn must_wait<'a>(
-    receivers: impl Iterator<Item = (&'a mut Pace, Level)>,
+    receivers: impl Iterator<Item = (&'a mut ReceiverState, FillLevel)>,
     may_wait: bool,
-    fits: bool,
+    can_enqueue: bool,
 ) -> bool {
     let mut is_any_draining = false;
     let mut is_any_low = false;
-    for (pace, level) in receivers {
-        *pace = match (*pace, level) {
-            (_, Level::Low) => Pace::KeepingUp,
-            (Pace::KeepingUp, Level::Full) => Pace::Draining,
-            (Pace::Draining, _) if !may_wait => Pace::Lagging,
+    for (receiver_state, level) in receivers {
+        *receiver_state = match (*receiver_state, level) {
+            (_, FillLevel::Low) => ReceiverState::KeepingUp,
+            (ReceiverState::KeepingUp, FillLevel::Full) => ReceiverState::Draining,
+            (ReceiverState::Draining, _) if !may_wait => ReceiverState::Lagging,
             (unchanged, _) => unchanged,
         };
-        is_any_draining |= *pace == Pace::Draining;
-        is_any_low |= level == Level::Low;
+        is_any_draining |= *receiver_state == ReceiverState::Draining;
+        is_any_low |= level == FillLevel::Low;
     }
-    (may_wait && is_any_draining) || !(fits || is_any_low)
+    (may_wait && is_any_draining) || !(can_enqueue || is_any_low)
 }

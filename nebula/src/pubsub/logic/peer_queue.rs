@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frames::{self, EncodedEvent};
 use super::interest::KeyFilter;
-use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
+use super::receipt::{DeliveryOutcome, ReceiptSender, report_outcome};
 
 /// The maximum number of events queued for a peer.
 pub(crate) const MAX_EVENTS: usize = 65_536;
@@ -34,7 +34,7 @@ pub(crate) const MAX_IN_FLIGHT: usize = 16;
 /// batches.
 const MIN_IN_FLIGHT: usize = 4;
 /// Round-trip time per send window slot: each multiple of this adds one batch to the window.
-const TIME_PER_BATCH: Duration = Duration::from_micros(500);
+const RTT_PER_WINDOW_SLOT: Duration = Duration::from_micros(500);
 
 /// The range of events that a batch covers.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -95,7 +95,7 @@ impl UnencodedBatch {
 
 #[derive(Debug)]
 pub(super) struct QueuedEvent {
-    number: u64,
+    seq: u64,
     pub(super) event: EncodedEvent,
     receipt: Option<ReceiptSender>,
 }
@@ -129,14 +129,14 @@ pub(crate) struct PeerQueue {
     /// The end of the sequence numbers that stand for [upstream losses](Self::add_lost).
     lost_until: u64,
     /// The sequence number that the peer expects next, according to its acknowledgements.
-    confirmed: u64,
+    acked_until: u64,
     /// The end and the number of events of each batch that is not confirmed.
-    unconfirmed: VecDeque<(u64, usize)>,
+    unacked: VecDeque<(u64, usize)>,
     in_flight: usize,
     /// The minimum recent round-trip time.
-    round_trip: Duration,
+    min_rtt: Duration,
     /// The size limit of the next batch, in bytes. A single event may exceed it.
-    max_batch: usize,
+    max_batch_bytes: usize,
     /// Batches to retransmit, by their first sequence number.
     to_resend: BTreeMap<u64, EventBatch>,
     /// Batches that arrived out of order and wait in the peer's reorder buffer. They count as in
@@ -149,7 +149,7 @@ pub(crate) struct PeerQueue {
 impl PeerQueue {
     /// Creates a queue for a session, seeded with the retained events.
     pub(crate) fn new(session: SendSession, retained: Vec<(u64, EncodedEvent)>) -> Self {
-        let batched_until = retained.first().map_or(session.start, |(number, _)| *number);
+        let batched_until = retained.first().map_or(session.start, |(seq, _)| *seq);
         let bytes = retained.iter().map(|(_, event)| event.len()).sum();
         let retained = retained.into_iter();
         Self {
@@ -158,17 +158,17 @@ impl PeerQueue {
             is_open: false,
             has_built_batch: false,
             events: retained
-                .map(|(number, event)| QueuedEvent { number, event, receipt: None })
+                .map(|(seq, event)| QueuedEvent { seq, event, receipt: None })
                 .collect(),
             bytes,
             batched_until,
             lost: 0,
             lost_until: 0,
-            confirmed: 0,
-            unconfirmed: VecDeque::new(),
+            acked_until: 0,
+            unacked: VecDeque::new(),
             in_flight: 0,
-            round_trip: Duration::ZERO,
-            max_batch: BATCH_BYTES,
+            min_rtt: Duration::ZERO,
+            max_batch_bytes: BATCH_BYTES,
             to_resend: BTreeMap::new(),
             out_of_order: BTreeMap::new(),
             receipts: BTreeMap::new(),
@@ -193,17 +193,17 @@ impl PeerQueue {
 
     /// Whether the peer has acknowledged everything before the sequence number `end`.
     pub(crate) fn has_delivered(&self, end: u64) -> bool {
-        self.confirmed >= end || self.is_idle()
+        self.acked_until >= end || self.is_idle()
     }
 
     /// The sequence number that the peer expects next; zero until it has the session's first batch.
-    pub(crate) fn confirmed(&self) -> u64 {
-        self.confirmed
+    pub(crate) fn acked_until(&self) -> u64 {
+        self.acked_until
     }
 
     /// The number of events that are queued, or sent but not acknowledged.
     pub(crate) fn backlog(&self) -> usize {
-        self.events.len() + self.unconfirmed.iter().map(|(_, events)| events).sum::<usize>()
+        self.events.len() + self.unacked.iter().map(|(_, events)| events).sum::<usize>()
     }
 
     /// Makes room by a `policy`, which returns how many events it has dropped, and how many the
@@ -222,7 +222,7 @@ impl PeerQueue {
     /// Appends an event. Returns how many older ones were dropped to make room.
     pub(crate) fn push(
         &mut self,
-        number: u64,
+        seq: u64,
         event: EncodedEvent,
         receipt: Option<ReceiptSender>,
     ) -> u64 {
@@ -231,17 +231,17 @@ impl PeerQueue {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.event.len();
             self.lost += 1;
-            settle(oldest.receipt, DeliveryOutcome::NotDelivered);
+            report_outcome(oldest.receipt, DeliveryOutcome::NotDelivered);
         }
         self.bytes += event.len();
-        self.events.push_back(QueuedEvent { number, event, receipt });
+        self.events.push_back(QueuedEvent { seq, event, receipt });
         self.lost - before
     }
 
     /// Counts events that were lost upstream of this node. The loss takes the unused sequence
-    /// `number`, so that a batch can report it even if no event follows.
-    pub(crate) fn add_lost(&mut self, number: u64, count: u64) {
-        self.lost_until = number + 1;
+    /// number `seq`, so that a batch can report it even if no event follows.
+    pub(crate) fn add_lost(&mut self, seq: u64, count: u64) {
+        self.lost_until = seq + 1;
         // Capped, because the count comes from a peer and later additions must not overflow.
         self.lost = self.lost.saturating_add(count).min(u64::MAX / 4);
     }
@@ -260,7 +260,7 @@ impl PeerQueue {
 
     /// Whether the send window allows another batch.
     fn has_window(&self) -> bool {
-        let slots = self.round_trip.as_micros() / TIME_PER_BATCH.as_micros();
+        let slots = self.min_rtt.as_micros() / RTT_PER_WINDOW_SLOT.as_micros();
         let window = usize::try_from(slots).unwrap_or(MAX_IN_FLIGHT);
         self.in_flight + self.out_of_order.len() < window.clamp(MIN_IN_FLIGHT, MAX_IN_FLIGHT)
     }
@@ -290,33 +290,33 @@ impl PeerQueue {
     /// Records a round-trip sample. The estimate falls immediately but rises slowly, because a long
     /// sample may only mean that the peer is busy.
     pub(crate) fn record_round_trip(&mut self, time: Duration) {
-        let ceiling = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
-        self.round_trip = time.min(ceiling);
-        self.max_batch = if time <= FAST_REPLY_TIME { FAST_BATCH_BYTES } else { BATCH_BYTES };
+        let ceiling = self.min_rtt + self.min_rtt / 16 + Duration::from_micros(10);
+        self.min_rtt = time.min(ceiling);
+        self.max_batch_bytes = if time <= FAST_REPLY_TIME { FAST_BATCH_BYTES } else { BATCH_BYTES };
     }
 
     /// Records the acknowledgement of a batch. `next` is the sequence number that the peer expects
     /// next.
-    pub(crate) fn confirm(&mut self, batch: EventBatch, next: u64) {
+    pub(crate) fn on_ack(&mut self, batch: EventBatch, next: u64) {
         self.in_flight -= 1;
         self.is_open = true;
         if batch.head.end > next {
             self.out_of_order.insert(batch.head.first, batch);
         }
-        self.confirmed = self.confirmed.max(next);
-        self.unconfirmed.retain(|(end, _)| *end > next);
+        self.acked_until = self.acked_until.max(next);
+        self.unacked.retain(|(end, _)| *end > next);
         self.out_of_order = self.out_of_order.split_off(&next);
         let waiting = self.receipts.split_off(&next);
         for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
-            settle(Some(receipt), DeliveryOutcome::Done);
+            report_outcome(Some(receipt), DeliveryOutcome::Done);
         }
     }
 
     /// Fails the receipts of the events that the peer could not decode.
-    pub(crate) fn reject(&mut self, unreadable: &[u64]) {
-        for receipt in unreadable.iter().filter_map(|number| self.receipts.remove(number)) {
+    pub(crate) fn fail_undecodable(&mut self, undecodable: &[u64]) {
+        for receipt in undecodable.iter().filter_map(|seq| self.receipts.remove(seq)) {
             let reason = "cannot decode the event: the subscriber has an incompatible event type";
-            settle(Some(receipt), DeliveryOutcome::Failed(reason.to_owned()));
+            report_outcome(Some(receipt), DeliveryOutcome::Failed(reason.to_owned()));
         }
     }
 
@@ -333,7 +333,7 @@ impl PeerQueue {
         batch.head.lost += events as u64;
         let later = self.receipts.split_off(&batch.head.end);
         let lost = self.receipts.split_off(&batch.head.first);
-        lost.into_values().for_each(|receipt| settle(Some(receipt), DeliveryOutcome::NotDelivered));
+        lost.into_values().for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::NotDelivered));
         self.receipts.extend(later);
         batch.events = Bytes::new();
         self.retransmit(batch);
@@ -349,9 +349,9 @@ impl PeerQueue {
     /// Closes the queue because the peer has left or has no subscribers any more.
     pub(crate) fn close(&mut self) {
         let receipts = std::mem::take(&mut self.receipts).into_values();
-        receipts.for_each(|receipt| settle(Some(receipt), DeliveryOutcome::Unknown));
+        receipts.for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::Unknown));
         let events = std::mem::take(&mut self.events).into_iter();
-        events.for_each(|event| settle(event.receipt, DeliveryOutcome::NotDelivered));
+        events.for_each(|event| report_outcome(event.receipt, DeliveryOutcome::NotDelivered));
         self.bytes = 0;
     }
 
@@ -360,28 +360,28 @@ impl PeerQueue {
         let mut events = Vec::new();
         let mut length = 0;
         let mut end = self.session.start.max(self.batched_until);
-        while let Some(QueuedEvent { number, event, .. }) = self.events.front() {
-            let fits = length + event.len() <= self.max_batch;
-            if !fits && length > 0 && *number >= self.session.start {
+        while let Some(QueuedEvent { seq, event, .. }) = self.events.front() {
+            let fits = length + event.len() <= self.max_batch_bytes;
+            if !fits && length > 0 && *seq >= self.session.start {
                 break;
             }
             length += event.len();
-            end = end.max(number + 1);
+            end = end.max(seq + 1);
             let Some(sent) = self.events.pop_front() else { break };
             self.bytes -= sent.event.len();
             if let Some(receipt) = sent.receipt {
-                if !receipt.begin() {
+                if !receipt.try_mark_sent() {
                     // The event was already reported to the publisher as not delivered.
                     continue;
                 }
-                self.receipts.insert(sent.number, receipt);
+                self.receipts.insert(sent.seq, receipt);
             }
-            events.push((sent.number, sent.event));
+            events.push((sent.seq, sent.event));
         }
         if self.events.is_empty() {
             end = end.max(self.lost_until);
         }
-        self.unconfirmed.push_back((end, events.len()));
+        self.unacked.push_back((end, events.len()));
         let first = std::mem::replace(&mut self.batched_until, end);
         let lost = std::mem::take(&mut self.lost);
         let SendSession { run, start, type_key, supports_timestamps } = self.session;
@@ -402,14 +402,14 @@ mod tests {
     fn batches_are_larger_while_replies_are_fast() {
         let session = SendSession { run: 1, start: 0, type_key: None, supports_timestamps: true };
         let mut queue = PeerQueue::new(session, Vec::new());
-        for number in 0..100 {
-            queue.push(number, encoded(Format::Postcard, None, &[], &[7; 10_000]), None);
+        for seq in 0..100 {
+            queue.push(seq, encoded(Format::Postcard, None, &[], &[7; 10_000]), None);
         }
         let events = [1, 1, 3, 1].map(|milliseconds| {
             let batch = queue.next_batch().unwrap().encode();
             let BatchHeader { first, end, .. } = batch.head;
             queue.record_round_trip(Duration::from_millis(milliseconds));
-            queue.confirm(batch, end);
+            queue.on_ack(batch, end);
             end - first
         });
         assert_eq!(events, [3, 9, 9, 3]);

@@ -55,7 +55,7 @@ pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
 
 impl ReceiptSender {
     /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.
-    pub(crate) fn begin(&self) -> bool {
+    pub(crate) fn try_mark_sent(&self) -> bool {
         let mut state = self.state.lock();
         if *state == ReceiptState::Queued {
             *state = ReceiptState::Sent;
@@ -90,7 +90,7 @@ impl Receipt {
 }
 
 /// Reports the outcome to the publisher, which may have dropped its receipt.
-pub(crate) fn settle(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
+pub(crate) fn report_outcome(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
     if let Some(receipt) = receipt {
         let _ = receipt.sender.send(delivery);
     }

@@ -20,7 +20,7 @@ pub(crate) const MAX_EVICTED_KEYS: usize = 16_384;
 /// The last events by key.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedEvents {
-    numbers: BTreeMap<Bytes, u64>,
+    seq_by_key: BTreeMap<Bytes, u64>,
     events: BTreeMap<u64, EncodedEvent>,
     bytes: usize,
     /// The keys whose last event was evicted.
@@ -29,20 +29,20 @@ pub(crate) struct RetainedEvents {
 
 impl RetainedEvents {
     /// Retains an event, replacing the previous event of its key. Numbers must increase.
-    pub(crate) fn insert(&mut self, number: u64, event: EncodedEvent) {
-        if let Some(previous) = self.numbers.insert(event.key(), number) {
+    pub(crate) fn insert(&mut self, seq: u64, event: EncodedEvent) {
+        if let Some(previous) = self.seq_by_key.insert(event.key(), seq) {
             self.remove(previous);
         }
         if !self.evicted.is_empty() {
             self.evicted.remove(&event.key());
         }
         self.bytes += event.len();
-        self.events.insert(number, event);
+        self.events.insert(seq, event);
         while self.events.len() > 1 && (self.events.len() > MAX_KEYS || self.bytes > MAX_BYTES) {
             let Some((&oldest, event)) = self.events.first_key_value() else { break };
             // Copy the key, so that it does not keep the event's buffer alive.
             let key = Bytes::copy_from_slice(&event.key());
-            self.numbers.remove(&key);
+            self.seq_by_key.remove(&key);
             if self.evicted.len() < MAX_EVICTED_KEYS {
                 self.evicted.insert(key);
             }
@@ -51,13 +51,13 @@ impl RetainedEvents {
     }
 
     /// The events whose key passes the filter, in publish order.
-    pub(crate) fn passing(&self, passes: impl Fn(&[u8]) -> bool) -> Vec<(u64, EncodedEvent)> {
-        let passing = self.events.iter().filter(|(_, event)| passes(&event.key()));
-        passing.map(|(number, event)| (*number, event.clone())).collect()
+    pub(crate) fn matching(&self, matches: impl Fn(&[u8]) -> bool) -> Vec<(u64, EncodedEvent)> {
+        let matching = self.events.iter().filter(|(_, event)| matches(&event.key()));
+        matching.map(|(seq, event)| (*seq, event.clone())).collect()
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&EncodedEvent> {
-        self.events.get(self.numbers.get(key)?)
+        self.events.get(self.seq_by_key.get(key)?)
     }
 
     /// Each retained key with the time of its event.
@@ -67,18 +67,18 @@ impl RetainedEvents {
 
     /// Removes the event of a key, which another publisher has replaced.
     pub(crate) fn invalidate(&mut self, key: &[u8]) {
-        if let Some(number) = self.numbers.remove(key) {
-            self.remove(number);
+        if let Some(seq) = self.seq_by_key.remove(key) {
+            self.remove(seq);
         }
     }
 
     /// How many evicted keys pass the filter.
-    pub(crate) fn count_evicted(&self, passes: impl Fn(&[u8]) -> bool) -> u64 {
-        self.evicted.iter().filter(|key| passes(key)).count() as u64
+    pub(crate) fn count_evicted(&self, matches: impl Fn(&[u8]) -> bool) -> u64 {
+        self.evicted.iter().filter(|key| matches(key)).count() as u64
     }
 
-    fn remove(&mut self, number: u64) {
-        if let Some(event) = self.events.remove(&number) {
+    fn remove(&mut self, seq: u64) {
+        if let Some(event) = self.events.remove(&seq) {
             self.bytes -= event.len();
         }
     }
@@ -96,27 +96,27 @@ mod tests {
     }
 
     fn numbers(events: &RetainedEvents) -> Vec<u64> {
-        events.passing(|_| true).into_iter().map(|(number, _)| number).collect()
+        events.matching(|_| true).into_iter().map(|(seq, _)| seq).collect()
     }
 
     #[test]
     fn last_events_keep_one_for_each_key() {
         let mut last = RetainedEvents::default();
-        for (number, key) in [(1, 7), (2, 8), (3, 7), (4, 9)] {
-            last.insert(number, event(key, 10));
+        for (seq, key) in [(1, 7), (2, 8), (3, 7), (4, 9)] {
+            last.insert(seq, event(key, 10));
         }
         assert_eq!(numbers(&last), [2, 3, 4]);
-        assert_eq!(last.passing(|key| key == 7_u64.to_be_bytes()).len(), 1);
+        assert_eq!(last.matching(|key| key == 7_u64.to_be_bytes()).len(), 1);
     }
 
     #[test]
     fn oldest_retained_events_are_evicted_beyond_the_limits() {
         let mut last = RetainedEvents::default();
-        for number in 0..3 * MAX_KEYS as u64 {
-            last.insert(number, event(number, 1));
+        for seq in 0..3 * MAX_KEYS as u64 {
+            last.insert(seq, event(seq, 1));
         }
         assert_eq!((numbers(&last).len(), numbers(&last)[0]), (MAX_KEYS, 2 * MAX_KEYS as u64));
-        assert_eq!(last.numbers.len(), MAX_KEYS);
+        assert_eq!(last.seq_by_key.len(), MAX_KEYS);
         assert_eq!(last.count_evicted(|_| true), 2 * MAX_KEYS as u64);
         assert_eq!(last.count_evicted(|key| key == 7_u64.to_be_bytes()), 1);
         // The key is retained again, which evicts another key.
@@ -125,6 +125,6 @@ mod tests {
         assert_eq!(last.count_evicted(|_| true), 2 * MAX_KEYS as u64);
         last.insert(10_000, event(0, MAX_BYTES));
         assert_eq!(numbers(&last), [10_000]);
-        assert_eq!((last.numbers.len(), last.bytes), (1, event(0, MAX_BYTES).len()));
+        assert_eq!((last.seq_by_key.len(), last.bytes), (1, event(0, MAX_BYTES).len()));
     }
 }

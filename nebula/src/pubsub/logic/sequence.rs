@@ -82,23 +82,23 @@ impl BatchSequencer {
             }
             (None, None) => return Err(UnknownSession),
         };
-        let mut in_order = Vec::new();
+        let mut ordered = Vec::new();
         if batch.head.first > session.next {
             if session.out_of_order.len() < MAX_REORDERED_BATCHES
                 || session.out_of_order.contains_key(&batch.head.first)
             {
                 session.out_of_order.insert(batch.head.first, batch);
-                return Ok(in_order);
+                return Ok(ordered);
             }
             return Err(UnknownSession);
         }
         if batch.head.end > session.next {
-            in_order.push(session.take(batch, 0));
+            ordered.push(session.take(batch, 0));
             while let Some(batch) = session.out_of_order.remove(&session.next) {
-                in_order.push(session.take(batch, 0));
+                ordered.push(session.take(batch, 0));
             }
         }
-        Ok(in_order)
+        Ok(ordered)
     }
 }
 
@@ -110,19 +110,19 @@ impl ReceiveSession {
         start: u64,
         count: impl Fn(Range<u64>) -> u64,
     ) -> Vec<OrderedBatch> {
-        let mut in_order = Vec::new();
+        let mut ordered = Vec::new();
         // Flush the reorder buffer: the publisher does not resend these batches, and the events in
         // the gaps between them are lost.
         while let Some((first, out_of_order)) = self.out_of_order.pop_first() {
             if out_of_order.head.end > self.next {
                 let missed = first.saturating_sub(self.next);
-                in_order.push(self.take(out_of_order, missed));
+                ordered.push(self.take(out_of_order, missed));
             }
         }
         let retained = if start > self.next { count(self.next..start) } else { 0 };
         let missed = start.saturating_sub(self.next).saturating_sub(retained);
-        in_order.push(self.take(batch, missed));
-        in_order
+        ordered.push(self.take(batch, missed));
+        ordered
     }
 
     fn take(&mut self, batch: EventBatch, missed: u64) -> OrderedBatch {

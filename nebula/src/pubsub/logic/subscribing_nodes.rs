@@ -8,7 +8,7 @@ use macula::identity::NodeId;
 use crate::client::reply::NodeRef;
 
 /// The name prefix of services that receive events.
-pub(crate) const PREFIX: &str = "event:";
+pub(crate) const EVENT_SERVICE_PREFIX: &str = "event:";
 /// The metadata key under which a receiving service advertises the type key of its events.
 pub(crate) const TYPE_KEY_METADATA: &str = "types";
 /// The metadata key for the type of the event keys. Nodes of 0.1.0-beta do not set it.
@@ -31,7 +31,7 @@ pub(crate) struct EventTypeKeys {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct SubscribingNode {
     pub(crate) node: NodeRef,
-    pub(crate) types: EventTypeKeys,
+    pub(crate) type_keys: EventTypeKeys,
     /// Whether the node runs an older release, which neither advertises its key type nor supports
     /// event timestamps.
     pub(crate) is_legacy: bool,
@@ -53,19 +53,19 @@ pub(crate) struct SubscribingNodes {
 impl SubscribingNode {
     /// Whether events for this subscriber must be encoded with field names.
     pub(crate) fn needs_field_names(&self, local: EventTypeKeys) -> bool {
-        let has_same_event = local.event.is_some() && self.types.event == local.event;
+        let has_same_event = local.event.is_some() && self.type_keys.event == local.event;
         !(has_same_event && (self.is_legacy || self.has_same_key_type(local)))
     }
 
     /// Whether the subscriber advertises the same key type.
     fn has_same_key_type(&self, local: EventTypeKeys) -> bool {
-        local.key.is_some() && self.types.key == local.key
+        local.key.is_some() && self.type_keys.key == local.key
     }
 
     /// The type key that both nodes share. This is the event type's, or the key type's if events
     /// are sent with field names. Without a shared type key, the subscriber cannot compare the
     /// event keys that it receives.
-    pub(crate) fn common_type(&self, local: EventTypeKeys) -> Option<u64> {
+    pub(crate) fn shared_type_key(&self, local: EventTypeKeys) -> Option<u64> {
         if self.needs_field_names(local) {
             local.key.filter(|_| self.has_same_key_type(local))
         } else {
@@ -84,23 +84,23 @@ pub(crate) fn split_group_service(service: &str) -> Option<(&str, &str)> {
     service.split_once('@')
 }
 
-/// Reads the subscribers of all event types, by service name. `only` restricts the result to one
+/// Reads the subscribers of all event types, by service name. `service_filter` restricts the result to one
 /// service.
 pub(crate) fn read_subscribing_nodes(
     view: &View,
     this_node: NodeId,
-    only: Option<&str>,
+    service_filter: Option<&str>,
 ) -> BTreeMap<String, SubscribingNodes> {
     let mut all = BTreeMap::<String, SubscribingNodes>::new();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     // While this node drains, its own workers still handle its events.
     for record in records.filter(|it| it.status == NodeStatus::Serving || it.node == this_node) {
-        for service in record.services.iter().filter(|known| known.name.starts_with(PREFIX)) {
+        for service in record.services.iter().filter(|known| known.name.starts_with(EVENT_SERVICE_PREFIX)) {
             let (name, group) = match split_group_service(&service.name) {
                 Some((name, group)) => (name, Some(group)),
                 None => (&*service.name, None),
             };
-            if only.is_some_and(|only| only != name) {
+            if service_filter.is_some_and(|service_filter| service_filter != name) {
                 continue;
             }
             let known = all.entry(name.to_owned()).or_default();
@@ -108,7 +108,7 @@ pub(crate) fn read_subscribing_nodes(
                 known.groups.insert(group.to_owned());
             } else if record.node != this_node {
                 let read = |key: &str| u64::from_str_radix(service.metadata.get(key)?, 16).ok();
-                let types =
+                let type_keys =
                     EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
                 let is_legacy = service.metadata.get(KEY_TYPE_METADATA).is_none();
@@ -116,7 +116,7 @@ pub(crate) fn read_subscribing_nodes(
                 let supports_origins = service.metadata.get(ORIGINS_METADATA).is_some();
                 known.nodes.push(SubscribingNode {
                     node,
-                    types,
+                    type_keys,
                     is_legacy,
                     supports_origins,
                     since,

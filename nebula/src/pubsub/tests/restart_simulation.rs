@@ -20,7 +20,7 @@ use crate::pubsub::contract::HandleReply;
 use crate::pubsub::logic::balancer::{WorkerBalancer, WorkerId};
 use crate::pubsub::logic::frames;
 use crate::pubsub::logic::frames::tests::encoded;
-use crate::pubsub::logic::group_queue::{GroupJob, UnansweredJob};
+use crate::pubsub::logic::group_queue::{GroupJob, DispatchFailure};
 use crate::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
 use crate::pubsub::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
 use crate::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
@@ -126,7 +126,7 @@ impl Process {
         let others = known.values().filter(|other| other.node != self.id.node);
         let subscribing = |other: &ProcessId| SubscribingNode {
             node: NodeRef { id: node_id(other.node), name: "node".into() },
-            types: TYPES,
+            type_keys: TYPES,
             is_legacy: false,
             supports_origins: true,
             since: other.start,
@@ -142,13 +142,13 @@ impl Process {
     fn receive(&mut self, from: usize, batch: &EventBatch) -> Result<Vec<u64>, UnknownSession> {
         let frames = frames::read(&batch.events).unwrap();
         let count = |range: Range<u64>| {
-            frames.iter().filter(|frame| range.contains(&frame.number)).count() as u64
+            frames.iter().filter(|frame| range.contains(&frame.seq)).count() as u64
         };
-        let in_order = self.sequences.entry(from).or_default().accept(batch.clone(), count)?;
+        let ordered = self.sequences.entry(from).or_default().accept(batch.clone(), count)?;
         let mut events = Vec::new();
-        for one in in_order {
+        for one in ordered {
             let frames = frames::read(&one.batch.events).unwrap();
-            let new = frames.iter().filter(|frame| frame.number >= one.from);
+            let new = frames.iter().filter(|frame| frame.seq >= one.from);
             events.extend(new.map(|frame| event_of(frame.body)));
         }
         Ok(events)
@@ -200,9 +200,9 @@ impl World {
             body.resize(BATCH_BYTES, 0);
         }
         let event = encoded(Format::Postcard, None, &[], &body);
-        let (compact, named) = (Some(event.clone()), Some(event));
+        let (compact, cbor) = (Some(event.clone()), Some(event));
         let Process { outbox, known, .. } = &mut self.processes[at];
-        let queued = outbox.publish(&OutgoingEvent { key: Bytes::new(), compact, named }, true);
+        let queued = outbox.publish(&OutgoingEvent { key: Bytes::new(), compact, cbor }, true);
         for (to, receipt) in queued.receipts {
             let to = match to {
                 EventDestination::Node(to) => {
@@ -241,7 +241,7 @@ impl World {
             && let Some(worker) = workers.next()
         {
             let job = group.queue.take().unwrap();
-            if job.receipt.as_ref().unwrap().begin() {
+            if job.receipt.as_ref().unwrap().try_mark_sent() {
                 send(worker.node, Content::Job(worker, job));
             } else {
                 workers.finished(worker, true);
@@ -269,7 +269,7 @@ impl World {
             Content::HandledJob(worker, job) => {
                 target.is_handling &= !is_there;
                 let answer = if is_lost {
-                    Err(UnansweredJob::MayHaveRun { timed_out: false })
+                    Err(DispatchFailure::MayHaveRun { timed_out: false })
                 } else {
                     Ok(HandleReply::Done)
                 };
@@ -279,9 +279,9 @@ impl World {
             _ if !has_sender => {}
             Content::Job(worker, job) => {
                 let answer = if !arrives {
-                    Err(UnansweredJob::MayHaveRun { timed_out: false })
+                    Err(DispatchFailure::MayHaveRun { timed_out: false })
                 } else if target.is_stopping {
-                    Err(UnansweredJob::NotRun)
+                    Err(DispatchFailure::NotRun)
                 } else if target.is_handling {
                     Ok(HandleReply::Busy)
                 } else {
@@ -307,7 +307,7 @@ impl World {
                 let peer = self.processes[from.node].outbox.peers.get_mut(&node_id(to.node));
                 if let Some(peer) = peer.filter(|peer| Arc::ptr_eq(&peer.wake, &queue)) {
                     match answer.filter(|_| !is_lost) {
-                        Some(Ok(next)) => peer.queue.confirm(batch, next),
+                        Some(Ok(next)) => peer.queue.on_ack(batch, next),
                         Some(Err(UnknownSession)) => peer.queue.reopen(batch),
                         None => peer.queue.retransmit(batch),
                     }
@@ -338,7 +338,7 @@ impl World {
         publisher: ProcessId,
         worker: WorkerId,
         job: GroupJob,
-        answer: Result<HandleReply, UnansweredJob>,
+        answer: Result<HandleReply, DispatchFailure>,
     ) {
         let Process { id, outbox, workers, .. } = &mut self.processes[publisher.node];
         if *id != publisher {

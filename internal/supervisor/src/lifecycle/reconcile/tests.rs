@@ -18,17 +18,17 @@ impl Harness {
     /// The start time is arbitrary.
     #[allow(clippy::disallowed_methods)]
     fn new() -> Self {
-        let now = DualClockTime { at: Instant::now(), time: SystemTime::UNIX_EPOCH };
-        Self { machine: LifecycleMachine::new(now.time), now }
+        let now = DualClockTime { monotonic: Instant::now(), wall: SystemTime::UNIX_EPOCH };
+        Self { machine: LifecycleMachine::new(now.wall), now }
     }
 
     fn after(&mut self, time: Duration) {
-        self.now = DualClockTime { at: self.now.at + time, time: self.now.time + time };
+        self.now = DualClockTime { monotonic: self.now.monotonic + time, wall: self.now.wall + time };
     }
 
     /// Applies an event without jitter.
     fn on(&mut self, event: LifecycleEvent) -> Vec<LifecycleAction> {
-        self.machine.on(event, self.now, MAX_JITTER_PERMILLE)
+        self.machine.handle_event(event, self.now, MAX_JITTER_PERMILLE)
     }
 
     /// Returns the actions as a string.
@@ -49,7 +49,7 @@ impl Harness {
 
 fn describe(action: &LifecycleAction) -> String {
     match action {
-        LifecycleAction::Announce(old, new) => format!("{}>{}", old.running, new.running),
+        LifecycleAction::Transition(old, new) => format!("{}>{}", old.running, new.running),
         LifecycleAction::Publish(status) if status.draining => {
             format!("[{} draining]", status.admin)
         }
@@ -65,9 +65,9 @@ fn describe(action: &LifecycleAction) -> String {
 fn event(name: &str) -> LifecycleEvent {
     let cause = || FailureCause::new("db", "gone");
     match name {
-        "active" => LifecycleEvent::SetAdmin(DesiredState::Active, name.into()),
-        "paused" => LifecycleEvent::SetAdmin(DesiredState::Paused, name.into()),
-        "inactive" => LifecycleEvent::SetAdmin(DesiredState::Inactive, name.into()),
+        "active" => LifecycleEvent::SetDesired(DesiredState::Active, name.into()),
+        "paused" => LifecycleEvent::SetDesired(DesiredState::Paused, name.into()),
+        "inactive" => LifecycleEvent::SetDesired(DesiredState::Inactive, name.into()),
         "drain" => LifecycleEvent::Drain,
         "ok" => LifecycleEvent::Started(Ok(())),
         "err" => LifecycleEvent::Started(Err(cause())),

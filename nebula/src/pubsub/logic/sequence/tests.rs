@@ -84,14 +84,14 @@ impl SimulatedConnection {
     fn receive(&mut self, batch: &EventBatch) -> Option<u64> {
         let frames = frames::read(&batch.events).unwrap();
         let count = |range: Range<u64>| {
-            frames.iter().filter(|frame| range.contains(&frame.number)).count() as u64
+            frames.iter().filter(|frame| range.contains(&frame.seq)).count() as u64
         };
         for one in self.sequence.accept(batch.clone(), count).ok()? {
             assert!(one.missed == 0 || self.was_disconnected, "events lost without a disconnect");
             self.expected += one.missed + one.batch.head.lost;
             for frame in frames::read(&one.batch.events).unwrap() {
-                if frame.number >= one.from {
-                    assert_eq!(frame.number, self.expected, "out of order or not counted");
+                if frame.seq >= one.from {
+                    assert_eq!(frame.seq, self.expected, "out of order or not counted");
                     self.expected += 1;
                 }
             }
@@ -102,7 +102,7 @@ impl SimulatedConnection {
     fn arrive(&mut self, batch: EventBatch, answered: bool) {
         match self.receive(&batch) {
             _ if !answered => self.queue.retransmit(batch),
-            Some(next) => self.queue.confirm(batch, next),
+            Some(next) => self.queue.on_ack(batch, next),
             None => self.queue.reopen(batch),
         }
         self.send();
@@ -167,11 +167,11 @@ proptest! {
 fn duplicate_batch_is_not_delivered_again() {
     let mut queue = SimulatedConnection::session(1);
     let mut sequence = BatchSequencer::default();
-    for number in 1..5 {
-        queue.push(number, event(10), None);
+    for seq in 1..5 {
+        queue.push(seq, event(10), None);
         let batch = queue.next_batch().unwrap().encode();
         assert_eq!(sequence.accept(batch.clone(), |_| 0).unwrap().len(), 1);
         assert_eq!(sequence.accept(batch.clone(), |_| 0).unwrap(), []);
-        queue.confirm(batch, sequence.next());
+        queue.on_ack(batch, sequence.next());
     }
 }

@@ -67,7 +67,7 @@ impl Model {
             self.apply(action);
         }
         assert_eq!(self.harness.machine.status(), &self.seen);
-        assert_eq!(self.harness.machine.settled(), self.busy.is_none());
+        assert_eq!(self.harness.machine.is_idle(), self.busy.is_none());
         let offered = self.ready && self.seen.accepts_calls();
         assert_eq!(self.advertised, offered, "{}", self.seen);
     }
@@ -75,7 +75,7 @@ impl Model {
     fn apply(&mut self, action: LifecycleAction) {
         assert!(!self.finished, "{action:?} after `Finish`");
         match action {
-            LifecycleAction::Announce(old, new) => {
+            LifecycleAction::Transition(old, new) => {
                 assert_eq!(old, self.seen);
                 let edges = EDGES.iter().find(|(from, _)| *from == old.running).unwrap().1;
                 assert!(edges.contains(&new.running), "{} to {}", old.running, new.running);

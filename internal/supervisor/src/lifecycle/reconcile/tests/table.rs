@@ -292,7 +292,7 @@ fn failure_contains_source_message_attempt_and_times() {
     assert_eq!((&*failure.who, &*failure.message, failure.attempt), ("db", "gone", 1));
     assert_eq!(failure.since, SystemTime::UNIX_EPOCH + SECOND);
     assert_eq!(failure.retry_at, Some(SystemTime::UNIX_EPOCH + 2 * SECOND));
-    assert_eq!(harness.machine.retry_at(), Some(harness.now.at + SECOND));
+    assert_eq!(harness.machine.retry_at(), Some(harness.now.monotonic + SECOND));
     // The failure is kept during the retry and removed once the service runs.
     harness.after(SECOND);
     harness.on(event("due"));
@@ -308,7 +308,7 @@ fn backoff_grows_and_resets_after_a_minute_of_running() {
     let mut waits = Vec::new();
     for _ in 0..3 {
         harness.on(event("err"));
-        waits.push(harness.machine.retry_at().unwrap() - harness.now.at);
+        waits.push(harness.machine.retry_at().unwrap() - harness.now.monotonic);
         harness.after(*waits.last().unwrap());
         harness.on(event("due"));
     }
@@ -349,7 +349,7 @@ fn repeated_request_keeps_the_first_reason() {
     // LC-6 to LC-8, LC-10.
     let mut harness = after(&["active", "ok", "ready"]);
     let ask = |harness: &mut Harness, admin, reason: &str| {
-        let actions = harness.on(LifecycleEvent::SetAdmin(admin, reason.into()));
+        let actions = harness.on(LifecycleEvent::SetDesired(admin, reason.into()));
         (actions.len(), harness.machine.status().reason.to_string())
     };
     assert_eq!(ask(&mut harness, DesiredState::Paused, "night"), (3, "night".into()));
