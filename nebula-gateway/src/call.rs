@@ -95,7 +95,7 @@ impl ExposedMethod {
         }
     }
 
-    async fn authorize(&self, request: &AdmittedRequest) -> Result<(), Status> {
+    async fn authorize(&self, request: &AuthorizedRequest) -> Result<(), Status> {
         let allows = |actor| request.scope.allows_call(&self.service, &self.method, actor);
         if allows(None) {
             return Ok(());

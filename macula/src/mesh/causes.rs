@@ -56,7 +56,7 @@ impl DialError {
                 | Cause::ShuttingDown
                 | Cause::Timeout
         );
-        let is_leaving = matches!(self, Self::Refused(AdmissionError::Leaving));
+        let is_leaving = matches!(self, Self::Refused(AdmissionError::PeerNotAccepting));
         matches!(self, Self::Refused(_)) && !is_inconclusive && !is_leaving
     }
 

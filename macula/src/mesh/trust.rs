@@ -160,7 +160,7 @@ impl TrustEnforcer {
         }
         let mut messages = Vec::new();
         let mut trust = link.trust.lock();
-        if std::mem::replace(&mut trust.sent_version, policy.version) != policy.version {
+        if std::mem::replace(&mut trust.sent_policy_version, policy.version) != policy.version {
             // A proof allows offline guessing, so only a peer that knows a secret receives one.
             let proofs = &trust.proofs;
             let cookies = policy.cookies.iter().filter(|_| proofs.cookie.is_some());

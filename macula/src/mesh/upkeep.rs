@@ -169,7 +169,7 @@ impl ConnectionSupervisor {
                 PeerHealthChange::Exited => self.close_after_exit(channel),
             }
             if channel.is_unresponsive() {
-                self.dialler.try_another_path(channel);
+                self.dialler.redial_unresponsive(channel);
             }
             has_lost_peer |=
                 matches!(change, PeerHealthChange::BecameUnresponsive | PeerHealthChange::Exited);

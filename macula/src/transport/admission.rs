@@ -54,7 +54,7 @@ pub(crate) struct AdmittedPeer {
 pub(crate) struct LinkTrust {
     pub(crate) proofs: PeerProofs,
     /// The version of the policy whose proofs the peer has received in full, or 0.
-    pub(crate) sent_version: u64,
+    pub(crate) sent_policy_version: u64,
     /// The last summary of revocations that the peer has received.
     pub(crate) sent_summary: u64,
 }
@@ -62,8 +62,8 @@ pub(crate) struct LinkTrust {
 impl LinkTrust {
     fn new(policy: &TrustPolicy, proofs: PeerProofs) -> Self {
         // The handshake proves only one cluster secret.
-        let sent_version = if policy.cookies.len() > 1 { 0 } else { policy.version };
-        Self { proofs, sent_version, sent_summary: 0 }
+        let sent_policy_version = if policy.cookies.len() > 1 { 0 } else { policy.version };
+        Self { proofs, sent_policy_version, sent_summary: 0 }
     }
 }
 

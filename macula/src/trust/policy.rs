@@ -146,7 +146,7 @@ impl TrustPolicy {
     pub(crate) fn check_peer(
         &self,
         peer: &mut PeerProofs,
-        revoked: impl FnOnce(&Certificate) -> Result<(), CertificateError>,
+        check_revocation: impl FnOnce(&Certificate) -> Result<(), CertificateError>,
         now: u64,
     ) -> Result<(), ProofError> {
         if self.must_verify(peer) {
@@ -154,7 +154,7 @@ impl TrustPolicy {
         }
         let mut error = peer.error.clone();
         if let (Some(certs), Some(certificate)) = (&self.certs, &peer.certificate) {
-            revoked(certificate)?;
+            check_revocation(certificate)?;
             match certs.verifier.recheck(certificate, now) {
                 Ok(()) => return Ok(()),
                 Err(outdated) => error = error.or(Some(outdated)),

@@ -27,7 +27,7 @@ pub(crate) struct NodeRow {
     /// For a node behind a NAT, its private address.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) machine: Option<String>,
-    pub(crate) reach: NodeAccess,
+    pub(crate) reach: Reachability,
     pub(crate) roles: Vec<ClusterRole>,
     /// Time since the node was lost or left.
     pub(crate) gone_seconds: Option<u64>,
@@ -57,7 +57,7 @@ pub(crate) enum MemberState {
 /// How other nodes initially reach a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum NodeAccess {
+pub(crate) enum Reachability {
     Direct,
     Relayed,
 }
@@ -152,7 +152,7 @@ impl NodeRow {
             services: services.map(str::to_owned).collect(),
             address: node.addr(),
             machine: node.machine().map(str::to_owned),
-            reach: if node.needs_relay() { NodeAccess::Relayed } else { NodeAccess::Direct },
+            reach: if node.needs_relay() { Reachability::Relayed } else { Reachability::Direct },
             roles: roles(node.is_relay(), is_voter),
             gone_seconds: None,
             gauges: node.gauges().iter().map(|(name, value)| (name.to_owned(), value)).collect(),
@@ -175,7 +175,7 @@ impl NodeRow {
             services: node.services.clone(),
             address: node.addr,
             machine: Some(node.machine.clone()).filter(|name| !name.is_empty()),
-            reach: if node.needed_relay { NodeAccess::Relayed } else { NodeAccess::Direct },
+            reach: if node.needed_relay { Reachability::Relayed } else { Reachability::Direct },
             roles: roles(node.was_relay, node.was_voter),
             gone_seconds: Some(node.ago.as_secs()),
             gauges: BTreeMap::new(),
@@ -193,7 +193,7 @@ impl NodeRow {
     }
 
     pub(crate) fn is_relayed(&self) -> bool {
-        self.reach == NodeAccess::Relayed
+        self.reach == Reachability::Relayed
     }
 
     /// The cell for the column `heading`, or `-` if unknown.
@@ -312,7 +312,7 @@ impl NodeRow {
             services: Vec::new(),
             address: Some(([10, 0, 0, machine], 9443).into()),
             machine: Some(format!("h{machine}")),
-            reach: NodeAccess::Direct,
+            reach: Reachability::Direct,
             roles: Vec::new(),
             gauges: BTreeMap::new(),
             gauges_age_ms: None,

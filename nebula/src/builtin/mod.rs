@@ -44,9 +44,9 @@ pub(crate) fn run_in_task<T: Send + 'static, E: From<ServiceError> + Send + 'sta
 /// executor, for example), so that its timers still work.
 pub(crate) async fn in_runtime<T>(node: &Node, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    poll_fn(|task| {
+    poll_fn(|cx| {
         let _entered = Handle::try_current().is_err().then(|| node.runtime().enter());
-        work.as_mut().poll(task)
+        work.as_mut().poll(cx)
     })
     .await
 }

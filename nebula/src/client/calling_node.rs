@@ -183,16 +183,16 @@ pin_project_lite::pin_project! {
 impl<F: Future> Future for InRuntime<F> {
     type Output = F::Output;
 
-    fn poll(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         if !*this.has_started {
             // Calls that fail immediately may be retried in a tight loop, which must not starve
             // other tasks.
-            ready!(poll_proceed(task)).made_progress();
+            ready!(poll_proceed(cx)).made_progress();
             *this.has_started = true;
         }
         let _entered = enter(this.node.as_deref());
-        this.future.poll(task)
+        this.future.poll(cx)
     }
 }
 

@@ -169,8 +169,8 @@ async fn send(
     let mut count_guard = CastCountGuard::new(counts, method);
     let task = async move {
         let mut started = Some(started);
-        let result = poll_fn(|task| {
-            let polled = call.poll(&mut *payload, task);
+        let result = poll_fn(|cx| {
+            let polled = call.poll(&mut *payload, cx);
             if polled.is_pending()
                 && let Some(started) = started.take()
             {

@@ -202,14 +202,14 @@ impl CallDriver {
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<NextStep> {
         loop {
             let starts = std::mem::take(&mut self.should_start_next);
-            if starts && let Err(error) = self.start_attempt(payload, task) {
+            if starts && let Err(error) = self.start_attempt(payload, cx) {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
-            let result = self.poll_attempts(payload, task);
+            let result = self.poll_attempts(payload, cx);
             if starts && self.plan.policy.is_keyed() {
                 self.keep_order();
             }
@@ -228,7 +228,7 @@ impl CallDriver {
                     self.handle_failure(*error, is_input_taken(payload), can_resend)
                 }
                 None if self.running.is_none() && self.hedged.is_none() => Some(NextStep::PingCandidates),
-                None if self.loses_dial_race(task) || self.hedge_is_due(task) => None,
+                None if self.loses_dial_race(cx) || self.hedge_is_due(cx) => None,
                 None => return Poll::Pending,
             };
             if let Some(next) = next {
@@ -241,10 +241,10 @@ impl CallDriver {
     fn poll_attempts(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
         let Self { running, hedged, plan, candidates, repick, log, .. } = self;
-        let mut poll = |attempt: &mut RunningAttempt| match attempt.poll(plan, payload, task) {
+        let mut poll = |attempt: &mut RunningAttempt| match attempt.poll(plan, payload, cx) {
             Poll::Pending => None,
             Poll::Ready(Err(error)) => Some(Err(error)),
             Poll::Ready(Ok(headers)) => {
@@ -344,11 +344,11 @@ impl CallDriver {
     }
 
     /// Whether to start a hedged attempt alongside the slow attempt.
-    fn hedge_is_due(&mut self, task: &mut Context<'_>) -> bool {
+    fn hedge_is_due(&mut self, cx: &mut Context<'_>) -> bool {
         let (Some(timer), Some(local_node)) = (&mut self.hedge_timer, &self.local_node) else {
             return false;
         };
-        if !self.route.has_next() || timer.poll_unpin(task).is_pending() {
+        if !self.route.has_next() || timer.poll_unpin(cx).is_pending() {
             return false;
         }
         self.hedge_timer = None;

@@ -74,9 +74,9 @@ impl<M: Method> Future for Unicast<'_, M> {
     type Output = Result<Value<M>, CallError<Error<M>>>;
 
     #[inline]
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { state, values } = &mut *self;
-        let result = ready!(state.poll(values, task));
+        let result = ready!(state.poll(values, cx));
         Poll::Ready(values.take_result(result))
     }
 }
@@ -108,12 +108,12 @@ impl<'a> UnicastState<'a> {
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         if is_observed() {
-            return self.poll_observed(payload, task);
+            return self.poll_observed(payload, cx);
         }
-        self.poll_unobserved(payload, task)
+        self.poll_unobserved(payload, cx)
     }
 
     /// Polls the call. Before the first poll it runs the interceptors and creates the span, if
@@ -123,7 +123,7 @@ impl<'a> UnicastState<'a> {
     fn poll_observed(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         if let Self::New(spec) = self {
             let kind = if spec.method.client().is_some() { "one" } else { "raw" };
@@ -132,7 +132,7 @@ impl<'a> UnicastState<'a> {
                 *self = Self::Observed(Box::new((call, span)));
             }
         }
-        self.poll_unobserved(payload, task)
+        self.poll_unobserved(payload, cx)
     }
 
     /// Polls the call without interceptors and span. Not inlined, so that there is one copy, which
@@ -141,16 +141,16 @@ impl<'a> UnicastState<'a> {
     fn poll_unobserved(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         let Self::New(spec) = self else {
             cold_path();
-            return self.poll_started(payload, task);
+            return self.poll_started(payload, cx);
         };
         // Calls that complete immediately may be made in a tight loop, which must not starve other
         // tasks. The guard is forgotten because dropping it would refund the coop budget.
-        std::mem::forget(ready!(poll_proceed(task)));
-        match begin(spec, payload, task) {
+        std::mem::forget(ready!(poll_proceed(cx)));
+        match begin(spec, payload, cx) {
             ControlFlow::Break(result) => {
                 if let Err(error) = &result {
                     spec.record_failure(error);
@@ -160,7 +160,7 @@ impl<'a> UnicastState<'a> {
             }
             ControlFlow::Continue(next) => {
                 *self = next;
-                self.poll_started(payload, task)
+                self.poll_started(payload, cx)
             }
         }
     }
@@ -171,11 +171,11 @@ impl<'a> UnicastState<'a> {
     fn poll_started(
         &mut self,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         let result = loop {
             match self {
-                Self::Driven(driver) => match ready!(driver.poll(payload, task)) {
+                Self::Driven(driver) => match ready!(driver.poll(payload, cx)) {
                     NextStep::End(result) => {
                         driver.record_failure(&result);
                         break result;
@@ -185,7 +185,7 @@ impl<'a> UnicastState<'a> {
                     }
                     NextStep::PingCandidates => self.start_search(CallDriver::ping_candidates),
                 },
-                Self::Inline(call) => match ready!(call.poll(payload, task)) {
+                Self::Inline(call) => match ready!(call.poll(payload, cx)) {
                     Ok(headers) => {
                         report_reply(&call.spec, &call.start, headers, payload);
                         break Ok(());
@@ -201,13 +201,13 @@ impl<'a> UnicastState<'a> {
                         );
                     }
                 },
-                Self::Searching(search) => match ready!(search.as_mut().poll(task)) {
+                Self::Searching(search) => match ready!(search.as_mut().poll(cx)) {
                     Ok(driver) => *self = Self::Driven(driver),
                     Err(error) => break Err(error),
                 },
                 Self::Observed(observed) => {
                     let (call, span) = &mut **observed;
-                    let result = ready!(span.poll(|| call.poll_unobserved(payload, task)));
+                    let result = ready!(span.poll(|| call.poll_unobserved(payload, cx)));
                     span.finish_call(&result, payload);
                     break result;
                 }
@@ -236,7 +236,7 @@ impl<'a> UnicastState<'a> {
 fn begin<'a>(
     spec: &mut CallSpec<'a>,
     payload: &mut dyn CallPayload,
-    task: &mut Context<'_>,
+    cx: &mut Context<'_>,
 ) -> ControlFlow<Result<(), CallError>, UnicastState<'a>> {
     let (start, precheck) = CallStart::now(spec);
     if let Err(error) = precheck {
@@ -250,7 +250,7 @@ fn begin<'a>(
                     cold_path();
                     LocalStart::New(None)
                 }
-                _ => match run_inline((&served, position), local_node, &start, payload, task) {
+                _ => match run_inline((&served, position), local_node, &start, payload, cx) {
                     Ok(headers) => {
                         report_reply(spec, &start, headers, payload);
                         return ControlFlow::Break(Ok(()));

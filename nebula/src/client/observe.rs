@@ -125,7 +125,7 @@ pub(crate) async fn in_span<T>(
 ) -> T {
     let Some(span) = span else { return future.await };
     let mut future = pin!(future);
-    poll_fn(|task| span.poll(|| future.as_mut().poll(task))).await
+    poll_fn(|cx| span.poll(|| future.as_mut().poll(cx))).await
 }
 
 /// Records an attempt on the named node for the call that is currently being polled.

@@ -50,7 +50,7 @@ impl NodeRef {
     }
 
     /// The placeholder for a name that no eligible node has.
-    pub(crate) fn absent(name: Arc<str>) -> Self {
+    pub(crate) fn placeholder(name: Arc<str>) -> Self {
         Self { id: NodeId::from_bytes([0; 32]), name }
     }
 

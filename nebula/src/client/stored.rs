@@ -326,7 +326,7 @@ impl StoredCall {
                 UnicastState::New(CallSpec { options, ..CallSpec::new(&client_state, method) });
             let mut payload =
                 StoredPayload { args: self.args.clone(), fallible: self.fallible, error: None };
-            let outcome = poll_fn(|task| call.poll(&mut payload, task)).await;
+            let outcome = poll_fn(|cx| call.poll(&mut payload, cx)).await;
             let result = match payload.error {
                 Some(error) if outcome.is_ok() => Err(CallError::App(error)),
                 _ => outcome.map_err(CallError::widen),

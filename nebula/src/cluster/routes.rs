@@ -364,8 +364,8 @@ impl RoutesWatch {
 impl Stream for RoutesWatch {
     type Item = Routes;
 
-    fn poll_next(mut self: Pin<&mut Self>, task: &mut task::Context<'_>) -> Poll<Option<Routes>> {
-        self.0.poll_next_unpin(task)
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Routes>> {
+        self.0.poll_next_unpin(cx)
     }
 }
 

@@ -158,7 +158,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
         let actors = Arc::clone(&self.actors);
         let info = actors.info.at(self.method);
         let task = async move {
-            let method = poll_fn(|task| running.poll(&actors, task, &mut *values));
+            let method = poll_fn(|cx| running.poll(&actors, cx, &mut *values));
             let method = tokio::time::timeout_at(control.deadline(), in_scope(scope, method));
             if let Ok(Err(panicked)) = method.await {
                 let key = Safe(&key);

@@ -87,7 +87,7 @@ pub(super) async fn in_scope<R>(
     work: impl Future<Output = R>,
 ) -> Result<R, Interruption> {
     let mut work = pin!(work);
-    poll_fn(|task| match scope.enter(|| work.as_mut().poll(task)) {
+    poll_fn(|cx| match scope.enter(|| work.as_mut().poll(cx)) {
         Ok(polled) => polled.map(Ok),
         Err(panic) => Poll::Ready(Err(Interruption::Panicked(panic_message(panic)))),
     })

@@ -196,7 +196,7 @@ where
         };
         let mut service = self.service.lock().clone();
         let mut response = pin!(async move {
-            poll_fn(|task| service.poll_ready(task)).await?;
+            poll_fn(|cx| service.poll_ready(cx)).await?;
             service.call(request).await
         });
         let result = loop {

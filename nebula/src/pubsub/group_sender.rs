@@ -15,7 +15,7 @@ use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{GroupJob, DispatchFailure};
 use super::logic::outbox::WorkerGroup;
-use super::logic::subscribing_nodes::{PREFIX, group_service};
+use super::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, group_service};
 use super::sender::is_permanent_error;
 use super::topic::Topic;
 use super::worker_health::WorkerHealth;
@@ -185,7 +185,7 @@ pub(super) fn draining_workers(node: &Node) -> Vec<ServiceInstance> {
     let mut services = node.local_services();
     services.retain(|service| {
         let name = service.name();
-        name.starts_with(PREFIX)
+        name.starts_with(EVENT_SERVICE_PREFIX)
             && node.served(name).is_some_and(|it| it.is_closed() && it.accepts_local(false))
     });
     services.iter().map(|service| service.info()).collect()

@@ -195,9 +195,9 @@ mod tests {
             let (slots, polls) = (WorkerSlots::new(count), AtomicUsize::new(0));
             let events = (0..50).map(async |_| {
                 let mut slot = Box::pin(slots.take(node(1), false));
-                let slot = poll_fn(|task| {
+                let slot = poll_fn(|cx| {
                     polls.fetch_add(1, Ordering::Relaxed);
-                    slot.as_mut().poll(task)
+                    slot.as_mut().poll(cx)
                 });
                 slot.await.unwrap().run(sleep(time * MS).boxed()).await;
             });

@@ -144,8 +144,8 @@ fn poll_to_reply(
     encoding: CallEncoding,
     mut values: Box<dyn TypedPayload>,
 ) -> rpc::HandlerFuture {
-    Box::pin(poll_fn(move |task| {
-        let headers = ready!(call.poll(&mut *values, task))
+    Box::pin(poll_fn(move |cx| {
+        let headers = ready!(call.poll(&mut *values, cx))
             .map_err(|failure| failure.into_handler_error())?;
         call.count_reply(&mut *values);
         Poll::Ready(encode(&control, encoding, &mut *values, headers))

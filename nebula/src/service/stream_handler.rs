@@ -31,15 +31,15 @@ impl StreamingCall {
     /// Runs the handler, and sends its items as they are produced. Returns the reply headers if the
     /// handler returned a single value instead of a stream.
     pub(crate) async fn run(&mut self) -> Result<Option<Headers>, HandlerError> {
-        let stream_opened = poll_fn(|task| {
-            let polled = self.poll(task);
+        let stream_opened = poll_fn(|cx| {
+            let polled = self.poll(cx);
             let has_begun = self.items.lock().has_begun;
             if has_begun {
                 Poll::Ready(Ok(polled))
             } else if polled.is_ready() {
                 polled.map(Err)
             } else {
-                self.poll_stop(None, task).map(|stopped| Err(Err(stopped)))
+                self.poll_stop(None, cx).map(|stopped| Err(Err(stopped)))
             }
         });
         let polled = match stream_opened.await {
@@ -81,14 +81,14 @@ impl StreamingCall {
         let mut idle_timer = IdleTimer::new(self.idle_timeout);
         let mut polled = Some(polled);
         let mut result = None;
-        poll_fn(|task| {
+        poll_fn(|cx| {
             for _ in 0..BUFFERS_PER_POLL {
                 if result.is_none() {
-                    result = self.poll_items(&mut polled, task);
+                    result = self.poll_items(&mut polled, cx);
                 }
                 let mut encoded = self.items.lock();
                 let was_full = encoded.items.is_full();
-                match writer.poll_flush(&mut encoded.items, task) {
+                match writer.poll_flush(&mut encoded.items, cx) {
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(unread_stream_error(error))),
                     Poll::Ready(Ok(())) => {
                         idle_timer.reset();
@@ -99,16 +99,16 @@ impl StreamingCall {
                             continue;
                         }
                     }
-                    Poll::Pending if idle_timer.poll(writer.progress(), task).is_ready() => {
+                    Poll::Pending if idle_timer.poll(writer.progress(), cx).is_ready() => {
                         return Poll::Ready(Err(self.record_stop(StopReason::Idle)));
                     }
                     Poll::Pending => {}
                 }
                 drop(encoded);
-                return self.poll_stop(Some(writer.progress()), task).map(Err);
+                return self.poll_stop(Some(writer.progress()), cx).map(Err);
             }
-            task.waker().wake_by_ref();
-            self.poll_stop(Some(writer.progress()), task).map(Err)
+            cx.waker().wake_by_ref();
+            self.poll_stop(Some(writer.progress()), cx).map(Err)
         })
         .await
     }

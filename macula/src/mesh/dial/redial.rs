@@ -31,7 +31,7 @@ const ADVERTISED_ADDR_DIAL_ATTEMPTS: usize = 3;
 impl Dialler {
     /// Redials a peer that is unresponsive on its connection. Does nothing if that was
     /// just done.
-    pub(in crate::mesh) fn try_another_path(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
+    pub(in crate::mesh) fn redial_unresponsive(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
         let peer = self.connections.peer_identity(unresponsive);
         let other_path = if self.may_tunnel_to(&peer.id) {
             self.cluster.is_relay(&peer.id).then_some(peer.addr)

@@ -91,9 +91,9 @@ impl DeadlineWatch {
         // after an inline poll, the handler's next poll is a no-op, and that no-op must happen now.
         let mut handler = pin!(handler);
         let mut aborted = pin!(unconstrained(self.aborted()));
-        poll_fn(move |task| match handler.as_mut().poll(task) {
+        poll_fn(move |cx| match handler.as_mut().poll(cx) {
             Poll::Pending => {
-                let failure = ready!(aborted.as_mut().poll(task));
+                let failure = ready!(aborted.as_mut().poll(cx));
                 Poll::Ready(LocalOutcome::Failed(None, Box::new(failure(Phase::Run, executed()))))
             }
             result => result,
@@ -111,7 +111,7 @@ pub(super) struct AdmittedHandler {
 
 impl AdmittedHandler {
     pub(super) async fn run(mut self) -> LocalOutcome {
-        let result = poll_fn(|task| self.call.poll(&mut *self.values, task)).await;
+        let result = poll_fn(|cx| self.call.poll(&mut *self.values, cx)).await;
         if result.is_ok() {
             self.permit.complete();
         }
@@ -177,13 +177,13 @@ struct UploadTimeouts {
 }
 
 impl UploadTimeouts {
-    fn poll(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Box<Failure>> {
         let progress = self.input.progress();
         let Some(finished_at) = progress.finished_at() else {
-            return self.idle_timer.poll(progress.items(), task).map(|()| RpcError::Idle.into());
+            return self.idle_timer.poll(progress.items(), cx).map(|()| RpcError::Idle.into());
         };
         let deadline = || Box::pin(sleep_until(finished_at + self.reply_timeout));
-        ready!(unconstrained(self.reply_timer.get_or_insert_with(deadline)).poll_unpin(task));
+        ready!(unconstrained(self.reply_timer.get_or_insert_with(deadline)).poll_unpin(cx));
         Poll::Ready(Box::new(Failure::TimedOut(Phase::Run, Executed::Yes)))
     }
 }
@@ -214,15 +214,15 @@ impl LocalStreams {
         let Self { opened, sent, mut stop, mut upload } = self;
         // The handler may send its items and return with the last of the task's coop budget.
         let mut opened = unconstrained(opened).fuse();
-        let opening = poll_fn(|task| {
-            let result = poll_handler(&mut handler, &stop, task);
-            if let Poll::Ready(Ok(items)) = opened.poll_unpin(task) {
+        let opening = poll_fn(|cx| {
+            let result = poll_handler(&mut handler, &stop, cx);
+            if let Poll::Ready(Ok(items)) = opened.poll_unpin(cx) {
                 return Poll::Ready(Ok((items, result)));
             }
-            let failure = match (result, stop.poll(None, task), &mut upload) {
+            let failure = match (result, stop.poll(None, cx), &mut upload) {
                 (Poll::Ready(result), ..) => return Poll::Ready(Err(result)),
                 (_, Poll::Ready(reason), _) => reason.into(),
-                (.., Some(upload)) => ready!(upload.poll(task)),
+                (.., Some(upload)) => ready!(upload.poll(cx)),
                 (.., None) => return Poll::Pending,
             };
             Poll::Ready(Err(LocalOutcome::Failed(None, failure)))
@@ -234,11 +234,11 @@ impl LocalStreams {
         if let Poll::Ready(result) = result {
             handler = future::ready(result).boxed();
         }
-        let call = poll_fn(move |task| match poll_handler(&mut handler, &stop, task) {
+        let call = poll_fn(move |cx| match poll_handler(&mut handler, &stop, cx) {
             Poll::Ready(LocalOutcome::Failed(_, failure)) => Poll::Ready(Err(failure)),
             Poll::Ready(_) => Poll::Ready(Ok(())),
             Poll::Pending => {
-                stop.poll(Some(sent.load(Relaxed)), task).map(|reason| Err(reason.into()))
+                stop.poll(Some(sent.load(Relaxed)), cx).map(|reason| Err(reason.into()))
             }
         });
         let items = OpenedItems::Local { items, call: call.boxed() };
@@ -249,10 +249,10 @@ impl LocalStreams {
 fn poll_handler(
     handler: &mut BoxFuture<'static, LocalOutcome>,
     stop: &StopWatcher,
-    task: &mut Context<'_>,
+    cx: &mut Context<'_>,
 ) -> Poll<LocalOutcome> {
-    let polled = handler.poll_unpin(task);
-    match stop.poll_input(task) {
+    let polled = handler.poll_unpin(cx);
+    match stop.poll_input(cx) {
         Poll::Ready(reason) => Poll::Ready(LocalOutcome::Failed(None, reason.into())),
         Poll::Pending => polled,
     }

@@ -92,11 +92,11 @@ impl RunningAttempt {
         &mut self,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         match self {
-            Self::Local(attempt) => attempt.poll(plan, payload, task),
-            Self::Remote(attempt) => attempt.poll(plan, payload, task),
+            Self::Local(attempt) => attempt.poll(plan, payload, cx),
+            Self::Remote(attempt) => attempt.poll(plan, payload, cx),
         }
     }
 }

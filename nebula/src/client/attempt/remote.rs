@@ -138,17 +138,17 @@ impl RemoteAttempt {
         &mut self,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
         let local_node = plan.streams.map(|_| Arc::clone(&self.request.local_node));
         let _entered = local_node.as_deref().and_then(|node| enter(Some(node)));
         while !std::mem::take(&mut self.is_waker_registered) {
-            if self.barrier.as_mut().is_some_and(|it| it.poll_unpin(task).is_pending()) {
+            if self.barrier.as_mut().is_some_and(|it| it.poll_unpin(cx).is_pending()) {
                 break;
             }
             self.barrier = None;
-            let Poll::Ready(response) = Pin::new(&mut self.response_future).poll(task) else {
+            let Poll::Ready(response) = Pin::new(&mut self.response_future).poll(cx) else {
                 break;
             };
             let next = match self.next_encoding(&response, plan, payload) {
@@ -158,12 +158,12 @@ impl RemoteAttempt {
             };
             self.request.encoding = next;
             self.request.time_budget = response.term;
-            if let Err(reason) = self.resend(plan, payload, task) {
+            if let Err(reason) = self.resend(plan, payload, cx) {
                 return Poll::Ready(Err(self.failed_attempt(Failure::Unencodable(reason), plan)));
             }
         }
         let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
-        ready!(cancelled.as_mut().poll(task));
+        ready!(cancelled.as_mut().poll(cx));
         let failure = if self.has_sent() {
             Failure::Cancelled(Phase::Run, rpc::Executed::Unknown)
         } else {

@@ -178,10 +178,10 @@ impl FanoutCall {
         if timer.deadline() != due {
             timer.as_mut().reset(due);
         }
-        let next = poll_fn(|task| match attempts.poll_next_unpin(task) {
+        let next = poll_fn(|cx| match attempts.poll_next_unpin(cx) {
             Poll::Ready(result) => Poll::Ready(Ok(result)),
             // A local handler may have exhausted the task's coop budget.
-            Poll::Pending => unconstrained(timer.as_mut()).poll_unpin(task).map(Err),
+            Poll::Pending => unconstrained(timer.as_mut()).poll_unpin(cx).map(Err),
         });
         match next.await {
             Ok(None) => return false,
@@ -200,7 +200,7 @@ impl FanoutCall {
     async fn expire(&mut self) {
         while let Some(attempts) = &mut self.attempts
             && let Poll::Ready(Some(result)) =
-                unconstrained(poll_fn(|task| Poll::Ready(attempts.poll_next_unpin(task)))).await
+                unconstrained(poll_fn(|cx| Poll::Ready(attempts.poll_next_unpin(cx)))).await
         {
             self.accept(result);
         }

@@ -63,8 +63,8 @@ pub(super) type StartedAttempt = Result<(TargetAttempt, AttemptDeadline), CallEr
 impl Future for TargetAttempt {
     type Output = FanoutAttemptResult;
 
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
-        self.result.poll_unpin(task)
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.result.poll_unpin(cx)
     }
 }
 
@@ -274,7 +274,7 @@ async fn run_attempt(
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptResult {
     let mut watched = TimeoutGuard { attempt, plan: &plan, has_ended: false };
-    let result = poll_fn(|task| watched.attempt.poll(&plan, &mut *values, task)).await;
+    let result = poll_fn(|cx| watched.attempt.poll(&plan, &mut *values, cx)).await;
     watched.has_ended = true;
     let result = match result {
         Ok(headers) => Ok((values, headers)),

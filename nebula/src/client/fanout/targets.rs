@@ -182,7 +182,7 @@ impl Targets {
         let nodes = replicas.names.iter().map(|name| {
             found.next_if(|node| node.name == *name).cloned().unwrap_or_else(|| {
                 missing.push(name.to_string());
-                NodeRef::absent(Arc::clone(name))
+                NodeRef::placeholder(Arc::clone(name))
             })
         });
         let mut targets = Self::exactly(nodes.collect());

@@ -94,8 +94,8 @@ impl ForwardedCall<'_> {
 
 impl ForwardedAttempt<'_> {
     pub(super) fn return_type(&self) -> Option<ReturnTypeInfo> {
-        let replies = &self.call.forwarder.replies;
-        self.ticket.counts_for_error_rate.then(|| replies.get_or_request(self.call, self.target))?
+        let return_types = &self.call.forwarder.return_types;
+        self.ticket.counts_for_error_rate.then(|| return_types.get_or_request(self.call, self.target))?
     }
 
     fn is_error(&self, value: &[u8], is_result: fn(ReturnTypeInfo) -> bool) -> bool {

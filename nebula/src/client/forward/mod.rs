@@ -78,7 +78,7 @@ pub struct Forwarder {
     /// Whether the targets run the calls, and do not forward them again.
     is_last_hop: bool,
     types: NodeTypes,
-    replies: Arc<ReturnTypeCache>,
+    return_types: Arc<ReturnTypeCache>,
 }
 
 impl Forwarder {
@@ -95,7 +95,7 @@ impl Forwarder {
             methods: methods.iter().map(method).collect(),
             is_last_hop,
             types: NodeTypes::default(),
-            replies: Arc::default(),
+            return_types: Arc::default(),
         }
     }
 
@@ -167,7 +167,7 @@ impl ForwardedCall<'_> {
     }
 
     async fn run(&self) -> Result<Answer, RpcError> {
-        let control = &self.incoming.lease;
+        let lease = &self.incoming.lease;
         let mut began = Instant::now();
         let mut route = Route::new(self.hints.is_idempotent);
         route.begin_round(self, began);
@@ -177,7 +177,7 @@ impl ForwardedCall<'_> {
         let mut attempts = 0;
         for step in 0..MAX_ATTEMPTS + MAX_SKIPPED {
             if std::mem::take(&mut must_ping) {
-                Box::pin(peers::ping_candidates(self.mesh(), &mut route, self, control.deadline())).await;
+                Box::pin(peers::ping_candidates(self.mesh(), &mut route, self, lease.deadline())).await;
             }
             let Some(target) = route.next(self).map(|at| &self.hop.targets()[at]) else { break };
             let load = route.current().filter(|_| !self.policy.is_keyed()).map_or(0, |it| it.load);
@@ -196,13 +196,13 @@ impl ForwardedCall<'_> {
             let is_last = attempts + 1 == MAX_ATTEMPTS;
             let can_fail_over =
                 !is_last && route.has_reachable_next() && route.can_survive_node_loss(self.router);
-            let race = peers::race_dial(self.mesh(), &route, control.deadline());
+            let race = peers::race_dial(self.mesh(), &route, lease.deadline());
             let race = race.filter(|_| !self.policy.is_keyed()).map(|it| (it, SentFlag::default()));
             let sent = race.as_ref().map(|(_, sent)| sent.clone());
             let race_winner = async {
                 let (mut race, sent) = race?;
-                let poll = |task: &mut std::task::Context<'_>| {
-                    if sent.yet() { None.into() } else { race.as_mut().poll(task) }
+                let poll = |cx: &mut std::task::Context<'_>| {
+                    if sent.yet() { None.into() } else { race.as_mut().poll(cx) }
                 };
                 std::future::poll_fn(poll).await
             };
@@ -223,13 +223,13 @@ impl ForwardedCall<'_> {
                 }
             };
             attempts += 1;
-            let failed = RetryInfo::from_error(&error, error.executed(), false);
-            let failed = RetryInfo { may_retry_node: false, ..failed };
+            let retry_info = RetryInfo::from_error(&error, error.executed(), false);
+            let retry_info = RetryInfo { may_retry_node: false, ..retry_info };
             if !self.record_error(error, target, load, &mut errors)? || is_last {
                 break;
             }
-            match route.after_failure(self, failed, began.elapsed(), control.deadline(), false) {
-                Some(RetryDecision::TryNext) => must_ping = failed.lost,
+            match route.after_failure(self, retry_info, began.elapsed(), lease.deadline(), false) {
+                Some(RetryDecision::TryNext) => must_ping = retry_info.lost,
                 _ => break,
             }
         }

@@ -57,7 +57,7 @@ impl ForwardedAttempt<'_> {
     /// Requests the caller's input stream only once the handler reads it, so that the call can fail
     /// over until then.
     async fn forward_input(&self, mut input: CallInput) {
-        if poll_fn(|task| input.writer.poll_wanted(task)).await.is_err() {
+        if poll_fn(|cx| input.writer.poll_wanted(cx)).await.is_err() {
             return;
         }
         let Some(mut items) = self.call.incoming.lease.input_items() else { return };
@@ -65,8 +65,8 @@ impl ForwardedAttempt<'_> {
         // From here on the caller enforces the deadline, and cancels the call when it expires.
         self.call.incoming.lease.lift_deadline();
         input.begin();
-        let next = |writer: &mut ItemWriter, task: &mut Context<'_>| match items.poll_next(task) {
-            Poll::Pending => writer.poll_done(task).map(|_| Err(Interrupted::ReceiverClosed)),
+        let next = |writer: &mut ItemWriter, cx: &mut Context<'_>| match items.poll_next(cx) {
+            Poll::Pending => writer.poll_done(cx).map(|_| Err(Interrupted::ReceiverClosed)),
             ready => ready.map_err(Interrupted::Source),
         };
         let forwarded = self.forward_items(next, &mut input.writer, &AtomicBool::default()).await;
@@ -74,7 +74,7 @@ impl ForwardedAttempt<'_> {
         match forwarded {
             Ok(()) => {
                 // The reply reports a failure.
-                let _ = poll_fn(|task| input.writer.poll_done(task)).await;
+                let _ = poll_fn(|cx| input.writer.poll_done(cx)).await;
                 if !self.has_reply_stream.load(Ordering::Relaxed) {
                     self.set_caller_timeout(Some(self.timeout));
                 }
@@ -108,8 +108,8 @@ impl ForwardedAttempt<'_> {
         };
         let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
         let mut is_waiting = false;
-        let next = |_: &mut ItemWriter, task: &mut Context<'_>| {
-            let polled = items.poll_next(task);
+        let next = |_: &mut ItemWriter, cx: &mut Context<'_>| {
+            let polled = items.poll_next(cx);
             if let Poll::Ready(Ok(Some(item))) = &polled {
                 self.record_item(item);
             }
@@ -146,9 +146,9 @@ impl ForwardedAttempt<'_> {
         let mut is_first = true;
         loop {
             let mut bytes = 0;
-            let gather = poll_fn(|task| {
+            let gather = poll_fn(|cx| {
                 while !buffer.is_full() {
-                    match next(writer, task) {
+                    match next(writer, cx) {
                         Poll::Ready(Ok(Some(item))) => {
                             bytes += item.len();
                             push(&mut buffer, item);
@@ -167,7 +167,7 @@ impl ForwardedAttempt<'_> {
             if let Some(Ok(())) = end {
                 buffer.push_end();
             }
-            let flushed = poll_fn(|task| writer.poll_flush(&mut buffer, task)).await;
+            let flushed = poll_fn(|cx| writer.poll_flush(&mut buffer, cx)).await;
             flushed.map_err(|_| Interrupted::ReceiverClosed)?;
             has_progressed.store(true, Ordering::Relaxed);
             let delay = self.call.hop.pace(bytes);

@@ -297,7 +297,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
             CallSpec { options, target, wants_stream, ..CallSpec::new(&client_state, method.clone()) };
         let mut call = UnicastState::New(spec);
         let mut payload = JsonPayload::new(Some(args));
-        match poll_fn(|task| call.poll(&mut payload, task)).await {
+        match poll_fn(|cx| call.poll(&mut payload, cx)).await {
             Ok(()) => Ok((payload, metadata)),
             Err(CallError::NoProvider(why)) => {
                 let (service, method) = method.names();

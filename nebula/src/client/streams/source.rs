@@ -102,7 +102,7 @@ pub(super) trait ItemFormat: 'static {
     /// The next item of a handler.
     fn poll_local(
         items: &mut Self::Local,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<DecodedItem<Self>>>;
     /// Decodes an item received from a remote node.
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
@@ -148,12 +148,12 @@ impl<F: ItemFormat> ReplyStream<F> {
 
     fn poll_item(
         &mut self,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
         match &mut self.source {
             ItemSource::Finished => Poll::Ready(Ok(None)),
             ItemSource::Remote { items, codec } => {
-                let item = ready!(items.poll_next(task))?;
+                let item = ready!(items.poll_next(cx))?;
                 let log = self.origin.local_node.as_ref().map(|node| &node.dropped_fields);
                 let method = self.origin.method.info();
                 let read = |item| {
@@ -163,19 +163,19 @@ impl<F: ItemFormat> ReplyStream<F> {
             }
             ItemSource::Local { items, handler } => {
                 let _entered = enter(self.origin.local_node.as_deref());
-                poll_handler::<F>(items, handler, task)
+                poll_handler::<F>(items, handler, cx)
             }
         }
     }
 
     /// Resolves when the idle timeout expires.
-    fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Box<Failure>> {
         if let Some(tracked) = &mut self.origin.tracked {
             tracked.reader_deadline = OuterCall::deadline();
         }
         let _entered = enter(self.origin.local_node.as_deref());
         // Each item resets the timer.
-        self.idle_timer.poll(0, task).map(|()| RpcError::Idle.into())
+        self.idle_timer.poll(0, cx).map(|()| RpcError::Idle.into())
     }
 }
 
@@ -183,10 +183,10 @@ impl<F: ItemFormat> ReplyStream<F> {
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Local,
     handler: &mut MaybeDone<LocalHandlerFuture>,
-    task: &mut Context<'_>,
+    cx: &mut Context<'_>,
 ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
     loop {
-        let item = F::poll_local(items, task);
+        let item = F::poll_local(items, cx);
         if let Poll::Ready(Some(item)) = item {
             return Poll::Ready(Ok(Some(item)));
         }
@@ -196,8 +196,8 @@ fn poll_handler<F: ItemFormat>(
             ready!(item);
             return Poll::Ready(std::mem::replace(result, Ok(())).map(|()| None));
         }
-        if handler.poll_unpin(task).is_pending() {
-            return match F::poll_local(items, task) {
+        if handler.poll_unpin(cx).is_pending() {
+            return match F::poll_local(items, cx) {
                 Poll::Ready(Some(item)) => Poll::Ready(Ok(Some(item))),
                 _ => Poll::Pending,
             };
@@ -208,10 +208,10 @@ fn poll_handler<F: ItemFormat>(
 impl<F: ItemFormat> Stream for ReplyStream<F> {
     type Item = Result<F::Value, CallError<F::Error>>;
 
-    fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let item = match self.poll_item(task) {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let item = match self.poll_item(cx) {
             Poll::Ready(item) => item,
-            Poll::Pending => Err(ready!(self.poll_idle(task))),
+            Poll::Pending => Err(ready!(self.poll_idle(cx))),
         };
         self.idle_timer.reset();
         let error = match item {
@@ -254,9 +254,9 @@ impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for TypedItems<S, R> {
 
     fn poll_local(
         local: &mut Self::Local,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<DecodedItem<Self>>> {
-        local.items.poll_recv(task).map(|item| item.map(|item| Ok(S::split(item))))
+        local.items.poll_recv(cx).map(|item| item.map(|item| Ok(S::split(item))))
     }
 
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
@@ -280,10 +280,10 @@ impl<V: Wire> ItemFormat for JsonItems<V> {
 
     fn poll_local(
         local: &mut Self::Local,
-        task: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<DecodedItem<Self>>> {
         let mut items = ItemBuffer::default();
-        let encoded = local.poll_encode(CallCodec::Json, &mut items, task);
+        let encoded = local.poll_encode(CallCodec::Json, &mut items, cx);
         let mut read = || {
             let item = items.take_items().pop().unwrap_or_default();
             Self::read(&item, CallCodec::Json)

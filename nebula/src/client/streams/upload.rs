@@ -36,7 +36,7 @@ async fn upload(
 ) {
     // A node that rejects the call never requests the items, so they stay available for another
     // node.
-    if poll_fn(|task| call.writer.poll_wanted(task)).await.is_err() {
+    if poll_fn(|cx| call.writer.poll_wanted(cx)).await.is_err() {
         return;
     }
     let Some(items) = input.take() else {
@@ -61,15 +61,15 @@ async fn send_input(
     let mut buffer = ItemBuffer::default();
     let mut idle_timer = IdleTimer::new(idle_timeout);
     let mut has_begun = false;
-    let sent = poll_fn(|task| {
-        let sent = poll_send(&mut *items, codec, &mut buffer, &mut call.writer, task);
+    let sent = poll_fn(|cx| {
+        let sent = poll_send(&mut *items, codec, &mut buffer, &mut call.writer, cx);
         let has_items = sent.is_ready() || !buffer.is_empty() || call.writer.has_sent();
         if has_items && !std::mem::replace(&mut has_begun, true) {
             // From now on, the next item may take arbitrarily long.
             call.begin();
         }
         match sent {
-            Poll::Pending => poll_idle(&mut idle_timer, call, task).map(Err),
+            Poll::Pending => poll_idle(&mut idle_timer, call, cx).map(Err),
             sent => sent,
         }
     });
@@ -80,14 +80,14 @@ async fn send_input(
     }
     drop(items);
     buffer.push_end();
-    poll_fn(|task| {
+    poll_fn(|cx| {
         // If the stream has failed, the remaining items are never read.
-        let done = match call.writer.poll_flush(&mut buffer, task) {
-            Poll::Ready(_) => call.writer.poll_done(task),
+        let done = match call.writer.poll_flush(&mut buffer, cx) {
+            Poll::Ready(_) => call.writer.poll_done(cx),
             Poll::Pending => Poll::Pending,
         };
         match done {
-            Poll::Pending => poll_idle(&mut idle_timer, call, task).map(Err),
+            Poll::Pending => poll_idle(&mut idle_timer, call, cx).map(Err),
             done => done.map_err(|_| UploadError::Stopped),
         }
     })
@@ -96,13 +96,13 @@ async fn send_input(
 
 /// Resolves when the upload makes no progress for the idle timeout while the caller waits for the
 /// handler. Once the handler sends items itself, both sides may be idle.
-fn poll_idle(idle_timer: &mut IdleTimer, call: &CallInput, task: &mut Context<'_>) -> Poll<UploadError> {
-    ready!(idle_timer.poll(call.writer.progress(), task));
+fn poll_idle(idle_timer: &mut IdleTimer, call: &CallInput, cx: &mut Context<'_>) -> Poll<UploadError> {
+    ready!(idle_timer.poll(call.writer.progress(), cx));
     if call.awaits_reply() {
         Poll::Ready(UploadError::Idle)
     } else {
         idle_timer.reset();
-        idle_timer.poll(call.writer.progress(), task).map(|()| UploadError::Idle)
+        idle_timer.poll(call.writer.progress(), cx).map(|()| UploadError::Idle)
     }
 }
 
@@ -121,23 +121,23 @@ fn poll_send(
     codec: CallCodec,
     buffer: &mut ItemBuffer,
     writer: &mut ItemWriter,
-    task: &mut Context<'_>,
+    cx: &mut Context<'_>,
 ) -> Poll<Result<(), UploadError>> {
     loop {
         // Yield cooperatively, because the caller's stream and the connection may both always be
         // ready.
-        ready!(poll_proceed(task)).made_progress();
+        ready!(poll_proceed(cx)).made_progress();
         while !buffer.is_full()
-            && let Poll::Ready(encoded) = items.poll_encode(codec, buffer, task)
+            && let Poll::Ready(encoded) = items.poll_encode(codec, buffer, cx)
         {
             let Some(encoded) = encoded else { return Poll::Ready(Ok(())) };
             encoded.map_err(UploadError::Source)?;
         }
         let is_full = buffer.is_full();
-        ready!(writer.poll_flush(buffer, task)).map_err(|_| UploadError::Stopped)?;
+        ready!(writer.poll_flush(buffer, cx)).map_err(|_| UploadError::Stopped)?;
         if !is_full {
             // The next item may never arrive, so also watch for the handler to stop reading.
-            return writer.poll_done(task).map(|_| Err(UploadError::Stopped));
+            return writer.poll_done(cx).map(|_| Err(UploadError::Stopped));
         }
     }
 }

@@ -225,7 +225,7 @@ impl<T: Send + 'static> Incoming<T> {
     ///
     /// This method is cancel safe.
     pub async fn try_next(&mut self) -> io::Result<Option<T>> {
-        let item = poll_fn(|task| self.poll_read(task)).await;
+        let item = poll_fn(|cx| self.poll_read(cx)).await;
         item.transpose().map_err(|reason| io::Error::new(io::ErrorKind::UnexpectedEof, reason))
     }
 
@@ -309,8 +309,8 @@ impl<T> Drop for Incoming<T> {
 impl<T: Wire> Incoming<T> {
     /// Creates the stream of items that a remote caller sends.
     pub(super) fn from_reader(mut reader: ItemReader, decoder: ItemDecoder) -> Self {
-        let items = futures_util::stream::poll_fn(move |task| {
-            Poll::Ready(match ready!(reader.poll_next(task)) {
+        let items = futures_util::stream::poll_fn(move |cx| {
+            Poll::Ready(match ready!(reader.poll_next(cx)) {
                 Ok(item) => item.map(|item| decoder.read::<Shape<false>, T>(&item)),
                 // The caller is gone or has failed, so the call is about to be cancelled.
                 Err(ItemsError::Lost) => return Poll::Pending,

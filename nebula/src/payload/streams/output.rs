@@ -143,7 +143,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
         OutputReader::Node(items) => {
             items.lock().has_begun = true;
             let mut stream = pin!(stream);
-            poll_fn(|task| poll_encode::<S, R>(stream.as_mut(), items, output, task)).await;
+            poll_fn(|cx| poll_encode::<S, R>(stream.as_mut(), items, output, cx)).await;
         }
     }
 }

@@ -68,7 +68,7 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
     };
     call.progress.method_started = true;
     // Only the handler of a keyed service can reject a call or stop its method.
-    if let Err(failure) = poll_fn(|task| handler.as_mut().poll(task, call.values)).await {
+    if let Err(failure) = poll_fn(|cx| handler.as_mut().poll(cx, call.values)).await {
         let Failure::Refused { refusal, executed } = *failure else {
             return Err(Refusal::Unavailable("aborted the method".into()));
         };
@@ -163,10 +163,10 @@ where
 {
     fn poll(
         self: Pin<&mut Self>,
-        task: &mut task::Context<'_>,
+        cx: &mut task::Context<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
-        let (mut final_values, result) = ready!(self.project().future.poll(task));
+        let (mut final_values, result) = ready!(self.project().future.poll(cx));
         values.swap(&mut *final_values);
         Poll::Ready(result)
     }

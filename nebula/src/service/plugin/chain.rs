@@ -161,9 +161,9 @@ impl AfterHooksGuard {
         &mut self,
         handler: Pin<&mut dyn ErasedHandlerFuture>,
         values: &mut dyn TypedPayload,
-        task: &mut task::Context<'_>,
+        cx: &mut task::Context<'_>,
     ) -> Poll<Result<(), Box<Failure>>> {
-        match catch_unwind(AssertUnwindSafe(|| handler.poll(task, values))) {
+        match catch_unwind(AssertUnwindSafe(|| handler.poll(cx, values))) {
             Ok(polled) => {
                 let ended = ready!(polled);
                 self.report_result(&ended, values);
