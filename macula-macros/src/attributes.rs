@@ -62,7 +62,8 @@ pub(crate) fn select(attrs: &[Attribute], name: &str) -> Vec<Attribute> {
 pub(crate) fn allowed_lints<'a>(attrs: impl Iterator<Item = &'a [Attribute]>) -> TokenStream {
     let mut allowed: Vec<(String, Attribute)> = Vec::new();
     for attrs in attrs {
-        let deprecated = filter_by_name(attrs, "deprecated").map(|it| (it.predicates, quote!(deprecated)));
+        let deprecated =
+            filter_by_name(attrs, "deprecated").map(|it| (it.predicates, quote!(deprecated)));
         let lints = filter_by_name(attrs, "allow").chain(filter_by_name(attrs, "expect"));
         let lints = lints
             .filter_map(|it| Some((it.predicates, it.meta.require_list().ok()?.tokens.clone())));

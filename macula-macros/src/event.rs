@@ -97,13 +97,14 @@ fn expand_impls(
             impl #krate::pubsub::KeyedEvent for #ident where for<'a> Self: #krate::pubsub::Event {}
         }
     });
-    let (key, key_expr, key_field) = match args.key.and_then(|option| find_key_field(&option, input, errors)) {
-        Some((member, ty)) => {
-            let field = member_name(&member);
-            (quote!(#ty), quote!(self.#member), Some(quote!(.key(#field))))
-        }
-        None => (quote!(#krate::pubsub::NoKey), quote!(#krate::pubsub::NoKey), None),
-    };
+    let (key, key_expr, key_field) =
+        match args.key.and_then(|option| find_key_field(&option, input, errors)) {
+            Some((member, ty)) => {
+                let field = member_name(&member);
+                (quote!(#ty), quote!(self.#member), Some(quote!(.key(#field))))
+            }
+            None => (quote!(#krate::pubsub::NoKey), quote!(#krate::pubsub::NoKey), None),
+        };
     if let Some(first) = input.generics.params.first() {
         let kind = generic_kind(first);
         errors.at(

@@ -266,7 +266,10 @@ mod tests {
         );
         assert_eq!(errors.count(), 0, "{}", faults(errors));
         assert!(args.idempotent && args.spawn);
-        assert_eq!((args.call_settings.timeout_ms, args.call_settings.max_concurrent), (Some(2000), Some(64)));
+        assert_eq!(
+            (args.call_settings.timeout_ms, args.call_settings.max_concurrent),
+            (Some(2000), Some(64))
+        );
         assert_eq!((args.call_settings.queue, args.version), (Some(256), Some(2)));
         assert_eq!(args.call_settings.stragglers.unwrap(), "stragglers_finish");
         assert_eq!(args.call_settings.wait.unwrap(), "wait_for_provider");

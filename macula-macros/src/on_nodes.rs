@@ -39,7 +39,11 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
             errors.push(role.error(message));
         }
     }
-    if branches.is_in_function { branches.expand_body(errors) } else { branches.expand_items(errors) }
+    if branches.is_in_function {
+        branches.expand_body(errors)
+    } else {
+        branches.expand_items(errors)
+    }
 }
 
 fn role_error(role: &str, features: &CargoFeatures) -> Option<String> {

@@ -131,7 +131,11 @@ impl AttrOption {
         validate: fn(&str) -> Option<String>,
         errors: &mut CompileErrors,
     ) -> Option<LitStr> {
-        self.parse_string(example, |text| validate(&text.value()).map_or(Ok(text.clone()), Err), errors)
+        self.parse_string(
+            example,
+            |text| validate(&text.value()).map_or(Ok(text.clone()), Err),
+            errors,
+        )
     }
 
     /// The value of `name = 2`, unless `rule` rejects it with an error message.

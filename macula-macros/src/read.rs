@@ -38,8 +38,14 @@ pub(crate) fn read_service(
             let cfgs = [attributes::select(&function.attrs, "cfg"), api.cfgs].concat();
             let mut method_errors = CompileErrors::default();
             let identity = MethodIdentity { index, marker, cfgs: cfgs.clone() };
-            let method =
-                read_method(&sig, &function.attrs, api.options, identity, &args, &mut method_errors);
+            let method = read_method(
+                &sig,
+                &function.attrs,
+                api.options,
+                identity,
+                &args,
+                &mut method_errors,
+            );
             if method_errors.count() > 0 {
                 errors.extend_from_method(&sig.ident, method_errors);
                 rejected.push(RejectedMethod { sig, cfgs });

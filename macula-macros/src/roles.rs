@@ -41,7 +41,11 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
     }
 }
 
-fn parse_role_names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErrors) -> Vec<LitStr> {
+fn parse_role_names(
+    tokens: TokenStream,
+    features: &CargoFeatures,
+    errors: &mut CompileErrors,
+) -> Vec<LitStr> {
     let tokens = selector::flatten_groups(tokens);
     let is_comma = |token: &TokenTree| matches!(token, TokenTree::Punct(p) if p.as_char() == ',');
     let mut roles = Vec::new();

@@ -53,7 +53,8 @@ impl SpannedSelector {
         let (operator, operands) = match expression(clause) {
             SelectorExpr::Tag(name) | SelectorExpr::Node(name) => {
                 let spanned = self.names.iter().find(|spanned| spanned.clause == *clause);
-                let feature = LitStr::new(name, spanned.map_or_else(Span::call_site, |it| it.end_span));
+                let feature =
+                    LitStr::new(name, spanned.map_or_else(Span::call_site, |it| it.end_span));
                 return quote!(feature = #feature);
             }
             SelectorExpr::Any => (quote!(all), &[][..]),

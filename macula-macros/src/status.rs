@@ -10,7 +10,7 @@ use syn::spanned::Spanned as _;
 use syn::{Data, DeriveInput, Fields, LitStr, Member, Path, Type, WhereClause, WherePredicate};
 
 use self::attribute::{
-    VariantOptions, code_error, parse_variant_options, parse_field_options, reject_on_enum,
+    VariantOptions, code_error, parse_field_options, parse_variant_options, reject_on_enum,
     status_options, take_crate,
 };
 use crate::recover::{CompileErrors, generated_span};
@@ -69,7 +69,8 @@ fn parse_variants(
             reject_on_enum(&options, errors);
             let cases = data.variants.iter().map(|variant| {
                 let name = &variant.ident;
-                let options = parse_variant_options(&status_options(&variant.attrs, errors), errors);
+                let options =
+                    parse_variant_options(&status_options(&variant.attrs, errors), errors);
                 let status = status_source(name, options, &variant.fields, errors);
                 StatusVariant { path: quote!(Self::#name), status }
             });

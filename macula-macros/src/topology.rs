@@ -29,8 +29,7 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
         Ok(parts) => parts,
         Err(error) => return error.to_compile_error(),
     };
-    let input = match require_absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest))
-    {
+    let input = match require_absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest)) {
         Ok(input) => input,
         Err(error) => return error.to_compile_error(),
     };
@@ -182,10 +181,15 @@ fn module(
 
     let tags: BTreeSet<_> = node_tags.values().flatten().map(String::as_str).collect();
     let (tags, collisions) = constants(tags.into_iter());
-    collisions.iter().for_each(|collision| errors.at(path, format!("`{text}`: the tags {collision}")));
+    collisions
+        .iter()
+        .for_each(|collision| errors.at(path, format!("`{text}`: the tags {collision}")));
     let tags = tags.into_iter().map(|(constant, tag)| {
         let tagged_nodes = node_tags.iter().filter(|(_, tags)| tags.contains(tag));
-        let doc = format!(" The tag `{tag}`, set on {}.", format_list(tagged_nodes.map(|(node, _)| node)));
+        let doc = format!(
+            " The tag `{tag}`, set on {}.",
+            format_list(tagged_nodes.map(|(node, _)| node))
+        );
         let constant = ident(&constant);
         quote! {
             #[doc = #doc]
@@ -195,7 +199,9 @@ fn module(
 
     let names = node_tags.keys().flat_map(|name| [name.as_str(), short_name(name)]);
     let (nodes, collisions) = constants(names);
-    collisions.iter().for_each(|collision| errors.at(path, format!("`{text}`: the nodes {collision}")));
+    collisions
+        .iter()
+        .for_each(|collision| errors.at(path, format!("`{text}`: the nodes {collision}")));
     let nodes = nodes.into_iter().map(|(constant, name)| {
         let doc = node_doc(node_tags, name);
         let constant = ident(&constant);
@@ -335,6 +341,9 @@ mod constants_tests {
     fn colliding_names_are_both_reported() {
         let (constants, collisions) = constants(["web", "a-b", "a.b", "a-b"].into_iter());
         assert_eq!(constants.into_values().collect::<Vec<_>>(), ["a-b", "web"]);
-        assert_eq!(collisions, ["`a-b` and `a.b` both map to the constant `A_B`; rename one of them"]);
+        assert_eq!(
+            collisions,
+            ["`a-b` and `a.b` both map to the constant `A_B`; rename one of them"]
+        );
     }
 }

@@ -276,7 +276,9 @@ fn introductions() -> Vec<Vec<u8>> {
 
 /// Accepts any signature, so that the fuzzer reaches the decoder behind the signature check.
 fn record(bytes: &[u8]) {
-    if let Ok(signed_record) = SignedRecord::verify(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
+    if let Ok(signed_record) =
+        SignedRecord::verify(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true)
+    {
         assert!(signed_record.bytes().len() <= MAX_RECORD_BYTES);
         assert_eq!(signed_record.bytes(), bytes, "record must be forwarded unchanged");
     }

@@ -138,7 +138,13 @@ impl Mesh {
     /// Returns the last known record of a node. The record is kept for half a minute after the node
     /// is gone.
     pub fn record(&self, node: &NodeId) -> Option<Arc<NodeRecord>> {
-        self.0.core.cluster.state().replica().get(node).map(|signed_record| signed_record.record().clone())
+        self.0
+            .core
+            .cluster
+            .state()
+            .replica()
+            .get(node)
+            .map(|signed_record| signed_record.record().clone())
     }
 
     /// Returns a receiver that is notified of each new [`view`](Self::view).
@@ -203,7 +209,8 @@ impl Mesh {
 
     /// Returns the latest fact received about a node, and its age.
     pub fn fact(&self, node: &NodeId) -> Option<(Bytes, Duration)> {
-        let fact = self.0.core.cluster.state().load_reports().get(node, Instant::now().into_std())?;
+        let fact =
+            self.0.core.cluster.state().load_reports().get(node, Instant::now().into_std())?;
         Some((fact.bytes, fact.age))
     }
 

@@ -33,7 +33,12 @@ pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) ->
         let method = format!("{}.{}", row.service, row.method);
         vec![method, row.node, row.running.to_string(), age(row.oldest_ms / 1000)]
     });
-    print_section(&["METHOD", "NODE", "RUNNING", "OLDEST"], &[], rows.collect(), "no running calls")?;
+    print_section(
+        &["METHOD", "NODE", "RUNNING", "OLDEST"],
+        &[],
+        rows.collect(),
+        "no running calls",
+    )?;
     output::line("")?;
     print_failures(&reports, service)
 }
@@ -117,7 +122,12 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
         vec![row.service, row.state, running, row.queued.to_string()]
     });
     output::line("")?;
-    print_section(&["SERVICE", "STATE", "RUNNING", "QUEUED"], &[], services.collect(), "no services")?;
+    print_section(
+        &["SERVICE", "STATE", "RUNNING", "QUEUED"],
+        &[],
+        services.collect(),
+        "no services",
+    )?;
 
     let methods = method_rows(reports, None).into_iter().map(|row| {
         let oldest = if row.running > 0 { age(row.oldest_ms / 1000) } else { "-".to_owned() };

@@ -149,7 +149,11 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
 }
 
 /// Builds the error for a service without a provider, naming its last provider.
-pub(crate) async fn no_provider_error(node: &Node, service: &str, error: &CallError) -> CommandError {
+pub(crate) async fn no_provider_error(
+    node: &Node,
+    service: &str,
+    error: &CallError,
+) -> CommandError {
     let departures = node.cluster().history().await.departures;
     let served =
         departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));

@@ -200,7 +200,8 @@ pub(crate) fn render_table(
         }
     }
     let fits_width = |max: &usize| table_width(&columns, *max) <= width;
-    let max = (MIN_COLUMN_WIDTH..=MAX_LAST_CELL_CHARS).rev().find(fits_width).unwrap_or(MIN_COLUMN_WIDTH);
+    let max =
+        (MIN_COLUMN_WIDTH..=MAX_LAST_CELL_CHARS).rev().find(fits_width).unwrap_or(MIN_COLUMN_WIDTH);
     let mut lines = Vec::new();
     for row in &rows {
         let mut line = String::new();
@@ -364,7 +365,8 @@ mod tests {
         {
             for width in 18..200 {
                 let lines = lines(&name, width);
-                let fits_width = |line: &String| display_width(line) <= width && !line.contains('\u{1b}');
+                let fits_width =
+                    |line: &String| display_width(line) <= width && !line.contains('\u{1b}');
                 assert!(lines.iter().all(fits_width), "{width}: {lines:#?}");
             }
         }

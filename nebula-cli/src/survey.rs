@@ -99,7 +99,8 @@ impl ClusterSnapshot {
         responses.retain(|response| node.nodes().get(response.id).is_some());
         let view = node.mesh().view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
-        let topology_count = BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
+        let topology_count =
+            BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
         let nodes = node_rows(node, &history.departures);
         let snapshot = Self::new(nodes, served_rows(node), responses, history, voters);
         Self { locks, topology_count, ..snapshot }
@@ -180,7 +181,8 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
             let id = peer.id();
             let name = peer.name().to_owned();
             let started = Instant::now();
-            let report = node.cluster().report(id).await.map_err(|error| message_without_advice(&error));
+            let report =
+                node.cluster().report(id).await.map_err(|error| message_without_advice(&error));
             progress.inc(1);
             ReportResponse {
                 id,

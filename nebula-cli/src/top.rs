@@ -91,7 +91,8 @@ impl TopView {
             return;
         }
         let metrics = nodes.iter().filter_map(|node| node.metrics.as_ref());
-        self.call_rate_history.push_back(metrics.map(|metrics| u64::from(metrics.calls_per_second)).sum());
+        self.call_rate_history
+            .push_back(metrics.map(|metrics| u64::from(metrics.calls_per_second)).sum());
         if self.call_rate_history.len() > HISTORY_SECONDS {
             self.call_rate_history.pop_front();
         }

@@ -18,7 +18,9 @@ const MAX_DEPTH: usize = 16;
 pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
     let definitions = &service.definitions;
     let mut lines = Vec::new();
-    for (name, schema) in definitions.iter().filter(|(name, _)| !is_variant_wrapper(definitions, name)) {
+    for (name, schema) in
+        definitions.iter().filter(|(name, _)| !is_variant_wrapper(definitions, name))
+    {
         let line = format!("  {} = {}", Safe(name), render(definitions, schema, 0));
         if line.chars().count() <= MAX_LINE_WIDTH {
             lines.push(line);
@@ -63,7 +65,10 @@ fn render(definitions: &SchemaDefinitions, schema: &Value, depth: usize) -> Stri
     if let Some(name) = schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
         // Inline only within the enum, so that mutually recursive wrappers are not expanded
         // repeatedly.
-        return match definitions.get(name).filter(|_| depth <= 1 && is_variant_wrapper(definitions, name)) {
+        return match definitions
+            .get(name)
+            .filter(|_| depth <= 1 && is_variant_wrapper(definitions, name))
+        {
             Some(wrapper) => render_nested(wrapper),
             None => Safe(name).to_string(),
         };

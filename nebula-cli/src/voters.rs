@@ -11,7 +11,7 @@ use crate::doctor::voters::check_voters;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited, size};
 use crate::rows::{VoterRow, incident_rows, voter_rows};
-use crate::survey::{voters_or_departed, query_all, query_voters, reports};
+use crate::survey::{query_all, query_voters, reports, voters_or_departed};
 use crate::why::REPORTS_TIMEOUT;
 
 const RECOVERY_WARNING: &str = "\

@@ -74,7 +74,8 @@ pub(crate) async fn why(
         let response = responses.binary_search_by_key(&peer, |response| &response.name).ok();
         let response = response.map(|index| &responses[index]);
         if reason != ELIGIBLE_LABEL {
-            let withdrawal = response.and_then(|response| unavailable_reason(response, &method.service));
+            let withdrawal =
+                response.and_then(|response| unavailable_reason(response, &method.service));
             excluded.push((peer.to_owned(), withdrawal.unwrap_or_else(|| reason.to_owned())));
             continue;
         }

@@ -110,8 +110,9 @@ impl Diagnosis {
         (allowlist, sources): (&AllowList, &[Source<'_>]),
         map_name: NameMapper,
     ) -> MissingImports {
-        let found =
-            sources.iter().filter_map(|source| allowlist.matching_import(source.name, source.cluster));
+        let found = sources
+            .iter()
+            .filter_map(|source| allowlist.matching_import(source.name, source.cluster));
         let found = BTreeSet::from_iter(found);
         let view = self.bridge.outer.mesh().view();
         let missing = allowlist.distinct_imports().filter(|import| !found.contains(import));

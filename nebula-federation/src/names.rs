@@ -40,7 +40,8 @@ pub(crate) fn cluster_tag(cluster: &str) -> String {
 
 /// The cluster of a bridge in the outer realm. With certificates, the bridge must have its tag.
 pub(crate) fn outer_cluster_of(record: &NodeRecord, requires_certificates: bool) -> Option<&str> {
-    cluster_of(record).filter(|cluster| !requires_certificates || record.tags.contains(&cluster_tag(cluster)))
+    cluster_of(record)
+        .filter(|cluster| !requires_certificates || record.tags.contains(&cluster_tag(cluster)))
 }
 
 /// Whether a service or event may cross a bridge. Imported names contain an `@` or are internal, so

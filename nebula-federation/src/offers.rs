@@ -43,7 +43,8 @@ pub(crate) fn exported<'v>(
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
     for record in serving_records(inner).filter(|record| record.node != local_node) {
-        for service in record.services.iter().filter(|it| allowlist.exports.contains_key(&it.name)) {
+        for service in record.services.iter().filter(|it| allowlist.exports.contains_key(&it.name))
+        {
             sources.push(Source { node: record.node, cluster, name: &service.name, service });
         }
     }
@@ -64,7 +65,9 @@ pub(crate) fn imported<'v>(
         let Some(cluster) = cluster.filter(|it| *it != local_cluster) else { continue };
         for service in record.services.iter().filter(|it| is_offered_to(it, local_cluster)) {
             let name = map_name(&service.name, cluster);
-            if let Some(name) = name.filter(|name| allowlist.matching_import(name, cluster).is_some()) {
+            if let Some(name) =
+                name.filter(|name| allowlist.matching_import(name, cluster).is_some())
+            {
                 sources.push(Source { node: record.node, cluster, name, service });
             }
         }
@@ -149,7 +152,8 @@ impl KnownClusters {
 
     pub(crate) fn new(allowlist: &AllowList) -> Self {
         let mut known = Self::default();
-        for (name, cluster) in allowlist.imports.iter().filter_map(|import| import.split_once('@')) {
+        for (name, cluster) in allowlist.imports.iter().filter_map(|import| import.split_once('@'))
+        {
             if is_cluster_name(cluster) {
                 known.insert(name, cluster);
             }

@@ -28,7 +28,8 @@ pub(crate) struct Route {
 
 impl Route {
     pub(crate) fn new(bridge: &Arc<BridgeState>, direction: Direction, offer: &Offer) -> Self {
-        let method_ids = |method: &&str| offer.targets.values().map(|it| method_id(it, method)).collect();
+        let method_ids =
+            |method: &&str| offer.targets.values().map(|it| method_id(it, method)).collect();
         let methods = Vec::from_iter(offer.methods.keys().map(String::as_str));
         let service = offer.targets.values().next().map_or("", String::as_str);
         let is_last_hop = direction == Direction::Export;
@@ -84,7 +85,9 @@ impl Route {
             .any(|(cluster, id)| self.providers(view, cluster, id).any(|it| it.key == key));
         let mut targets = Vec::new();
         let mut cluster_rtts = Vec::new();
-        for (cluster, method) in self.method_ids(method).filter(|(cluster, _)| !via.contains(cluster)) {
+        for (cluster, method) in
+            self.method_ids(method).filter(|(cluster, _)| !via.contains(cluster))
+        {
             let nodes = (self.providers(view, cluster, method))
                 .filter(|it| it.node != mesh.id() && (!is_signature || it.key == key))
                 .map(|it| it.node)
@@ -96,7 +99,8 @@ impl Route {
             if self.clusters.len() > 1 {
                 let round_trips =
                     targets[start..].iter().filter_map(|it| mesh.peer(&it.node).round_trip);
-                cluster_rtts.push((round_trips.min().unwrap_or(Duration::MAX), start..targets.len()));
+                cluster_rtts
+                    .push((round_trips.min().unwrap_or(Duration::MAX), start..targets.len()));
             }
         }
         cluster_rtts.sort_by_key(|(rtt, _)| *rtt);

@@ -25,7 +25,10 @@ pub(crate) struct AccessControl {
 
 impl AccessControl {
     /// Returns the headers that identify the client, and its scope.
-    pub(crate) async fn authorize_request(&self, request: &Parts) -> Result<(Headers, Scope), Status> {
+    pub(crate) async fn authorize_request(
+        &self,
+        request: &Parts,
+    ) -> Result<(Headers, Scope), Status> {
         let headers = match &self.caller {
             Some(identify) => identify(request.clone()).await?,
             None => Headers::new(),

@@ -127,7 +127,9 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 Some(Outcome::Untaken(reason) | Outcome::Unwritable(reason)) => {
                     Status::bad_request(reason.to_string())
                 }
-                Some(Outcome::ReplyUnwritable(reason)) if reason.contains(NON_FINITE_NUMBER_MESSAGE) => {
+                Some(Outcome::ReplyUnwritable(reason))
+                    if reason.contains(NON_FINITE_NUMBER_MESSAGE) =>
+                {
                     let message =
                         "cannot serialize the result as JSON: it contains a NaN or infinite number";
                     Status::new("result_not_json", 500, message)

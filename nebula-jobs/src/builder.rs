@@ -251,8 +251,9 @@ impl JobsBuilder {
         }
         schema.as_deref().map_or(Ok(()), |schema| check_name("schema name", schema))?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-        let is_valid_name =
-            |name: &str| (1..=MAX_QUEUE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed);
+        let is_valid_name = |name: &str| {
+            (1..=MAX_QUEUE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed)
+        };
         check(
             name.as_deref().is_none_or(is_valid_name),
             "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`",

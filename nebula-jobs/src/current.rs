@@ -81,7 +81,10 @@ impl<'a> CurrentJob<'a> {
     /// Runs the job again `delay` after the method returns, whatever it returns. This uses no
     /// attempt, so a job can snooze indefinitely.
     pub fn snooze(&self, delay: Duration) {
-        self.send_decision(&format!("{SNOOZE_PREFIX}{}", u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)));
+        self.send_decision(&format!(
+            "{SNOOZE_PREFIX}{}",
+            u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)
+        ));
     }
 
     fn send_decision(&self, decision: &str) {

@@ -9,8 +9,8 @@ use nebula::call::{StoreError, StoredCall};
 use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
 
 use crate::add::{AddJob, AddJobs, JobDraft, check_name, clamp_to_millis};
-use crate::admin::{TABLE_ID_METADATA_KEY, SERVICE_PREFIX};
-use crate::builder::{JobsBuilder, Backend};
+use crate::admin::{SERVICE_PREFIX, TABLE_ID_METADATA_KEY};
+use crate::builder::{Backend, JobsBuilder};
 use crate::error::JobsError;
 use crate::health::Health;
 use crate::operate::AdminService;

@@ -13,7 +13,7 @@ use crate::error::JobsError;
 use crate::flow::Flow;
 use crate::postgres::PostgresStore;
 use crate::runner::logic::{RetryHistory, Verdict};
-use crate::schedule::{ScheduleUpdate, Schedule};
+use crate::schedule::{Schedule, ScheduleUpdate};
 #[cfg(feature = "testing")]
 use crate::testing::MemoryStore;
 

@@ -31,6 +31,8 @@ pub struct TableReport {
 pub fn runners(node: &nebula::Node, queue: &str) -> Vec<(nebula::NodeId, String)> {
     let instances = node.cluster().instances(&format!("{}{queue}", crate::admin::SERVICE_PREFIX));
     (instances.into_iter())
-        .filter_map(|mut it| Some((it.node, it.metadata.remove(crate::admin::TABLE_ID_METADATA_KEY)?)))
+        .filter_map(|mut it| {
+            Some((it.node, it.metadata.remove(crate::admin::TABLE_ID_METADATA_KEY)?))
+        })
         .collect()
 }

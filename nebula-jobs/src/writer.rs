@@ -98,7 +98,12 @@ impl Writer {
     pub(crate) fn start(node: &Node, queue: &str, store: Arc<Store>) -> Self {
         let jobs_changed = Notify::new();
         let transaction_opened = Notify::new();
-        let shared = Arc::new(Shared { store, jobs_changed, open_transactions: Mutex::default(), transaction_opened });
+        let shared = Arc::new(Shared {
+            store,
+            jobs_changed,
+            open_transactions: Mutex::default(),
+            transaction_opened,
+        });
         let mut receivers = Vec::new();
         let kinds = [InsertKind::Batch, InsertKind::Isolated, InsertKind::Retry, InsertKind::Bulk];
         let queues = kinds.map(|kind| {
@@ -218,7 +223,8 @@ impl Shared {
     async fn insert(&self, kind: InsertKind, mut batch: Vec<Request>) -> Vec<Request> {
         let jobs = Vec::from_iter(batch.iter().flat_map(|request| request.jobs.iter()));
         let mut inserted = self.store.insert(kind, &jobs).await.map(Vec::into_iter);
-        let has_unique_key = |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
+        let has_unique_key =
+            |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
         let mut unaffected = Vec::new();
         if inserted.is_ok() {
             self.jobs_changed.notify_one();
@@ -246,7 +252,8 @@ impl Shared {
             if is_new {
                 sleep(min_interval).await;
             }
-            interval = if is_new { min_interval } else { max_interval.min(interval + interval / 4) };
+            interval =
+                if is_new { min_interval } else { max_interval.min(interval + interval / 4) };
             self.poll_commits().await;
         }
     }

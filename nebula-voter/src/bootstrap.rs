@@ -85,7 +85,9 @@ pub(crate) async fn bootstrap_and_watch(engine: Arc<VoterEngine>, node: Node, am
                 Err(reason) => Some(reason),
             }
         };
-        if logged_reason != unavailable_reason && (is_initialized || started_at.elapsed() > LOG_DELAY) {
+        if logged_reason != unavailable_reason
+            && (is_initialized || started_at.elapsed() > LOG_DELAY)
+        {
             if let Some(reason) = &unavailable_reason {
                 tracing::warn!(
                     target: "nebula_voter::first_start",

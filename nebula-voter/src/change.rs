@@ -190,8 +190,7 @@ impl VoterEngine {
             corrections.push(ChangeMembers::SetNodes(renamed));
         }
         for correction in corrections {
-            match timeout(RECONCILE_TIMEOUT, self.raft.change_membership(correction, false)).await
-            {
+            match timeout(RECONCILE_TIMEOUT, self.raft.change_membership(correction, false)).await {
                 Ok(corrected) => drop(corrected.map_err(to_rejection)?),
                 Err(_) => return Err(failed("a majority of the voters is unresponsive")),
             }

@@ -13,7 +13,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, discovered_voters, supports_new_commands};
+use crate::exchange::{
+    DiskUsage, VoterHealth, VoterInfo, discovered_voters, supports_new_commands,
+};
 use crate::pre_vote::LastLeaderContact;
 use crate::role::VoterRole;
 use crate::session_times::SessionTimes;

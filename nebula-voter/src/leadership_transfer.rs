@@ -28,7 +28,8 @@ impl VoterEngine {
     /// Returns whether a successor was asked to take over.
     pub(crate) async fn transfer_leadership(&self, may_lead: impl Fn(u64) -> bool) -> bool {
         let discovered = discovered_voters(&self.node);
-        let is_suitable = |id| discovered.get(&id).is_some_and(supports_new_commands) && may_lead(id);
+        let is_suitable =
+            |id| discovered.get(&id).is_some_and(supports_new_commands) && may_lead(id);
         // Finds the most up-to-date follower and its last log index. There are no followers unless
         // this voter is the leader.
         let find_successor = |metrics: &RaftMetrics<u64, String>| {
@@ -60,7 +61,8 @@ impl VoterEngine {
         let client = VoterExchangeClient::new(&self.node);
         // Spawned because this voter is notified too, and the caller may be cancelled when it loses
         // leadership.
-        let announcement = announce_successor(client, step_down_message, discovered, voters, successor);
+        let announcement =
+            announce_successor(client, step_down_message, discovered, voters, successor);
         self.node.runtime().spawn(announcement).await.unwrap_or(false)
     }
 }

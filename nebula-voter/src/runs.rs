@@ -76,7 +76,8 @@ impl RunTimes {
             // The other jobs fall back to the wall clock.
             self.times.clear();
         }
-        self.times.insert(name.to_owned(), AppliedRun { entry, applied: now, applied_without_lag: true });
+        self.times
+            .insert(name.to_owned(), AppliedRun { entry, applied: now, applied_without_lag: true });
     }
 
     /// Records that the commit index is now `committed`. This voter has applied the log up to
@@ -118,8 +119,8 @@ impl RunTimes {
         voter: u64,
     ) -> JobRun {
         let applied = self.times.get(name);
-        let applied =
-            applied.map(|run| (now.saturating_duration_since(run.applied), run.applied_without_lag));
+        let applied = applied
+            .map(|run| (now.saturating_duration_since(run.applied), run.applied_without_lag));
         let (since_applied, applied_without_lag) = applied.unwrap_or_default();
         stored.with_current_age(wall_clock_ms, voter, since_applied, applied_without_lag)
     }
@@ -169,7 +170,11 @@ mod tests {
         // The run is written as soon as the voter has caught up.
         assert!(applied_without_lag([(9, Committed(4)), (10, Applies(5)), (11, Committed(5))]));
         // The voter was offline when the run was written, or before, or after.
-        assert!(!applied_without_lag([(10, Committed(4)), (69_999, Applies(5)), (70_000, Committed(5))]));
+        assert!(!applied_without_lag([
+            (10, Committed(4)),
+            (69_999, Applies(5)),
+            (70_000, Committed(5))
+        ]));
         assert!(!applied_without_lag([
             (10, Committed(4)),
             (70_000, Committed(5)),

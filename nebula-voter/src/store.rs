@@ -235,7 +235,10 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StoreError> {
-        self.writer.write_durably(vec![value_change("vote", vote)?]).await.map_err(storage_error)?;
+        self.writer
+            .write_durably(vec![value_change("vote", vote)?])
+            .await
+            .map_err(storage_error)?;
         self.memory.lock().vote = Some(*vote);
         Ok(())
     }

@@ -205,8 +205,9 @@ impl UnsyncedEntries {
             unsynced.batches.front().is_none_or(|batch| entry < batch.first)
         };
         let mut batches = self.0.subscribe();
-        let decided =
-            batches.wait_for(|unsynced| is_durable(unsynced) || unsynced.write_error.is_some()).await;
+        let decided = batches
+            .wait_for(|unsynced| is_durable(unsynced) || unsynced.write_error.is_some())
+            .await;
         match decided.map_err(io::Error::other)? {
             unsynced if is_durable(&unsynced) => Ok(()),
             unsynced => Err(io::Error::other(unsynced.write_error.clone().unwrap_or_default())),

@@ -137,7 +137,9 @@ pub fn encode_into<T: Wire>(
 fn check_round_trip<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
     let decode_error = |error| format!("cannot decode the encoded value: {error}");
     if format == Format::Cbor {
-        return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::new(decode_error(it)));
+        return decode::<T>(bytes, format)
+            .map(drop)
+            .map_err(|it| CodecError::new(decode_error(it)));
     }
     let by_position = round_trips::<T>(bytes, format);
     if by_position == Ok(true) {

@@ -246,7 +246,8 @@ impl TraceContext {
     /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in
     /// calls without a trace.
     pub fn current() -> Option<Self> {
-        OuterCall::current().and_then(|parent_call| trace::parent_span(&parent_call.inherited_headers))
+        OuterCall::current()
+            .and_then(|parent_call| trace::parent_span(&parent_call.inherited_headers))
     }
 }
 

@@ -92,7 +92,8 @@ pub(crate) fn check<T: DeserializeOwned + Serialize>(value: &T, sent: &[u8]) {
 fn compare(sent: &[u8], encode: &dyn Fn() -> Option<Vec<u8>>, accepts: fn(&[u8]) -> bool) {
     let found = probing::catch(|| {
         let reencoded = encode()?;
-        let scan_budget = (sent.len() + reencoded.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
+        let scan_budget =
+            (sent.len() + reencoded.len()).saturating_mul(MAX_SCANS).max(MIN_SCAN_BUDGET);
         Comparison { input: sent, accepts, scan_budget, ignored: BTreeMap::new() }
             .compare_values(sent, &reencoded)
     });

@@ -80,7 +80,8 @@ impl TypeGenerator {
                 }
                 _ => {
                     let names = self.names();
-                    let content = |_: &_| (self.random_below(2) == 0).then(|| self.next_type(max_depth - 1));
+                    let content =
+                        |_: &_| (self.random_below(2) == 0).then(|| self.next_type(max_depth - 1));
                     RandomTypeKind::Enum(names, names.iter().map(content).collect())
                 }
             },
@@ -147,9 +148,9 @@ impl TypeGenerator {
     fn value(&mut self, RandomType(_, kind): &RandomType) -> RandomValue {
         match kind {
             RandomTypeKind::U8 => RandomValue::Number(self.random_below(256) as u64),
-            RandomTypeKind::Number => {
-                RandomValue::Number(self.random_below(256) as u64 * (1 + self.random_below(3) as u64))
-            }
+            RandomTypeKind::Number => RandomValue::Number(
+                self.random_below(256) as u64 * (1 + self.random_below(3) as u64),
+            ),
             RandomTypeKind::Text => RandomValue::Text("x".repeat(self.random_below(3))),
             RandomTypeKind::Option(inner) => {
                 RandomValue::Option((self.random_below(3) > 0).then(|| Box::new(self.value(inner))))
@@ -184,12 +185,12 @@ fn expected_value(value: &RandomValue, from: &RandomType, to: &RandomType) -> Op
             RandomValue::Option(Some(Box::new(expected_value(value, from, to)?)))
         }
         (RandomValue::Number(number), _, RandomTypeKind::U8) if *number > 255 => return None,
-        (RandomValue::Number(_), _, RandomTypeKind::U8 | RandomTypeKind::Number) => {
-            value.clone()
-        }
+        (RandomValue::Number(_), _, RandomTypeKind::U8 | RandomTypeKind::Number) => value.clone(),
         (RandomValue::Text(_), _, RandomTypeKind::Text) => value.clone(),
         (RandomValue::List(list), RandomTypeKind::List(from), RandomTypeKind::List(to)) => {
-            RandomValue::List(list.iter().map(|one| expected_value(one, from, to)).collect::<Option<_>>()?)
+            RandomValue::List(
+                list.iter().map(|one| expected_value(one, from, to)).collect::<Option<_>>()?,
+            )
         }
         (
             RandomValue::Struct(values),
@@ -213,9 +214,10 @@ fn expected_value(value: &RandomValue, from: &RandomType, to: &RandomType) -> Op
         ) => {
             let variant = new.iter().position(|name| *name == old[*at])?;
             match (content, &from[*at], &to[variant]) {
-                (Some(content), Some(from), Some(to)) => {
-                    RandomValue::Variant(variant, Some(Box::new(expected_value(content, from, to)?)))
-                }
+                (Some(content), Some(from), Some(to)) => RandomValue::Variant(
+                    variant,
+                    Some(Box::new(expected_value(content, from, to)?)),
+                ),
                 (None, None, None) => RandomValue::Variant(variant, None),
                 _ => return None,
             }

@@ -157,7 +157,8 @@ impl TypeGraph {
 
     fn distance_to_unread(&self, alternative: &Alternative) -> usize {
         let children = alternative.children.iter();
-        let distances = children.map(|child| self.types[*child].distance_to_unread.saturating_add(1));
+        let distances =
+            children.map(|child| self.types[*child].distance_to_unread.saturating_add(1));
         distances.min().unwrap_or(usize::MAX)
     }
 
@@ -170,9 +171,11 @@ impl TypeGraph {
             .iter()
             .position(|alternative| !alternative.is_complete && alternative.in_progress == 0);
         let is_recursive = variants.iter().any(|alternative| alternative.in_progress > 0);
-        let nearest = (0..variants.len()).min_by_key(|index| self.distance_to_unread(&variants[*index]));
         let nearest =
-            nearest.filter(|index| !is_recursive && self.distance_to_unread(&variants[*index]) < usize::MAX);
+            (0..variants.len()).min_by_key(|index| self.distance_to_unread(&variants[*index]));
+        let nearest = nearest.filter(|index| {
+            !is_recursive && self.distance_to_unread(&variants[*index]) < usize::MAX
+        });
         unread.or(nearest).or(node.base_case)
     }
 

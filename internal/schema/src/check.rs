@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::definitions::{SchemaDefinitions, unknown_schema, referenced_name, mark_incomplete};
+use crate::definitions::{SchemaDefinitions, mark_incomplete, referenced_name, unknown_schema};
 use crate::sample::TEXT;
 use crate::strings::has_format;
 

@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::definitions::{unknown_schema, mark_incomplete};
+use crate::definitions::{mark_incomplete, unknown_schema};
 use crate::expected_type::{ExpectedType, Kind, pascal_case};
 use crate::explorer::{Explorer, Inferred, MAX_SAMPLES};
 use crate::notes::{TraceEvent, expected_kinds};
-use crate::position::{Position, PathSegment};
+use crate::position::{PathSegment, Position};
 use crate::sample::{Sample, UNKNOWN_NAME};
 
 /// The maximum number of tuple elements that are described.
@@ -33,8 +33,8 @@ impl Explorer<'_, '_> {
     pub(super) fn infer_list(&mut self, position: &Position) -> Inferred {
         let item = self.explore_child(position, PathSegment::Item, "");
         let lengths = [0, 1, 2, 3].into_iter();
-        let mut lists =
-            lengths.map(|length| Sample::list(item.minimal_sample.iter().cycle().take(length).cloned()));
+        let mut lists = lengths
+            .map(|length| Sample::list(item.minimal_sample.iter().cycle().take(length).cloned()));
         let minimal_sample = self.first_accepted(position, &mut lists);
         let lists = item.samples.iter().map(|item| Sample::list([item.clone()]));
         let samples = lists.chain(minimal_sample.clone()).collect();
@@ -82,7 +82,8 @@ impl Explorer<'_, '_> {
         }
         let bounds = [("minItems", count.clone()), ("maxItems", count)];
         let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
-        let minimal_sample = self.first_accepted(position, &mut [Sample::list(preceding)].into_iter());
+        let minimal_sample =
+            self.first_accepted(position, &mut [Sample::list(preceding)].into_iter());
         let parts: Vec<_> = parts.iter().collect();
         let samples = combinations(&parts).map(|row| Sample::list(row.flatten())).collect();
         Inferred { schema, minimal_sample, samples }
@@ -99,10 +100,12 @@ impl Explorer<'_, '_> {
             Some(key) => self.explore_child(position, PathSegment::Value(Vec::new(), key), ""),
             None => Inferred::unknown_schema("the map's key type rejects all sample values"),
         };
-        let entry = |value: &Sample| Some(Sample::map([(key.minimal_sample.clone()?, value.clone())]));
+        let entry =
+            |value: &Sample| Some(Sample::map([(key.minimal_sample.clone()?, value.clone())]));
         let maps = [Some(Sample::map([])), value.minimal_sample.as_ref().and_then(entry)];
         let minimal_sample = self.first_accepted(position, &mut maps.into_iter().flatten());
-        let samples = value.samples.iter().filter_map(entry).chain(minimal_sample.clone()).collect();
+        let samples =
+            value.samples.iter().filter_map(entry).chain(minimal_sample.clone()).collect();
         let keywords = [("type", "object".into()), ("additionalProperties", value.schema)];
         let key_type = key.schema.get("type").and_then(Value::as_str);
         let has_parsed_keys = matches!(key_type, Some("integer" | "boolean"));
@@ -113,7 +116,10 @@ impl Explorer<'_, '_> {
             (Some("integer"), _) => Some(json!({ "pattern": "^(0|-?[1-9][0-9]*)$" })),
             (Some("boolean"), _) => Some(json!({ "enum": ["true", "false"] })),
             (_, Some(Sample::List(_) | Sample::Map(_))) => {
-                return Inferred::new(unknown_schema("JSON cannot represent the keys of this map"), minimal_sample);
+                return Inferred::new(
+                    unknown_schema("JSON cannot represent the keys of this map"),
+                    minimal_sample,
+                );
             }
             (_, Some(Sample::Text(_))) if key.schema != json!({ "type": "string" }) => {
                 Some(key.schema)
@@ -157,7 +163,8 @@ impl Explorer<'_, '_> {
         }
         let variants = self.discover_variants(position);
         if variants.is_empty() {
-            let minimal_sample = self.first_accepted(position, &mut [Sample::text(UNKNOWN_NAME)].into_iter());
+            let minimal_sample =
+                self.first_accepted(position, &mut [Sample::text(UNKNOWN_NAME)].into_iter());
             let schema = json!({ "anyOf": [{ "type": "string" }, { "type": "object" }] });
             return Inferred::new(
                 mark_incomplete(schema, "the variants of an enum with `other`"),
@@ -205,12 +212,15 @@ impl Explorer<'_, '_> {
             collected.push(Inferred { schema, minimal_sample: samples.first().cloned(), samples });
         }
         for name in others {
-            let content =
-                self.explore_child(position, PathSegment::Value(Vec::new(), Sample::text(name)), name);
+            let content = self.explore_child(
+                position,
+                PathSegment::Value(Vec::new(), Sample::text(name)),
+                name,
+            );
             let wrap_in_variant =
                 |content: &Sample| Sample::map([(Sample::text(name), content.clone())]);
-            let minimal_sample =
-                self.first_accepted(position, &mut content.minimal_sample.iter().map(wrap_in_variant));
+            let minimal_sample = self
+                .first_accepted(position, &mut content.minimal_sample.iter().map(wrap_in_variant));
             let samples = content.samples.iter().map(wrap_in_variant).collect();
             let schema = object([
                 ("type", "object".into()),

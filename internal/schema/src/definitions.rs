@@ -109,9 +109,11 @@ impl SchemaDefinitions {
             for number in last.saturating_sub(MAX_SAME_NAME_COMPARISONS).max(1).. {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
                 let is_usable = match added.get(&name) {
-                    Some(earlier) => {
-                        is_structurally_equal((&others, key), (&others, earlier), &mut equal_to_added)
-                    }
+                    Some(earlier) => is_structurally_equal(
+                        (&others, key),
+                        (&others, earlier),
+                        &mut equal_to_added,
+                    ),
                     None if self.0.contains_key(&name) => {
                         is_structurally_equal((&others, key), (self, &name), &mut equal_to_existing)
                     }
@@ -167,7 +169,8 @@ impl SchemaDefinitions {
             for_each_object(schema, &mut |keywords| {
                 let text = keywords.get("description").and_then(Value::as_str);
                 gaps.extend(
-                    text.and_then(|it| it.strip_prefix(INCOMPLETE_PREFIX)).map(|it| format!("{name}: {it}")),
+                    text.and_then(|it| it.strip_prefix(INCOMPLETE_PREFIX))
+                        .map(|it| format!("{name}: {it}")),
                 );
             });
         }
@@ -187,8 +190,9 @@ fn merge_annotations(existing: &mut Map<String, Value>, same: &Value) {
 
 /// The keywords that tell two types apart.
 fn significant_keywords(keywords: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
-    let is_annotation =
-        |key: &str, value: &Value| [ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD].contains(&key) && value.is_array();
+    let is_annotation = |key: &str, value: &Value| {
+        [ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD].contains(&key) && value.is_array()
+    };
     keywords.iter().filter(move |(key, value)| !is_annotation(key, value))
 }
 
@@ -297,7 +301,10 @@ pub(super) fn unknown_schema(reason: &str) -> Value {
 }
 
 pub(super) fn is_incomplete(schema: &Value) -> bool {
-    schema.get("description").and_then(Value::as_str).is_some_and(|text| text.starts_with(INCOMPLETE_PREFIX))
+    schema
+        .get("description")
+        .and_then(Value::as_str)
+        .is_some_and(|text| text.starts_with(INCOMPLETE_PREFIX))
 }
 
 pub(super) fn mark_incomplete(mut schema: Value, reason: &str) -> Value {

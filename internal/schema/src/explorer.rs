@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::definitions::{any_of, unknown_schema, reference, mark_incomplete};
+use crate::definitions::{any_of, mark_incomplete, reference, unknown_schema};
 use crate::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind, pascal_case, scalar_schema};
-use crate::notes::{TraceEvent, Observations};
-use crate::position::{Position, ReadValue, PathSegment};
+use crate::notes::{Observations, TraceEvent};
+use crate::position::{PathSegment, Position, ReadValue};
 use crate::sample::Sample;
 
 /// The maximum number of values read in one traversal of a type.
@@ -199,7 +199,11 @@ impl<'e, 'r> Explorer<'e, 'r> {
             _ => self.explore_unhinted(&mut position, probed),
         };
         // If the budget is exhausted, the result may be partly wrong.
-        if self.is_exhausted() { Inferred::unknown_schema("the type is too large") } else { inferred }
+        if self.is_exhausted() {
+            Inferred::unknown_schema("the type is too large")
+        } else {
+            inferred
+        }
     }
 
     fn explore_expected(&mut self, position: &Position, expected: &ExpectedType) -> Inferred {
@@ -373,9 +377,10 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let mut inner = inner.take_while(|(_, frame)| has_name || !frame.has_name);
         let frame = inner.find(|(_, frame)| frame.identity == *identity).map(|(index, _)| index);
         let mut inferred = match frame.and_then(|index| self.stack.get(index)) {
-            Some(frame) => {
-                Inferred::new(reference(&frame.key), self.memo.minimal_samples.get(identity).cloned())
-            }
+            Some(frame) => Inferred::new(
+                reference(&frame.key),
+                self.memo.minimal_samples.get(identity).cloned(),
+            ),
             None => self.visited.get(identity)?.clone(),
         };
         // Recheck the cached sample: the enclosing type may validate it, or this may be a different
@@ -421,7 +426,9 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let schema =
             serde_json::from_str(schema).ok().filter(crate::definitions::is_self_contained);
         let Some(mut schema) = schema else {
-            return Inferred::unknown_schema("the declared schema is not a JSON object, or contains a `$ref`");
+            return Inferred::unknown_schema(
+                "the declared schema is not a JSON object, or contains a `$ref`",
+            );
         };
         let examples = schema.get("examples").and_then(Value::as_array).into_iter().flatten();
         let minimal_sample = self.first_accepted(position, &mut examples.map(Sample::from_json));

@@ -10,7 +10,7 @@ use nebula_util::probing;
 use serde::de::{self, Expected, Unexpected};
 
 use crate::expected_type::{ExpectedType, Kind};
-use crate::sample::{SENTINEL, PROBE, UNKNOWN_NAME};
+use crate::sample::{PROBE, SENTINEL, UNKNOWN_NAME};
 
 /// The maximum number of values per sample.
 const MAX_VALUES: usize = 10_000;
@@ -133,7 +133,8 @@ pub fn read_stated<T, E: de::Error>(
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
     let replace = |observations: &mut Observations| {
         // Serde also calls a field's `Deserialize` impl when the field is missing.
-        let is_missing = matches!(observations.events.get(before..), Some([TraceEvent::Missing(_)]));
+        let is_missing =
+            matches!(observations.events.get(before..), Some([TraceEvent::Missing(_)]));
         if result.is_err() && observations.is_recording && !is_missing {
             observations.events.truncate(before);
             observations.events.push(TraceEvent::DeclaredSchema(schema));
@@ -197,7 +198,11 @@ impl de::Error for Refusal {
     }
 
     fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
-        record_event(if field == UNKNOWN_NAME { TraceEvent::UnknownField } else { TraceEvent::WrongType })
+        record_event(if field == UNKNOWN_NAME {
+            TraceEvent::UnknownField
+        } else {
+            TraceEvent::WrongType
+        })
     }
 
     fn missing_field(field: &'static str) -> Self {

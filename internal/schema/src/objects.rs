@@ -14,8 +14,8 @@ use crate::collections::{combinations, object};
 use crate::definitions::{ALIASES_KEYWORD, mark_incomplete};
 use crate::expected_type::{Kind, pascal_case};
 use crate::explorer::{Explorer, Inferred};
-use crate::notes::{TraceEvent, Observations, expected_kinds};
-use crate::position::{Position, PathSegment};
+use crate::notes::{Observations, TraceEvent, expected_kinds};
+use crate::position::{PathSegment, Position};
 use crate::sample::{Sample, TEXT, UNKNOWN_NAME};
 
 /// The maximum number of shapes per object, and of fields looked up by index.
@@ -83,7 +83,8 @@ fn duplicate_field_name(observations: &Observations) -> Option<&'static str> {
 }
 
 pub(super) fn missing_field_names(observations: &Observations) -> Vec<&'static str> {
-    let name = |event: &TraceEvent| if let TraceEvent::Missing(name) = event { Some(*name) } else { None };
+    let name =
+        |event: &TraceEvent| if let TraceEvent::Missing(name) = event { Some(*name) } else { None };
     observations.events.iter().filter_map(name).collect()
 }
 
@@ -102,7 +103,8 @@ impl Explorer<'_, '_> {
         let is_exclusive = !is_union && tags.len() == shapes.len();
         // Errors do not identify their variant, so if shapes overlap, a field that one shape requires
         // is never added to another shape as optional.
-        let reserved = shapes.iter().filter(|_| !is_exclusive).flat_map(ObjectShape::names).collect();
+        let reserved =
+            shapes.iter().filter(|_| !is_exclusive).flat_map(ObjectShape::names).collect();
         let has_names = shapes.len() > 1;
         let count = shapes.len();
         let mut members = Vec::new();
@@ -145,7 +147,12 @@ impl Explorer<'_, '_> {
             let observations = self.try_sample(position, sample.clone());
             let missing_fields = missing_field_names(&observations);
             let state = |shape: &ObjectShape| {
-                (shape.tags.clone(), shape.names(), missing_fields.clone(), observations.is_accepted)
+                (
+                    shape.tags.clone(),
+                    shape.names(),
+                    missing_fields.clone(),
+                    observations.is_accepted,
+                )
             };
             if declared_fields.is_none() && !seen.insert(state(&shape)) {
                 continue;
@@ -159,8 +166,16 @@ impl Explorer<'_, '_> {
             let mut next = Vec::new();
             if is_union || !observations.is_accepted {
                 let mut tried = BTreeSet::new();
-                for name in new.into_iter().filter(|name| !shape.has_field(name) && tried.insert(*name)) {
-                    next.extend(self.add_required(position, &shape, name, declared_fields, is_union));
+                for name in
+                    new.into_iter().filter(|name| !shape.has_field(name) && tried.insert(*name))
+                {
+                    next.extend(self.add_required(
+                        position,
+                        &shape,
+                        name,
+                        declared_fields,
+                        is_union,
+                    ));
                 }
             }
             let mut is_shape = observations.is_accepted;
@@ -175,7 +190,11 @@ impl Explorer<'_, '_> {
                 let is_dead_end =
                     is_union || missing_fields.iter().any(|name| previously_missing.contains(name));
                 is_shape = shape.minimal_sample.is_some() || !is_dead_end;
-                if observations.events.iter().any(|event| matches!(event, TraceEvent::NoFlattenedVariant)) {
+                if observations
+                    .events
+                    .iter()
+                    .any(|event| matches!(event, TraceEvent::NoFlattenedVariant))
+                {
                     shape.incomplete_reason =
                         Some("a flattened enum without a tag, and the fields after it".into());
                 }
@@ -237,7 +256,8 @@ impl Explorer<'_, '_> {
                     position,
                     &mut [Sample::map(shape.required_entries.clone())].into_iter(),
                 );
-                shape.incomplete_reason = Some("the variants of an enum with `tag` and `other`".into());
+                shape.incomplete_reason =
+                    Some("the variants of an enum with `tag` and `other`".into());
                 return vec![shape];
             }
             return variants.iter().map(with_tag).collect();
@@ -246,7 +266,10 @@ impl Explorer<'_, '_> {
         if inferred.minimal_sample.is_none() {
             let incomplete_reason =
                 format!("which fields are required, because `{name}` rejects all sample values");
-            return vec![ObjectShape { incomplete_reason: Some(incomplete_reason), ..shape.with_required(name, &inferred, None) }];
+            return vec![ObjectShape {
+                incomplete_reason: Some(incomplete_reason),
+                ..shape.with_required(name, &inferred, None)
+            }];
         }
         let choices = inferred.samples.iter().take(if is_union { MAX_VALUES_PER_FIELD } else { 0 });
         inferred
@@ -258,7 +281,12 @@ impl Explorer<'_, '_> {
     }
 
     /// Whether the probe value in a field of `shape` was consumed by some type's deserializer.
-    fn is_consumed(&mut self, position: &Position, shape: &ObjectShape, probed: &Observations) -> bool {
+    fn is_consumed(
+        &mut self,
+        position: &Position,
+        shape: &ObjectShape,
+        probed: &Observations,
+    ) -> bool {
         let is_consumed = |event: &TraceEvent| match event {
             TraceEvent::Requested(_)
             | TraceEvent::Expected(_)
@@ -287,7 +315,8 @@ impl Explorer<'_, '_> {
         name: &str,
     ) -> bool {
         let kinds = expected_kinds(probed);
-        if kinds.contains(&Kind::Identifier) || shape.fields.is_empty() && self.is_in_adjacent_enum()
+        if kinds.contains(&Kind::Identifier)
+            || shape.fields.is_empty() && self.is_in_adjacent_enum()
         {
             return true;
         }
@@ -302,8 +331,9 @@ impl Explorer<'_, '_> {
                 return false;
             }
             let shape = shape.with_required(name, &Rc::default(), Some(&variant));
-            let missing_fields =
-                missing_field_names(&self.try_sample(position, Sample::map(shape.required_entries.clone())));
+            let missing_fields = missing_field_names(
+                &self.try_sample(position, Sample::map(shape.required_entries.clone())),
+            );
             let content = missing_fields
                 .first()
                 .map(|it| shape.field_position(position, Sample::text(it), "", None));
@@ -347,7 +377,8 @@ impl Explorer<'_, '_> {
                 continue;
             }
             if declared_fields.is_none() && expected_kinds(&probed).contains(&Kind::Identifier) {
-                shape.incomplete_reason = Some(format!("the optional flattened enum with the tag `{name}`"));
+                shape.incomplete_reason =
+                    Some(format!("the optional flattened enum with the tag `{name}`"));
                 continue;
             }
             let inferred = self.explore(field, &probed);
@@ -355,7 +386,8 @@ impl Explorer<'_, '_> {
                 // Serde's errors use a field's name, not an alias.
                 (Some(_), Some(value)) => {
                     let duplicated = Sample::map([(key.clone(), value), (key, Sample::Null)]);
-                    duplicate_field_name(&self.try_sample(position, duplicated)).is_none_or(|known| known == name)
+                    duplicate_field_name(&self.try_sample(position, duplicated))
+                        .is_none_or(|known| known == name)
                 }
                 (Some(_), None) => true,
                 // A flattened map accepts every name, including duplicates. A unit variant accepts
@@ -364,7 +396,8 @@ impl Explorer<'_, '_> {
                     let is_content =
                         !shape.tags.is_empty() && inferred.schema == json!({ "type": "null" });
                     !is_content
-                        && (minimal_sample.is_some() || self.flattened_map(position, shape).is_none())
+                        && (minimal_sample.is_some()
+                            || self.flattened_map(position, shape).is_none())
                 }
             };
             if is_field {
@@ -387,8 +420,13 @@ impl Explorer<'_, '_> {
             }
             let values = [Sample::Null, Sample::Integer(1), Sample::text(TEXT), Sample::Bool(true)];
             let values = values.into_iter().chain([Sample::list([]), Sample::map([])]);
-            let mut named = values.map(|value| duplicate_field_name(&self.try_sample(&field, value)));
-            names.extend(duplicate_field_name(&probed).or_else(|| named.find_map(|it| it)).map(str::to_owned));
+            let mut named =
+                values.map(|value| duplicate_field_name(&self.try_sample(&field, value)));
+            names.extend(
+                duplicate_field_name(&probed)
+                    .or_else(|| named.find_map(|it| it))
+                    .map(str::to_owned),
+            );
         }
         names
     }
@@ -399,7 +437,8 @@ impl Explorer<'_, '_> {
         position: &Position,
         shape: &ObjectShape,
     ) -> Option<(Position, Observations)> {
-        let map_value = PathSegment::Value(shape.required_entries.clone(), Sample::text(UNKNOWN_NAME));
+        let map_value =
+            PathSegment::Value(shape.required_entries.clone(), Sample::text(UNKNOWN_NAME));
         let (map_value, probed) = self.probe(position.named(&shape.name).child(map_value, "value"));
         probed
             .events
@@ -420,7 +459,8 @@ impl Explorer<'_, '_> {
         let mut keywords = vec![("type", "object".into()), ("properties", object(properties))];
         let required = shape.fields.iter().take(shape.required).map(|(name, _)| &**name);
         keywords.extend((shape.required > 0).then(|| ("required", required.collect::<Value>())));
-        keywords.extend((!shape.aliases.is_empty()).then(|| (ALIASES_KEYWORD, json!(shape.aliases))));
+        keywords
+            .extend((!shape.aliases.is_empty()).then(|| (ALIASES_KEYWORD, json!(shape.aliases))));
         if !is_union {
             let unknown = shape
                 .required_entries
@@ -437,8 +477,11 @@ impl Explorer<'_, '_> {
             }
         }
         let mut schema = object(keywords);
-        let are_all_required = declared_fields.is_some_and(|_| shape.fields.len() == shape.required);
-        if let Some(incomplete_reason) = shape.incomplete_reason.as_ref().filter(|_| !are_all_required) {
+        let are_all_required =
+            declared_fields.is_some_and(|_| shape.fields.len() == shape.required);
+        if let Some(incomplete_reason) =
+            shape.incomplete_reason.as_ref().filter(|_| !are_all_required)
+        {
             schema = mark_incomplete(schema, incomplete_reason);
         }
         let parts: Vec<_> = shape.fields.iter().map(|(_, inferred)| &**inferred).collect();

@@ -4,7 +4,7 @@ use std::slice;
 
 use serde::de::{self, DeserializeSeed, Deserializer as _, Visitor};
 
-use crate::notes::{TraceEvent, Refusal, record_event};
+use crate::notes::{Refusal, TraceEvent, record_event};
 use crate::reader::{ReadResult, SampleReader, leave};
 use crate::sample::Sample;
 

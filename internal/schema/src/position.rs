@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use crate::expected_type::pascal_case;
-use crate::notes::{self, TraceEvent, Observations, Refusal};
+use crate::notes::{self, Observations, Refusal, TraceEvent};
 use crate::reader::SampleReader;
 use crate::sample::{SENTINEL, Sample};
 

@@ -8,7 +8,7 @@ use std::any::type_name;
 use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 
 use crate::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind};
-use crate::notes::{self, TraceEvent, Refusal, record_event};
+use crate::notes::{self, Refusal, TraceEvent, record_event};
 use crate::parts::{Entries, Items, Variant};
 use crate::sample::{PROBE, Sample, TEXT};
 
@@ -317,7 +317,8 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> ReadResult<V::Value> {
-        let entries = self.entries(Kind::Object(Some(fields)), type_names::<V>(), name, &visitor)?;
+        let entries =
+            self.entries(Kind::Object(Some(fields)), type_names::<V>(), name, &visitor)?;
         visitor.visit_map(entries)
     }
 
@@ -351,7 +352,9 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
                 self.read(content, |content| content.deserialize_any(visitor))
             }
             Sample::Probe => {
-                record_event(TraceEvent::RequestedAny { is_buffer: type_name::<V>().contains("ContentVisitor") });
+                record_event(TraceEvent::RequestedAny {
+                    is_buffer: type_name::<V>().contains("ContentVisitor"),
+                });
                 visitor.visit_char(PROBE)
             }
         }

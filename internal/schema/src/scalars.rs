@@ -45,7 +45,8 @@ impl Explorer<'_, '_> {
     /// No sample is large, because a type may allocate or loop according to its value.
     fn infer_integer(&mut self, position: &Position, schema: Value) -> Inferred {
         let mut numbers = SAMPLE_NUMBERS.into_iter().map(Sample::Integer);
-        let Some(Sample::Integer(minimal_sample)) = self.first_accepted(position, &mut numbers) else {
+        let Some(Sample::Integer(minimal_sample)) = self.first_accepted(position, &mut numbers)
+        else {
             return Inferred::new(schema, None);
         };
         let extra_samples =
@@ -87,11 +88,13 @@ impl Explorer<'_, '_> {
         let list = if_accepted(Sample::list([])).filter(|_| !is_known(|kind| kind == Kind::List));
         let object = self.try_sample(position, Sample::map([]));
         let text = self.infer_string(position);
-        let accepts_all_scalars = boolean.is_some() && fraction.is_some() && text.minimal_sample.is_some();
+        let accepts_all_scalars =
+            boolean.is_some() && fraction.is_some() && text.minimal_sample.is_some();
         if accepts_all_scalars && object.is_accepted {
             return Inferred::new(json!({}), text.minimal_sample);
         }
-        let is_type_error = |event: &TraceEvent| matches!(event, TraceEvent::WrongType | TraceEvent::Missing(_));
+        let is_type_error =
+            |event: &TraceEvent| matches!(event, TraceEvent::WrongType | TraceEvent::Missing(_));
         if known.is_empty() && !object.is_accepted && !object.events.iter().any(is_type_error) {
             // The type may still accept objects that none of the samples cover.
             return Inferred {
@@ -106,7 +109,9 @@ impl Explorer<'_, '_> {
             inferred.push(text);
         }
         let mut add = |schema: Value, minimal_sample: Option<Sample>| {
-            inferred.extend(minimal_sample.map(|minimal_sample| Inferred::new(schema, Some(minimal_sample))));
+            inferred.extend(
+                minimal_sample.map(|minimal_sample| Inferred::new(schema, Some(minimal_sample))),
+            );
         };
         if !is_known(|kind| kind == Kind::Bool) {
             add(json!({ "type": "boolean" }), boolean);
@@ -122,7 +127,8 @@ impl Explorer<'_, '_> {
             inferred.push(self.infer_list(position));
         }
         // Missing fields may also belong to another variant of an enclosing enum.
-        let has_missing_fields = object.events.iter().any(|event| matches!(event, TraceEvent::Missing(_)));
+        let has_missing_fields =
+            object.events.iter().any(|event| matches!(event, TraceEvent::Missing(_)));
         if (object.is_accepted || has_missing_fields)
             && !is_known(|kind| matches!(kind, Kind::Object(_) | Kind::Map))
         {

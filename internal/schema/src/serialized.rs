@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use crate::check::{MAX_DEPTH, Validator, matches_kind};
-use crate::definitions::{ALWAYS_SERIALIZED_KEYWORD, SchemaDefinitions, unknown_schema, is_incomplete, referenced_name};
+use crate::definitions::{
+    ALWAYS_SERIALIZED_KEYWORD, SchemaDefinitions, is_incomplete, referenced_name, unknown_schema,
+};
 use crate::expected_type::pascal_case;
 
 /// What the samples show of one struct.
@@ -39,7 +41,10 @@ pub(super) fn add_serialized_fields(
 }
 
 /// Sets [`ALWAYS_SERIALIZED_KEYWORD`] to the optional fields that are always written and cannot be `null`.
-pub(super) fn annotate_always_serialized(definition: &mut Value, is_always_serialized: &dyn Fn(&str) -> bool) {
+pub(super) fn annotate_always_serialized(
+    definition: &mut Value,
+    is_always_serialized: &dyn Fn(&str) -> bool,
+) {
     let has = |list: Option<&Value>, item: Value| {
         list.and_then(Value::as_array).is_some_and(|items| items.contains(&item))
     };
@@ -115,7 +120,8 @@ impl FieldCollector<'_> {
         };
         let seen = self.entry(name, fields);
         seen.always_present.retain(|field| fields.contains_key(field));
-        let is_open = definition.get("additionalProperties").is_none() && !is_incomplete(definition);
+        let is_open =
+            definition.get("additionalProperties").is_none() && !is_incomplete(definition);
         if !is_open || !matches_kind(definition, value) {
             return;
         }

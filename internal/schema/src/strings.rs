@@ -192,17 +192,18 @@ impl Explorer<'_, '_> {
                 || formats.clone().any(|it| it.sample == text || is_url(it))
         };
         let samples = parsed.iter().map(|syntax| syntax.sample);
-        let schema = if parsed.is_empty() && others.is_empty() && !position.untagged_enums.is_empty() {
-            // Inside an `untagged` enum, acceptance cannot always be observed.
-            with_examples(&[])
-        } else if parsed.is_empty() {
-            mark_incomplete(with_examples(&others), "which strings the type accepts")
-        } else if samples.clone().chain(others.iter().copied()).all(is_formatted) {
-            let schemas = formats.map(|it| json!({ "type": "string", "format": it.format }));
-            any_of("anyOf", schemas)
-        } else {
-            with_examples(&Vec::from_iter(samples.clone()))
-        };
+        let schema =
+            if parsed.is_empty() && others.is_empty() && !position.untagged_enums.is_empty() {
+                // Inside an `untagged` enum, acceptance cannot always be observed.
+                with_examples(&[])
+            } else if parsed.is_empty() {
+                mark_incomplete(with_examples(&others), "which strings the type accepts")
+            } else if samples.clone().chain(others.iter().copied()).all(is_formatted) {
+                let schemas = formats.map(|it| json!({ "type": "string", "format": it.format }));
+                any_of("anyOf", schemas)
+            } else {
+                with_examples(&Vec::from_iter(samples.clone()))
+            };
         // A type that stores a tolerated form verbatim loses its format when it writes it.
         inferred(
             schema,
@@ -231,7 +232,9 @@ pub(super) fn has_format(format: &str, text: &str) -> bool {
             let fraction = rest.strip_prefix('.').filter(|it| it.starts_with(char::is_numeric));
             let offset = fraction.map_or(rest, |it| it.trim_start_matches(char::is_numeric));
             matches_template(start, "9999-99-99T99:99:99")
-                && ["Z", "+99:99", "-99:99"].iter().any(|template| matches_template(offset, template))
+                && ["Z", "+99:99", "-99:99"]
+                    .iter()
+                    .any(|template| matches_template(offset, template))
         }),
         "uuid" => matches_template(text, "ffffffff-ffff-ffff-ffff-ffffffffffff"),
         "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),

@@ -52,8 +52,9 @@ impl BoundChecks {
         ty: impl ToTokens,
         span: Span,
     ) -> TokenStream {
-        let mut indices =
-            Vec::from_iter(keys.iter().filter_map(|key| self.indices.get(&cfg_scoped_key(method, key))));
+        let mut indices = Vec::from_iter(
+            keys.iter().filter_map(|key| self.indices.get(&cfg_scoped_key(method, key))),
+        );
         indices.dedup();
         indices.into_iter().fold(ty.into_token_stream(), |ty, index| {
             let alias = format_ident!("__Ok{index}", span = generated_span(span));

@@ -108,7 +108,9 @@ fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         (Some(input), _) => {
             quote!(run_with_input::<#marker, _, _>(move |#params, #input| #handler))
         }
-        (None, Some(reply_kind)) => quote!(run_as::<#marker, #reply_kind, _, _>(move |#params| #handler)),
+        (None, Some(reply_kind)) => {
+            quote!(run_as::<#marker, #reply_kind, _, _>(move |#params| #handler))
+        }
         (None, None) => quote!(run::<#marker, _, _>(move |#params| #handler)),
     };
     quote!(#(#cfgs)* #index => input.#start,)
@@ -127,7 +129,9 @@ fn handler(
     let reply = Reply::variable();
     let actor_guard = service.args.keyed.as_ref().map(|_| actor_guard_ident());
     let receiver = match &actor_guard {
-        Some(actor_guard) if check::takes_shared_ref(&method.sig) => quote!(#actor_guard.begin_shared()),
+        Some(actor_guard) if check::takes_shared_ref(&method.sig) => {
+            quote!(#actor_guard.begin_shared())
+        }
         Some(actor_guard) => quote!(#actor_guard.begin()),
         None if check::takes_arc(&method.sig) => quote!(::std::sync::Arc::clone(&self.0)),
         None => quote!(&*self.0),

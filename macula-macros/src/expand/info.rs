@@ -37,7 +37,9 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     builder.extend(integer_setter("queue", call_settings.queue));
     builder.extend(setter("on", call_settings.on.as_ref()));
     builder.extend(policy(call_settings.policy.as_ref()));
-    builder.extend(call_settings.stragglers.iter().chain(&call_settings.wait).map(|choice| quote!(.#choice())));
+    builder.extend(
+        call_settings.stragglers.iter().chain(&call_settings.wait).map(|choice| quote!(.#choice())),
+    );
     builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
     builder.extend(options.spawn.then(|| quote!(.spawn())));
     builder.extend(service.args.deny_dropped_fields.then(|| quote!(.deny_dropped_fields())));
@@ -113,11 +115,15 @@ pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
     builder.extend(setter("on", call_settings.on.as_ref()));
     builder.extend(policy(call_settings.policy.as_ref()));
     // Singleton failover may take 8 s after a crash.
-    builder.extend(integer_setter("timeout_ms", call_settings.timeout_ms.or(args.singleton.then_some(15_000))));
+    builder.extend(integer_setter(
+        "timeout_ms",
+        call_settings.timeout_ms.or(args.singleton.then_some(15_000)),
+    ));
     builder.extend(integer_setter("max_concurrent", call_settings.max_concurrent));
     builder.extend(integer_setter("queue", call_settings.queue));
     // A singleton has no provider while it moves to another node.
-    let wait = call_settings.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
+    let wait =
+        call_settings.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
     builder.extend(call_settings.stragglers.iter().chain(&wait).map(|choice| quote!(.#choice())));
     builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
     builder.extend(args.transparent.then(|| quote!(.transparent())));

@@ -106,7 +106,11 @@ fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<Toke
     let span = generated_span(reply.declared.span());
     let probed = format_ident!("__Probed{}", method.index, span = span);
     let unchecked = checks.wrap_in_checks(method, &keys, &probed, span);
-    checks.add(method, &keys, quote_spanned!(span=> __nebula::check_reply::<#unchecked, #wire_type>()));
+    checks.add(
+        method,
+        &keys,
+        quote_spanned!(span=> __nebula::check_reply::<#unchecked, #wire_type>()),
+    );
     let checked = checks.wrap_in_checks(method, &keys, &probed, span);
     Some(quote! {
         #(#cfgs)* type #probed = __nebula::ReplyForm<#is_result, #code, #items>;
@@ -120,7 +124,8 @@ fn arguments(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
     let types = Vec::from_iter(
         method.values().map(|it| checked_value(method, &it.canonical, &it.wire_type, checks)),
     );
-    let input = method.input().map(|it| checked_value(method, &it.wire_type, &it.wire_type, checks));
+    let input =
+        method.input().map(|it| checked_value(method, &it.wire_type, &it.wire_type, checks));
     let span = generated_span(method.ident.span());
     let input =
         input.map_or_else(|| quote!(()), |item| quote_spanned!(span=> __nebula::Incoming<#item>));

@@ -23,7 +23,8 @@ pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenS
     let types = service.concrete.associated.iter().filter(|it| it.is_declared_in(&service.item));
     let types = types.map(|Binding { name, ty, .. }| quote!(type #name = #ty;));
     let methods = service.methods.iter().map(|method| forward(service, method, checks));
-    let missing = service.item.items.iter().filter_map(|member| unimplementable_item(service, member));
+    let missing =
+        service.item.items.iter().filter_map(|member| unimplementable_item(service, member));
     let rejected = service.rejected.iter().map(|RejectedMethod { sig, cfgs }| {
         let sig = signature(sig);
         let body = error_body();
@@ -109,7 +110,8 @@ fn forward(service: &ServiceTrait, method: &ApiMethod, checks: &mut BoundChecks)
     // If the error type cannot represent a failed call, this span reports that at the return type.
     let span = generated_span(reply.declared.span());
     let error = error_key(&reply.canonical).or_else(|| error_key(reply_item(&reply.canonical)?));
-    let keys = [format!("transparent {}", error.unwrap_or_else(|| type_to_string(&reply.canonical)))];
+    let keys =
+        [format!("transparent {}", error.unwrap_or_else(|| type_to_string(&reply.canonical)))];
     let reply_kind = method.reply_kind();
     let spanned_marker = respan(span, quote!(#module::#marker));
     checks.add(

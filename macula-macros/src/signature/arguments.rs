@@ -102,7 +102,8 @@ impl Argument {
             matches!(ty, Type::Reference(reference)
                 if reference.lifetime.as_ref().is_some_and(|lifetime| lifetime.ident == "static"))
         };
-        match (borrowed::to_owned_expr(declared, name), borrowed::borrow_statements(declared, name)) {
+        match (borrowed::to_owned_expr(declared, name), borrowed::borrow_statements(declared, name))
+        {
             (Some(to_wire), Some(from_wire)) if !any(declared, is_static) => {
                 self.to_wire = to_wire;
                 self.from_wire = from_wire;

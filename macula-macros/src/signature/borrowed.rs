@@ -132,7 +132,9 @@ fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<Token
         let is_cow = last_segment(ty).is_some();
         let span = generated_span(referent_type.span());
         return match direction {
-            Direction::ToOwned if borrows(referent_type) => convert(referent_type, &quote!(&**#value), direction),
+            Direction::ToOwned if borrows(referent_type) => {
+                convert(referent_type, &quote!(&**#value), direction)
+            }
             Direction::ToOwned => Some(quote_spanned!(span=> #borrowed::copy(&**#value))),
             Direction::Borrow if borrows(referent_type) => None,
             Direction::Borrow if is_cow => {

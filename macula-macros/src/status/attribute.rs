@@ -153,7 +153,8 @@ fn flag_ident(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> 
 fn parse_http_status(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
     match option.literal() {
         Some(Lit::Int(number)) => {
-            let http_status = number.base10_parse().ok().filter(|http_status| (300..=599).contains(http_status));
+            let http_status =
+                number.base10_parse().ok().filter(|http_status| (300..=599).contains(http_status));
             if http_status.is_none() {
                 errors.at(number, "`code` must be an HTTP status code from 300 to 599");
             }

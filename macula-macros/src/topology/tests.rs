@@ -143,7 +143,8 @@ fn selectors_that_match_no_node_are_rejected() {
     for source in ["&db !&db", "@nebula &search", "!*"] {
         assert_eq!(faults(source), [format!("no configured node matches `{source}`")]);
     }
-    let none = parse_checked_selector(&NodeTags::new(), "&db".parse().unwrap()).unwrap_err().to_string();
+    let none =
+        parse_checked_selector(&NodeTags::new(), "&db".parse().unwrap()).unwrap_err().to_string();
     assert_eq!(none, "no configured node has the tag `db` (tags: none are configured)");
 }
 
@@ -194,7 +195,9 @@ fn accepts_and_rejects_the_same_input_as_the_library() {
     assert!(corpus.len() > 20);
     for (text, expected) in corpus {
         match (read(text), expected) {
-            (Ok(known), Expected::Nodes(nodes)) => assert_eq!(encode_nodes(&known), nodes, "{text}"),
+            (Ok(known), Expected::Nodes(nodes)) => {
+                assert_eq!(encode_nodes(&known), nodes, "{text}")
+            }
             (Err(fault), Expected::Fault(words)) => assert_eq!(fault, words, "{text}"),
             (Ok(known), Expected::Fault(words)) => panic!("{words}\n{text}\n{known:?}"),
             (Err(fault), Expected::Nodes(_)) => panic!("{fault}\n{text}"),

@@ -37,7 +37,8 @@ pub(crate) fn embed(credential: &[u8], services: &mut Vec<ServiceRecord>) {
 
 /// Returns the credential in a record, which is empty if there is none or if it is malformed.
 pub(crate) fn extract(record: &NodeRecord) -> Vec<u8> {
-    let parts = record.services.iter().filter(|service| is_credential_chunk(service)).take(MAX_SERVICES);
+    let parts =
+        record.services.iter().filter(|service| is_credential_chunk(service)).take(MAX_SERVICES);
     let encoded: String =
         parts.flat_map(|part| part.metadata.iter()).map(|(_, value)| value).collect();
     STANDARD.decode(encoded).unwrap_or_default()

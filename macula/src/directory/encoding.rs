@@ -192,13 +192,20 @@ pub(crate) fn decode_list<'a, T: Deserialize<'a>>(
 /// Decodes a list whose declared length is at most `MAX`, preallocating that many entries. A
 /// truncated list aborts decoding, so at most one preallocation of each kind (256 services and 256
 /// methods: 44 KiB) is wasted.
-pub(super) fn deserialize_bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
+pub(super) fn deserialize_bounded<
+    'de,
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+    const MAX: usize,
+>(
     from: D,
 ) -> Result<Vec<T>, D::Error> {
     from.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
 }
 
-pub(super) fn deserialize_tags<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<String>, D::Error> {
+pub(super) fn deserialize_tags<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeSet<String>, D::Error> {
     Ok(deserialize_bounded::<D, String, MAX_TAGS>(from)?.into_iter().collect())
 }
 

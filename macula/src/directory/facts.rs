@@ -77,7 +77,13 @@ impl LoadReportTable {
     /// Creates an empty table. `incarnation` is that of the local record. It increases at every
     /// node start, so facts from this run supersede those from the previous run.
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
-        Self { node, incarnation, max_bytes: MAX_LOAD_REPORT_BYTES, local: None, remote: BTreeMap::new() }
+        Self {
+            node,
+            incarnation,
+            max_bytes: MAX_LOAD_REPORT_BYTES,
+            local: None,
+            remote: BTreeMap::new(),
+        }
     }
 
     /// Overrides the default size limit, [`MAX_LOAD_REPORT_BYTES`].

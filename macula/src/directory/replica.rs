@@ -99,9 +99,9 @@ impl DirectoryReplica {
             Entry::Vacant(row) => {
                 self.tombstones.purge(now);
                 let tombstone_version = self.tombstones.get(&node);
-                if tombstone_version
-                    .is_some_and(|removed_version| signed.record().full_version() <= removed_version)
-                {
+                if tombstone_version.is_some_and(|removed_version| {
+                    signed.record().full_version() <= removed_version
+                }) {
                     return RecordInsertResult::Stale;
                 }
                 if full {
@@ -141,12 +141,15 @@ impl DirectoryReplica {
     /// Whether a record is newer than the known one, and neither removed nor rejected.
     pub(crate) fn wants(&self, record: &NodeRecord) -> bool {
         let known = self.get(&record.node).map(|known| known.record().full_version());
-        known.max(self.tombstones.get(&record.node)).is_none_or(|known| record.full_version() > known)
+        known
+            .max(self.tombstones.get(&record.node))
+            .is_none_or(|known| record.full_version() > known)
     }
 
     /// Leaves a tombstone for a record that is not proved, so that it is not requested again.
     pub(crate) fn reject(&mut self, record: &NodeRecord, now: Instant) {
-        let full_version = self.tombstones.get(&record.node).unwrap_or_default().max(record.full_version());
+        let full_version =
+            self.tombstones.get(&record.node).unwrap_or_default().max(record.full_version());
         self.tombstones.insert(record.node, full_version, now);
         if let Some(tombstone) = self.tombstones.by_node.get_mut(&record.node) {
             tombstone.is_rejection = true;
@@ -193,7 +196,11 @@ impl DirectoryReplica {
 
     /// Returns the records of serving nodes that have not become members within `time`, and whose
     /// membership updates may have been missed. Call [`expire`](Self::expire) periodically.
-    pub(crate) fn missed_joins(&self, time: Duration, now: Instant) -> impl Iterator<Item = &NodeRecord> {
+    pub(crate) fn missed_joins(
+        &self,
+        time: Duration,
+        now: Instant,
+    ) -> impl Iterator<Item = &NodeRecord> {
         let is_missed = move |row: &&ReplicaEntry| {
             let absent = row.absent_since.map(|since| now.saturating_duration_since(since));
             !row.was_member && absent.is_some_and(|absent| absent >= time)
@@ -272,7 +279,10 @@ impl DirectoryReplica {
             }
         }
         for local in self.iter().map(|signed| signed.record()) {
-            if newest.get(&local.node).is_none_or(|remote_version| local.full_version() > *remote_version) {
+            if newest
+                .get(&local.node)
+                .is_none_or(|remote_version| local.full_version() > *remote_version)
+            {
                 comparison.to_send.push(local.node);
             }
         }
@@ -508,7 +518,9 @@ mod tests {
         assert_eq!(replica.insert(signed(max_entries, 1, 1), now), RecordInsertResult::Full);
         assert_eq!(replica.insert(signed(0, 1, 2), now), RecordInsertResult::Updated);
         assert_eq!(
-            replica.compare(&[NodeRecordVersion::from_record(&signed(max_entries, 1, 1))]).to_request,
+            replica
+                .compare(&[NodeRecordVersion::from_record(&signed(max_entries, 1, 1))])
+                .to_request,
             []
         );
 

@@ -308,7 +308,8 @@ impl ClientCertVerifier for RawKeyVerifier {
         intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        Self::parse_presented_key(end_entity, intermediates).map(|_| ClientCertVerified::assertion())
+        Self::parse_presented_key(end_entity, intermediates)
+            .map(|_| ClientCertVerified::assertion())
     }
 
     signature_methods!();
@@ -485,7 +486,10 @@ mod tests {
         let id = SecretKey::from_bytes([3; 32]).id();
         let name = ServerName::try_from(server_name(Some(id))).unwrap();
         assert_eq!(parse_server_name(&name), Some(Some(id)));
-        assert_eq!(parse_server_name(&ServerName::try_from(server_name(None)).unwrap()), Some(None));
+        assert_eq!(
+            parse_server_name(&ServerName::try_from(server_name(None)).unwrap()),
+            Some(None)
+        );
     }
 
     #[test]

@@ -122,7 +122,9 @@ pub(crate) async fn look_up(
             SeedLocation::Host { host, port } => {
                 addresses(resolver, host, *port).await.map(ResolvedSeed::all)
             }
-            SeedLocation::Service { service, host } => resolve_srv_targets(resolver, service, host, rng).await,
+            SeedLocation::Service { service, host } => {
+                resolve_srv_targets(resolver, service, host, rng).await
+            }
         }
     };
     let found = timeout(LOOKUP_TIMEOUT, found).await;
@@ -274,7 +276,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn host_behind_hanging_lookups_is_reported_as_waiting_and_resolved_later() {
         let queue = Queue(HostLookups::default(), Arc::new(Semaphore::new(0)));
-        let hanging_hosts: Vec<_> = (0..MAX_CONCURRENT_ATTEMPTS).map(|n| format!("silent{n}:1")).collect();
+        let hanging_hosts: Vec<_> =
+            (0..MAX_CONCURRENT_ATTEMPTS).map(|n| format!("silent{n}:1")).collect();
         let all = join_all(hanging_hosts.iter().map(|seed| found(&queue, seed))).await;
         assert!(all.into_iter().all(|found| found.unwrap_err() == "DNS lookup timed out"));
         for seed in ["good:1", "good", "users@site"] {

@@ -93,7 +93,9 @@ pub enum SeedError {
         path: PathBuf,
     },
     /// There are too many seeds. This is fatal at startup. A running node keeps its previous seeds.
-    #[error("too many seeds: {0} exceeds the limit of {MAX_SEEDS}; a few that are usually up suffice")]
+    #[error(
+        "too many seeds: {0} exceeds the limit of {MAX_SEEDS}; a few that are usually up suffice"
+    )]
     TooMany(usize),
 }
 

@@ -128,7 +128,11 @@ impl ClaimFilter {
 
     /// Completes the verification of a claim about this generation of a node. Returns the claim if
     /// it was true.
-    pub(super) fn complete_verification(&mut self, claimed: &Member, is_true: bool) -> Option<MemberClaim> {
+    pub(super) fn complete_verification(
+        &mut self,
+        claimed: &Member,
+        is_true: bool,
+    ) -> Option<MemberClaim> {
         let pending = self.pending.get(&claimed.id)?;
         if pending.id().generation != claimed.generation {
             return None;

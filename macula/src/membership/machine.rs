@@ -269,7 +269,9 @@ impl MembershipMachine {
                 let Some(table) = self.read_table(sender, &table, now) else { return };
                 self.foca.apply_many(table.into_iter(), false, &mut self.outputs)
             }
-            MembershipInput::Verified(claimed, is_true) => self.complete_verification(&claimed, is_true, now),
+            MembershipInput::Verified(claimed, is_true) => {
+                self.complete_verification(&claimed, is_true, now)
+            }
             MembershipInput::Pinged(member, has_answered) => self.on_pinged(member, has_answered),
             MembershipInput::RaiseGeneration(generation) => {
                 let me = *self.foca.identity();

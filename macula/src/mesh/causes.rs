@@ -10,14 +10,17 @@ impl AdmissionError {
     pub(super) fn incident_cause(&self) -> Cause {
         match self {
             Self::Connection(_) => Cause::ConnectionFailed,
-            Self::ClosedByPeer | Self::PeerNotAccepting | Self::Distrusted(_) => Cause::RejectedByPeer,
+            Self::ClosedByPeer | Self::PeerNotAccepting | Self::Distrusted(_) => {
+                Cause::RejectedByPeer
+            }
             Self::ShuttingDown => Cause::ShuttingDown,
             Self::PeerTimedOut | Self::AuthenticationTimeout | Self::HandshakeTimeout => {
                 Cause::Timeout
             }
-            Self::PeerExpectedOtherKey | Self::OtherNode | Self::NoIdentity | Self::IdMismatch(_) => {
-                Cause::IdentityMismatch
-            }
+            Self::PeerExpectedOtherKey
+            | Self::OtherNode
+            | Self::NoIdentity
+            | Self::IdMismatch(_) => Cause::IdentityMismatch,
             Self::DuplicateKey(_) => Cause::SameKey,
             Self::NoHiddenNodes | Self::Version(..) => Cause::IncompatibleVersion,
             Self::OtherRealm => Cause::OtherRealm,

@@ -89,7 +89,10 @@ impl Cluster {
     /// Returns a node's name, or a prefix of its id if its record is unknown.
     pub(super) fn name_of(&self, node: &NodeId) -> String {
         let state = self.state();
-        let name = state.replica().get(node).map(|signed_record| Safe(&signed_record.record().name).to_string());
+        let name = state
+            .replica()
+            .get(node)
+            .map(|signed_record| Safe(&signed_record.record().name).to_string());
         name.unwrap_or_else(|| format!("{node:?}"))
     }
 
@@ -213,7 +216,10 @@ impl Cluster {
                 let node = member.map(|member| NodeView {
                     id,
                     addr: member.addr,
-                    record: state.replica.get(&id).map(|signed_record| signed_record.record().clone()),
+                    record: state
+                        .replica
+                        .get(&id)
+                        .map(|signed_record| signed_record.record().clone()),
                 });
                 (id, node)
             };
@@ -320,7 +326,9 @@ impl ClusterState {
         mut keep: impl FnMut(&Arc<NodeRecord>, &Arc<Certificate>) -> bool,
     ) {
         self.certificates.retain(|node, certificate| {
-            self.replica.get(node).is_some_and(|signed_record| keep(signed_record.record(), certificate))
+            self.replica
+                .get(node)
+                .is_some_and(|signed_record| keep(signed_record.record(), certificate))
         });
     }
 

@@ -98,12 +98,19 @@ impl MeshInner {
             let enforcer = TrustEnforcer::new(&core, &publisher, &members);
             let directory =
                 DirectorySync::new(&core, &dialler, &publisher, &partial_mesh, &enforcer);
-            let supervisor = ConnectionSupervisor::new(&core, &dialler, &sockets, &members, &enforcer);
+            let supervisor =
+                ConnectionSupervisor::new(&core, &dialler, &sockets, &members, &enforcer);
             let follower =
                 ClusterFollower::new(&core, &dialler, &members, &enforcer, &directory, &supervisor);
             let hidden_peers = HiddenPeers::new(&core, &enforcer, &directory, &supervisor);
             let dispatcher = Dispatcher::new(
-                &core, &dialler, &sockets, &enforcer, &directory, &supervisor, &follower,
+                &core,
+                &dialler,
+                &sockets,
+                &enforcer,
+                &directory,
+                &supervisor,
+                &follower,
             );
             Self {
                 core,

@@ -237,7 +237,9 @@ impl ChannelProvider for Dialler {
                 return Err(RpcError::Unreachable("the target is the local node".into()));
             }
             let channel = self.channel_to(node, addr).await;
-            channel.map_err(|error| RpcError::Unreachable(self.describe_dial_error(&error, node, addr)))
+            channel.map_err(|error| {
+                RpcError::Unreachable(self.describe_dial_error(&error, node, addr))
+            })
         }
         .boxed()
     }

@@ -118,7 +118,8 @@ impl DirectorySync {
         // The bytes are copied, so that a small record does not keep the large receive buffer
         // alive.
         let bytes = Bytes::copy_from_slice(&bytes);
-        let signed_record = match SignedRecord::verify(bytes, self.local.realm_tag, NodeId::verify) {
+        let signed_record = match SignedRecord::verify(bytes, self.local.realm_tag, NodeId::verify)
+        {
             Ok(signed_record) => signed_record,
             Err(error) => {
                 if let Some(suppressed) =
@@ -280,8 +281,11 @@ impl DirectorySync {
             let channels = self.connections.pool().next_channels(&cursor, FANOUT);
             let (summary, batch, missed) = {
                 let mut state = self.cluster.state();
-                let mut batch =
-                    state.load_reports_mut().batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
+                let mut batch = state.load_reports_mut().batch(
+                    limits::MAX_DATAGRAM_BYTES - 1,
+                    now,
+                    &mut rand::rng(),
+                );
                 if self.local.is_partial {
                     batch.retain(|entry| entry.node == state.local_record().record().node);
                     // Neighbours may disagree about a third node for long, and each comparison

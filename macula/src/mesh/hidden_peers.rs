@@ -118,8 +118,11 @@ impl HiddenPeers {
                 return;
             };
             let now = Instant::now().into_std();
-            let reports =
-                this.cluster.state().load_reports_mut().batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
+            let reports = this.cluster.state().load_reports_mut().batch(
+                MAX_REPORTS_BYTES,
+                now,
+                &mut rand::rng(),
+            );
             let reports = encode_batch(&reports).unwrap_or_default();
             // Send the broadcast facts first, so that they usually arrive before the load reports.
             this.directory.send_broadcasts(&link);

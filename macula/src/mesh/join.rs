@@ -138,7 +138,8 @@ enum JoinTarget {
 impl JoinTask {
     async fn run(mut self) {
         let mut members = self.cluster.watch_members();
-        let mut member_table_received: watch::Receiver<bool> = self.join_status.watch_member_table();
+        let mut member_table_received: watch::Receiver<bool> =
+            self.join_status.watch_member_table();
         let mut in_flight = FuturesUnordered::new();
         // Remaining attempts in the initial batch; `None` once the limit is lifted.
         let mut initial_budget = Some(INITIAL_BATCH_SIZE);

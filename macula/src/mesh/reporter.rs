@@ -139,7 +139,9 @@ impl Reporter {
         error: &AdmissionError,
         is_hidden_peer: bool,
     ) {
-        use AdmissionError::{Certificate, IdMismatch, OtherRealm, DuplicateKey, Version, WrongCookie};
+        use AdmissionError::{
+            Certificate, DuplicateKey, IdMismatch, OtherRealm, Version, WrongCookie,
+        };
         let reason = error.to_string();
         let cause = error.incident_cause();
         let note =

@@ -121,8 +121,8 @@ pub(super) fn start(
         let listener = listener.transpose().inspect_err(|_| endpoint.close())?;
         let mapped_port = builder.advertise.filter(|_| tunnels_at_own_port).map(|addr| addr.port());
         let tcp_port = listener.as_ref().map(|listener| mapped_port.unwrap_or(listener.port));
-        let route_targets =
-            infers_advertised_addr.then(|| RouteTargets::new(bound, &seeds, builder.listen.is_some()));
+        let route_targets = infers_advertised_addr
+            .then(|| RouteTargets::new(bound, &seeds, builder.listen.is_some()));
         let is_addr_guess = infers_advertised_addr && is_guess(bound, &seeds);
         let addr = builder
             .advertise

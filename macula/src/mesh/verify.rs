@@ -86,7 +86,9 @@ impl ClaimVerifier {
         let signed = || {
             let state = self.cluster.state();
             let signed_record = state.replica().get(&claimed.id);
-            signed_record.is_some_and(|signed_record| signed_record.record().incarnation >= claimed.generation)
+            signed_record.is_some_and(|signed_record| {
+                signed_record.record().incarnation >= claimed.generation
+            })
         };
         let mut changed = self.cluster.watch_view();
         if signed() {

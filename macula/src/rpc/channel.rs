@@ -28,7 +28,7 @@ pub(crate) use self::silence::PeerHealthChange;
 use super::RpcError;
 use super::server::RpcServer;
 use super::server::task_pool::TaskPool;
-use crate::limits::{MAX_DIRECTORY_BODY_BYTES, FRAME_OVERHEAD};
+use crate::limits::{FRAME_OVERHEAD, MAX_DIRECTORY_BODY_BYTES};
 use crate::rpc::Answer;
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};

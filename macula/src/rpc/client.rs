@@ -37,7 +37,9 @@ pub(super) async fn ready_channel<C: ChannelProvider + ?Sized>(
     let timed_out = |_| RpcError::Deadline { phase: Phase::Dial };
     let channel = match connector.channel(&node) {
         Some(channel) => channel,
-        None => timeout_at(budget.deadline(), connector.connect(node)).await.map_err(timed_out)??,
+        None => {
+            timeout_at(budget.deadline(), connector.connect(node)).await.map_err(timed_out)??
+        }
     };
     // A longer body gets its own stream while the lane is full.
     if body_len > LANE_THRESHOLD && channel.link.lane.is_open() {

@@ -22,7 +22,10 @@ impl DeadlineExtension {
     /// Creates the tracker for a request that forwards `forwarded_call`. Extending the request also
     /// extends `forwarded_call`.
     pub fn passed_to(forwarded_call: CallControl) -> Self {
-        Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), forwarded_call: Some(forwarded_call) }))
+        Self(Arc::new(SharedExtension {
+            micros: AtomicU64::new(0),
+            forwarded_call: Some(forwarded_call),
+        }))
     }
 
     /// The total extension.

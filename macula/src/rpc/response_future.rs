@@ -131,7 +131,10 @@ impl ResponseFuture {
     ) -> Self {
         let budget = request.request.term;
         let started = try_send(connector, node, request, now, waker);
-        Self(started.unwrap_or_else(|error| ResponseStage::SendFailed(error_response(error, budget))))
+        Self(
+            started
+                .unwrap_or_else(|error| ResponseStage::SendFailed(error_response(error, budget))),
+        )
     }
 }
 
@@ -249,7 +252,8 @@ pub(super) fn register(
 ) -> Result<(SentRequest, VectoredMessage), RpcError> {
     let length = request.body_len();
     let VectoredRequest { request, tail } = request;
-    let Request { method, key, body, headers, term: budget, moved, sent, leave_if_silent } = request;
+    let Request { method, key, body, headers, term: budget, moved, sent, leave_if_silent } =
+        request;
     let remaining = budget.deadline().saturating_duration_since(now);
     if remaining.is_zero() {
         return Err(RpcError::Deadline { phase: Phase::Dial });
@@ -259,7 +263,8 @@ pub(super) fn register(
     }
     let call = PendingCall { fails_if_unresponsive: leave_if_silent, budget, extension: moved };
     let needs_stream = !channel.link.reserve_lane(length);
-    let id = channel.calls().insert(call, needs_stream, waker.clone()).ok_or_else(connection_closed)?;
+    let id =
+        channel.calls().insert(call, needs_stream, waker.clone()).ok_or_else(connection_closed)?;
     channel.note_use();
     channel.schedule_expiry(budget.deadline());
     let request = SentRequest {
@@ -272,7 +277,16 @@ pub(super) fn register(
     };
     let extension_budget = budget.room();
     let extensions = budget.extensions();
-    let message = Message::Request { id, method, key, remaining, extension_budget, extensions, headers, body };
+    let message = Message::Request {
+        id,
+        method,
+        key,
+        remaining,
+        extension_budget,
+        extensions,
+        headers,
+        body,
+    };
     if let Some(sent) = sent {
         sent.set();
     }
@@ -299,8 +313,10 @@ impl SentRequest {
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<CompletedCall> {
         let completed = ready!(self.channel.calls().poll(self.id, cx.waker()));
         self.completed = true;
-        let disconnected =
-            || CompletedCall { response: error_response(RpcError::Disconnected, self.budget), replied: None };
+        let disconnected = || CompletedCall {
+            response: error_response(RpcError::Disconnected, self.budget),
+            replied: None,
+        };
         Poll::Ready(completed.unwrap_or_else(disconnected))
     }
 

@@ -141,8 +141,16 @@ impl Channel {
         request: Message,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
-        let Message::Request { id, method, key, remaining, extension_budget, extensions, headers, body } =
-            request
+        let Message::Request {
+            id,
+            method,
+            key,
+            remaining,
+            extension_budget,
+            extensions,
+            headers,
+            body,
+        } = request
         else {
             return Ok(());
         };
@@ -166,7 +174,9 @@ impl Channel {
         if method.key != key && !method.more_keys.contains(&key) {
             let type_fingerprint = types_key(service, method_index);
             if type_fingerprint != Some(key) && !service.handler.passes_calls_on() {
-                return reject(ReplyStatus::Incompatible { theirs: type_fingerprint.unwrap_or(method.key) });
+                return reject(ReplyStatus::Incompatible {
+                    theirs: type_fingerprint.unwrap_or(method.key),
+                });
             }
         }
         if body.len() > server.limits.max_body {
@@ -195,14 +205,18 @@ impl Channel {
         };
         // The deadline is computed with the local clock, and an excessive timeout is capped.
         let deadline = *now + remaining.min(MAX_TIME_LEFT);
-        let control =
-            CallControl::remote(DeadlineBudget::new(deadline, extension_budget, extensions), &self.link, id);
+        let control = CallControl::remote(
+            DeadlineBudget::new(deadline, extension_budget, extensions),
+            &self.link,
+            id,
+        );
         let caller = Caller { node: self.link.peer.id };
         // A small body shares the whole read buffer, which must not stay alive while the call is
         // queued.
         let must_copy = matches!(admission, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
         let body = if must_copy { Bytes::copy_from_slice(&body) } else { body };
-        let incoming = Incoming { method: method_index, body, headers, caller, lease: control.clone() };
+        let incoming =
+            Incoming { method: method_index, body, headers, caller, lease: control.clone() };
         let call = IncomingCall::new(self.clone(), id, key, control);
         if let Some(status) = self.draining_status(method.id) {
             // The node or the connection started draining before this call was counted.

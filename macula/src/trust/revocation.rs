@@ -49,7 +49,9 @@ pub(super) struct EncodedEntry<'a> {
 impl<'a> EncodedEntry<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         match postcard::take_from_bytes::<Self>(bytes) {
-            Ok((entry, [])) if bytes.len() <= MAX_ENTRY_BYTES && is_valid_name(entry.name) => Some(entry),
+            Ok((entry, [])) if bytes.len() <= MAX_ENTRY_BYTES && is_valid_name(entry.name) => {
+                Some(entry)
+            }
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::policy::{ProofError, PeerProofs, TrustPolicy};
+use super::policy::{PeerProofs, ProofError, TrustPolicy};
 use super::revocation::RevocationSet;
 use super::unix_seconds;
 use crate::sync::Mutex;

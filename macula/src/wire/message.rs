@@ -130,7 +130,16 @@ impl Message {
     /// Appends the content of a frame.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Request { id, method, key, remaining, extension_budget, extensions, headers, body } => {
+            Self::Request {
+                id,
+                method,
+                key,
+                remaining,
+                extension_budget,
+                extensions,
+                headers,
+                body,
+            } => {
                 out.reserve(MAX_FIELDS_BYTES + headers.block().len() + body.len());
                 out.put_u8(if headers.is_empty() {
                     kind::REQUEST
@@ -338,7 +347,9 @@ impl Message {
                 return Ok(Self::StreamReply { call, state, headers, items: fields.rest() });
             }
             kind::ITEMS => Self::Items(read_stream_id(&mut fields)?),
-            kind::CREDIT => Self::Credit { id: read_stream_id(&mut fields)?, bytes: fields.varint()? },
+            kind::CREDIT => {
+                Self::Credit { id: read_stream_id(&mut fields)?, bytes: fields.varint()? }
+            }
             trust_message::FIRST_KIND..=trust_message::LAST_KIND => {
                 return TrustMessage::decode(kind, fields).map(Self::Trust);
             }

@@ -39,8 +39,11 @@ async fn queue_json(node: &Node, queue: KnownQueue) -> Value {
         if counts.iter().all(|count| count.state != JobState::Failed) {
             return Ok((counts, Vec::new()));
         }
-        let filter =
-            JobFilter { state: Some(JobState::Failed), limit: MAX_FAILED_JOBS, ..JobFilter::default() };
+        let filter = JobFilter {
+            state: Some(JobState::Failed),
+            limit: MAX_FAILED_JOBS,
+            ..JobFilter::default()
+        };
         let failed = queue.client(node)?.list(filter).await.map_err(|error| error.to_string())?;
         Ok::<_, String>((counts, failed))
     };

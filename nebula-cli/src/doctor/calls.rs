@@ -34,7 +34,8 @@ pub(super) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, snapshot));
     // Only the deepest failure of a chain is a finding, unless the chain is a cycle.
     let is_root = |method: &&FailingMethod<'_>| {
-        let causes = |other: &FailingMethod<'_>| blocked_callers(other, &failing).contains(&method.name);
+        let causes =
+            |other: &FailingMethod<'_>| blocked_callers(other, &failing).contains(&method.name);
         let is_cycle = blocked_callers(method, &failing).contains(&method.name);
         is_cycle || !failing.iter().any(causes)
     };
@@ -218,7 +219,9 @@ fn remedy(method: &FailingMethod<'_>, caller: &str, drain_candidate: Option<&str
 }
 
 /// The application's methods, each with the nodes that serve it.
-pub(super) fn served_methods(snapshot: &ClusterSnapshot) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
+pub(super) fn served_methods(
+    snapshot: &ClusterSnapshot,
+) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
     let mut methods = BTreeMap::<_, Vec<_>>::new();
     for (node, report) in reports(&snapshot.responses) {
         for method in report.methods.iter().filter(|it| !is_internal_service(&it.service)) {
@@ -288,7 +291,8 @@ fn failing_for_unknown_callers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>
         nodes.any(|node| node.metric("FAILED/S").is_some_and(|rate| rate > 0))
     };
     let mut findings = Vec::new();
-    for (name, nodes) in served_methods(snapshot).into_iter().filter(|(it, _)| !known.contains(it)) {
+    for (name, nodes) in served_methods(snapshot).into_iter().filter(|(it, _)| !known.contains(it))
+    {
         for (node, method) in nodes {
             // Rejections are reported as overload.
             let failed = method.failed.saturating_sub(method.refused);

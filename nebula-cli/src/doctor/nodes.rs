@@ -110,12 +110,13 @@ pub(super) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             && !departure.is_forgotten
             && departure.ago < NOTICE_RETENTION
     };
-    let exited = snapshot.departures.iter().filter(is_recent_exit).map(|departure| match &departure
-        .replaced_by
-    {
-        Some(new) => format!("{} (replaced by {new})", departure.name),
-        None => departure.name.clone(),
-    });
+    let exited =
+        snapshot.departures.iter().filter(is_recent_exit).map(|departure| {
+            match &departure.replaced_by {
+                Some(new) => format!("{} (replaced by {new})", departure.name),
+                None => departure.name.clone(),
+            }
+        });
     let exited: Vec<_> = exited.collect();
     if !exited.is_empty() {
         let text = format!("{} exited without a graceful shutdown", join_limited(&exited, 4));
@@ -182,7 +183,11 @@ pub(super) fn check_services(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     for row in snapshot.services.iter().filter(|row| row.state == ServiceHealth::NoNode) {
         if !row.is_retired {
             let is_on_standby = row.causes.contains(&ServiceCause::Standby);
-            let key = (!row.is_unexpectedly_down, row.problem.as_deref().unwrap_or_default(), is_on_standby);
+            let key = (
+                !row.is_unexpectedly_down,
+                row.problem.as_deref().unwrap_or_default(),
+                is_on_standby,
+            );
             by_reason.entry(key).or_default().push(format!("`{}`", row.service));
         }
     }

@@ -10,7 +10,7 @@ use super::ids::FindingId;
 use super::warnings::warns_of_loopback;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
-use crate::survey::{ReportResponse, ClusterSnapshot, reports};
+use crate::survey::{ClusterSnapshot, ReportResponse, reports};
 
 /// Clock skew threshold for a finding.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
@@ -53,7 +53,8 @@ pub(super) fn check_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 pub(super) fn check_duplicate_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     // Nodes behind NATs are not dialled at their addresses, and relays may share a load balancer.
-    for node in snapshot.nodes.iter().filter(|it| it.is_live() && !it.is_relayed() && !it.is_relay())
+    for node in
+        snapshot.nodes.iter().filter(|it| it.is_live() && !it.is_relayed() && !it.is_relay())
     {
         if let Some(addr) = node.address {
             names.entry(addr).or_default().push(&node.name);

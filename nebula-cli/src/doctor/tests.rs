@@ -220,7 +220,8 @@ fn checks_have_few_lines_when_many_machines_are_busy_or_lost() {
 
 #[test]
 fn findings_locate_unresponsive_skewed_and_duplicate_nodes() {
-    let late = snapshot(json!({ "time": SystemTime::now() + Duration::from_secs(600) }), Vec::new());
+    let late =
+        snapshot(json!({ "time": SystemTime::now() + Duration::from_secs(600) }), Vec::new());
     assert_found(&late, &["✗ clocks: the clock of a on h1 (10.0.0.1) is 10 min ahead"]);
 
     let mut snapshot = snapshot(json!({}), Vec::new());
@@ -412,7 +413,10 @@ fn errors_are_a_finding_only_if_they_stand_out_from_the_peers() {
             });
             response(name, json!({ "methods": [method] }))
         };
-        ClusterSnapshot { responses: vec![report("a", a), report("b", b)], ..snapshot(json!({}), Vec::new()) }
+        ClusterSnapshot {
+            responses: vec![report("a", a), report("b", b)],
+            ..snapshot(json!({}), Vec::new())
+        }
     };
     assert_found(&errors_on(90, 2), &["! calls: `Users.find` returns far more errors on a"]);
     for (a, b) in [(30, 30), (100, 100), (45, 20), (8, 0)] {

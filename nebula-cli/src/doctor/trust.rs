@@ -23,7 +23,10 @@ impl Members<'_> {
         self.names_including_unknown(|status| status.is_some_and(&matches))
     }
 
-    fn names_including_unknown(&self, matches: impl Fn(Option<&TrustStatus>) -> bool) -> Option<String> {
+    fn names_including_unknown(
+        &self,
+        matches: impl Fn(Option<&TrustStatus>) -> bool,
+    ) -> Option<String> {
         let names = self.0.iter().filter(|(_, status)| matches(*status)).map(|(name, _)| name);
         let names = Vec::from_iter(names);
         (!names.is_empty()).then(|| join_limited(&names, 8))
@@ -99,7 +102,8 @@ fn check_migration(members: &Members<'_>) -> Finding {
     let Some(with_cookie) = members.names(|status| status.cookie.is_some()) else {
         return passed(CHECK, "all names and tags are proved by certificates");
     };
-    match members.names_including_unknown(|status| status.is_none_or(|it| it.certificate.is_none())) {
+    match members.names_including_unknown(|status| status.is_none_or(|it| it.certificate.is_none()))
+    {
         Some(names) => notice(
             FindingId::CertificateMigration,
             format!("no certificate is reported by {names}"),

@@ -35,7 +35,11 @@ pub(super) struct Rollout<'a> {
 }
 
 impl<'a> Rollout<'a> {
-    pub(super) fn new(node: &'a Node, command: &'a CallCommand, planned_names: &'a [String]) -> Self {
+    pub(super) fn new(
+        node: &'a Node,
+        command: &'a CallCommand,
+        planned_names: &'a [String],
+    ) -> Self {
         Self {
             node,
             command,

@@ -65,9 +65,11 @@ impl Authority {
                 dir.display()
             )));
         }
-        let settings = serde_json::from_str(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
+        let settings =
+            serde_json::from_str(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
         let path = dir.join("ca.key");
-        let key = KeyPair::from_pem(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
+        let key =
+            KeyPair::from_pem(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
         Ok(Self { settings, certificate: read_text(&dir.join("ca.crt"))?, key })
     }
 

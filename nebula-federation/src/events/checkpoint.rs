@@ -103,7 +103,8 @@ impl Checkpoint {
 
     /// The number of events that a reader at `position` loses by continuing in this log.
     pub(super) fn missed_events_in(&self, position: &EventCursor, feed: &FeedState) -> u64 {
-        let gaps = feed.first.positions().into_iter().map(|first| self.missed_events(position, first));
+        let gaps =
+            feed.first.positions().into_iter().map(|first| self.missed_events(position, first));
         gaps.fold(0, u64::saturating_add)
     }
 }

@@ -158,8 +158,12 @@ impl EventImports {
     ) -> Result<Self, BridgeError> {
         let id = super::random_id();
         let started_at = Instant::now();
-        let imports =
-            Arc::new(ImportTable { id, started_at, allowlist: allowlist.clone(), entries: Mutex::default() });
+        let imports = Arc::new(ImportTable {
+            id,
+            started_at,
+            allowlist: allowlist.clone(),
+            entries: Mutex::default(),
+        });
         let mut tasks = JoinSet::new();
         let stop = CancellationToken::new();
         if !allowlist.imports.is_empty() {

@@ -131,7 +131,8 @@ impl Reader {
     }
 
     async fn back_off(&self, reason: &str) {
-        let consecutive_failures = self.consecutive_failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let consecutive_failures =
+            self.consecutive_failures.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let import = in_cluster(&self.import.event, &self.import.cluster);
         if consecutive_failures == FAILURE_REPORT_THRESHOLD {
             tracing::warn!(target: "nebula_federation::events", import, error = reason, "cannot import events; retrying");
@@ -206,8 +207,9 @@ impl Reader {
                 checkpoint.delivered.merge(&baseline);
                 checkpoint.has_baseline = true;
             }
-            let losses =
-                feeds.iter().map(|(node, feed)| (checkpoint.missed_events_in(&position, feed), *node));
+            let losses = feeds
+                .iter()
+                .map(|(node, feed)| (checkpoint.missed_events_in(&position, feed), *node));
             // Spread the importing clusters over the exporters.
             let best =
                 losses.min_by_key(|(loss, node)| (*loss, node.as_bytes()[0] ^ self.id as u8));
@@ -282,7 +284,11 @@ impl Reader {
                 self.update_progress(|it, position| (it.clone(), position.clone()));
             let epoch = checkpoint.reader.epoch;
             let has_republished_retained = self.has_republished_retained.load(Ordering::Relaxed);
-            let seek = self.feed.seek(checkpoint, position, !has_republished_retained).to(source).no_wait();
+            let seek = self
+                .feed
+                .seek(checkpoint, position, !has_republished_retained)
+                .to(source)
+                .no_wait();
             let mut next = Some(seek.await.map_err(|error| error.to_string())?);
             while let Some(page) = next {
                 for item in page.items {
@@ -311,7 +317,8 @@ impl Reader {
         let usage = self.bridge.usages.for_cluster(&self.import.cluster, Instant::now());
         usage.pace(self.flow, item.size()).await;
         let (run, end) = item.end();
-        let is_duplicate = self.import.state.lock().position.get(run).is_some_and(|next| next >= end);
+        let is_duplicate =
+            self.import.state.lock().position.get(run).is_some_and(|next| next >= end);
         match item {
             Item::Position { .. } => self.skip_to(run, end).await,
             Item::Retained(mut event, time) if is_duplicate => {
@@ -341,8 +348,8 @@ impl Reader {
 
     /// Reports the events of a run before `next` that were not read as missed.
     async fn skip_to(&self, run: u64, next: u64) -> Result<(), String> {
-        if let missed @ 1.. =
-            self.update_progress(|checkpoint, position| checkpoint.missed_events(position, (run, next)))
+        if let missed @ 1.. = self
+            .update_progress(|checkpoint, position| checkpoint.missed_events(position, (run, next)))
         {
             self.events.start_publishing().await.map_err(|error| error.to_string())?;
             self.events.report_missed(missed);

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{
-    ALIASES_KEYWORD, Keywords, ALWAYS_SERIALIZED_KEYWORD, add_items, append_description, for_each_subschema, has_type,
-    ref_name,
+    ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD, Keywords, add_items, append_description,
+    for_each_subschema, has_type, ref_name,
 };
 
 /// The largest integer that JavaScript passes on unchanged.

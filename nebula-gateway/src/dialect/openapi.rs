@@ -3,8 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    ALIASES_KEYWORD, Keywords, ALWAYS_SERIALIZED_KEYWORD, add_items, append_description, for_each_subschema, has_type,
-    ref_name,
+    ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD, Keywords, add_items, append_description,
+    for_each_subschema, has_type, ref_name,
 };
 use crate::openapi::COMPONENTS_PREFIX;
 

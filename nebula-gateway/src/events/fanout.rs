@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::filter::{EventKey, Filter};
-use super::log::{Entry, MAX_BYTES, Message, ReplayLog, Retained, ENTRY_REF_BYTES};
+use super::log::{ENTRY_REF_BYTES, Entry, MAX_BYTES, Message, ReplayLog, Retained};
 
 /// How long a channel is kept without a client.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -68,7 +68,8 @@ impl Filter {
             }
             EventKey::Integer(key) => {
                 (granted.is_all || granted.exact.contains(key))
-                    && requested.is_none_or(|it| canonical_integer(it.as_str()).as_ref() == Some(key))
+                    && requested
+                        .is_none_or(|it| canonical_integer(it.as_str()).as_ref() == Some(key))
             }
             EventKey::Other(_) => granted.is_all && requested.is_none(),
         }

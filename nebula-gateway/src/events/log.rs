@@ -74,7 +74,8 @@ impl ReplayLog {
     pub(super) fn push(&mut self, entry: &Arc<Entry>) {
         let end = self.entries.back().map_or(self.start_offset, |(offset, _)| *offset);
         self.bytes += entry.bytes();
-        self.entries.push_back((end.saturating_add(entry.message.event_count()), Arc::clone(entry)));
+        self.entries
+            .push_back((end.saturating_add(entry.message.event_count()), Arc::clone(entry)));
     }
 
     /// Evicts the oldest entries beyond the limits. Returns the bytes that this has freed, which

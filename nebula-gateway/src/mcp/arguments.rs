@@ -145,7 +145,12 @@ impl<'s> Checker<'s> {
             let schemas = variants.iter().map(|array| {
                 array.get("prefixItems").and_then(|list| list.get(index)).or(array.get("items"))
             });
-            self.check_value(item, schemas.collect::<Option<_>>()?, &format!("{path}[{index}]"), depth)
+            self.check_value(
+                item,
+                schemas.collect::<Option<_>>()?,
+                &format!("{path}[{index}]"),
+                depth,
+            )
         });
         let changed: Vec<_> = changed.collect();
         changed.iter().find(|item| item.is_some())?;
@@ -191,7 +196,13 @@ impl<'s> Checker<'s> {
     }
 
     /// Records a field that no variant lists, if the service would silently ignore it.
-    fn record_unknown_field(&mut self, name: &str, path: &str, variants: &[&Value], provided: &[Entry<'_>]) {
+    fn record_unknown_field(
+        &mut self,
+        name: &str,
+        path: &str,
+        variants: &[&Value],
+        provided: &[Entry<'_>],
+    ) {
         let may_accept = |variant: &&Value| {
             let aliases = variant.get(ALIASES_KEYWORD).and_then(Value::as_array);
             let text = variant.get("description").and_then(Value::as_str);

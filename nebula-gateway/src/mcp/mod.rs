@@ -184,14 +184,17 @@ impl McpServer {
         mut request: AuthorizedRequest,
     ) -> Result<RpcResult, RpcError> {
         let tool = message.params.string("name").and_then(|name| self.tools.get(&name));
-        let tool = tool.filter(|(_, tool)| request.scope.allows_method(&tool.service, &tool.method));
+        let tool =
+            tool.filter(|(_, tool)| request.scope.allows_method(&tool.service, &tool.method));
         let (_, tool) = tool.ok_or_else(|| {
             RpcError::invalid_params("unknown tool; call `tools/list` for the available tools")
         })?;
         let arguments = message.arguments()?;
         if let Some(parent) = message.meta.string(TRACEPARENT_HEADER) {
-            request
-                .continue_trace(&parent, &message.meta.string(TRACESTATE_HEADER).unwrap_or_default());
+            request.continue_trace(
+                &parent,
+                &message.meta.string(TRACESTATE_HEADER).unwrap_or_default(),
+            );
         }
         let (arguments, warning) = match self.check(tool, arguments).await {
             Ok(checked) => (Ok(checked.arguments), checked.warning),

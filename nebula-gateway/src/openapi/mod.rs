@@ -47,7 +47,11 @@ pub(crate) async fn handle(
     request: Parts,
 ) -> Result<Response, CallFailure> {
     let is_private = document.access.scope.is_some();
-    let scope = if is_private { document.access.authorize_request(&request).await?.1 } else { Scope::all() };
+    let scope = if is_private {
+        document.access.authorize_request(&request).await?.1
+    } else {
+        Scope::all()
+    };
     let services =
         join_all(document.methods.keys().map(|name| document.descriptions.get_schemas(name)));
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
@@ -121,7 +125,8 @@ impl OpenApiDocument {
         }
         // A type of the application keeps its name.
         let is_taken = self.settings.adapts_schemas && definitions.get("Status").is_some();
-        let status = add_status_schema(&mut definitions, if is_taken { "NebulaStatus" } else { "Status" });
+        let status =
+            add_status_schema(&mut definitions, if is_taken { "NebulaStatus" } else { "Status" });
         let schemas = definitions.iter().map(|(name, schema)| (name.to_owned(), schema.clone()));
         let mut schemas = schemas.collect();
         paths.values_mut().for_each(|item| name_application_error(item, &mut schemas));

@@ -100,7 +100,8 @@ fn summary(docs: &str) -> String {
 
 /// The error responses of a method, by HTTP status code.
 fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
-    let mut responses = Map::from_iter([("default".to_owned(), status_response("The call failed"))]);
+    let mut responses =
+        Map::from_iter([("default".to_owned(), status_response("The call failed"))]);
     let schemas = method.and_then(|method| method.schemas.as_ref());
     match schemas.map(|schemas| (&schemas.error, &schemas.statuses)) {
         Some((None, _)) => {}
@@ -110,8 +111,9 @@ fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
                 let http = if is_failure(*http) { *http } else { 500 };
                 codes.entry(http.to_string()).or_default().push(format!("`{code}`"));
             }
-            responses
-                .extend(codes.into_iter().map(|(http, codes)| (http, status_response(&codes.join(", ")))));
+            responses.extend(
+                codes.into_iter().map(|(http, codes)| (http, status_response(&codes.join(", ")))),
+            );
         }
         Some((Some(error), None)) => {
             drop(responses.insert("422".to_owned(), application_error(error)))

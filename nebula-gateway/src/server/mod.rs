@@ -282,7 +282,11 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<ShutdownPhase>) {
+async fn serve_connection(
+    stream: TcpStream,
+    app: Router,
+    mut phases: watch::Receiver<ShutdownPhase>,
+) {
     // Disable Nagle's algorithm: events are small and should not be delayed.
     let _ = stream.set_nodelay(true);
     // Limit unsent data, or a slow client would have to read megabytes before a write makes

@@ -16,7 +16,8 @@
 pub(crate) mod catalog;
 
 use self::catalog::{
-    HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT, IS_LEGACY_TABLE, MAX_INDEX_STEPS, TABLE_LOCKS,
+    HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, IS_LEGACY_TABLE, MAX_INDEX_STEPS, NEXT_INDEX_STATEMENT,
+    TABLE_LOCKS,
 };
 
 /// The newest format that this release knows.

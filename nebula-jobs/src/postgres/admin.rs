@@ -23,7 +23,8 @@ const STATE_SQL: &str = "case
 
 /// The columns that [`job_from_row`] reads.
 fn job_columns(has_cron_columns: bool) -> String {
-    let [cron, time_zone] = if has_cron_columns { ["cron", "time_zone"] } else { ["null::text"; 2] };
+    let [cron, time_zone] =
+        if has_cron_columns { ["cron", "time_zone"] } else { ["null::text"; 2] };
     format!(
         "id, method, {STATE_SQL} as state, (array['high', 'normal', 'low'])[priority] as priority, key,
         case when period_ms is null then {cron} end as cron,
@@ -62,8 +63,11 @@ impl PostgresStore {
     pub(crate) async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
         let stage = self.migrator.stage().await?;
         let failures = if stage >= Stage::HasCronColumns { "failures" } else { "attempts - 1" };
-        let paused =
-            if stage >= Stage::HasFunctions { "select method from @.nebula_jobs_paused" } else { "''" };
+        let paused = if stage >= Stage::HasFunctions {
+            "select method from @.nebula_jobs_paused"
+        } else {
+            "''"
+        };
         // Grouped by state directly, the planner expects a group per job, and sorts them on disk.
         let sql = format!(
             r#"select method collate "C", {STATE_SQL} as state, sum(jobs)::bigint,

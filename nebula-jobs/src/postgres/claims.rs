@@ -9,7 +9,7 @@ use super::connection::Params;
 use super::{PostgresStore, millis, single_row};
 use crate::add::Priority;
 use crate::error::JobsError;
-use crate::runner::logic::{RetryHistory, LEASE_MARGIN};
+use crate::runner::logic::{LEASE_MARGIN, RetryHistory};
 use crate::schedule::{Rule, Schedule};
 use crate::store::{
     AttemptResult, Claim, ClaimedJob, Head, LOCK_NOT_AVAILABLE, QueueHeads, Renewal, Token,

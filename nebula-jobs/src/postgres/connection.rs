@@ -352,7 +352,8 @@ impl Connection {
         self.count_error();
         // After a failover, the former primary is read-only. A serialization failure means that the
         // default isolation level has changed.
-        let reconnect_codes = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
+        let reconnect_codes =
+            [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
         let is_usable = matches!(&error, JobsError::Refused { code, .. }
             if reconnect_codes.iter().all(|state| state.code() != code));
         if !is_usable {

@@ -16,7 +16,9 @@ use tokio_postgres::types::Type;
 use super::connection::Connection;
 use super::single_row;
 use crate::error::JobsError;
-use crate::migration::catalog::{self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT};
+use crate::migration::catalog::{
+    self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
+};
 use crate::migration::{CURRENT_FORMAT, Mode, step_sql};
 use crate::store::LOCK_NOT_AVAILABLE;
 
@@ -86,7 +88,9 @@ impl Migrator {
                 {
                     Mode::Prepare
                 }
-                Some(Step::AddColumns) if is_owner && applied != Some(Mode::TryAddColumns) => Mode::TryAddColumns,
+                Some(Step::AddColumns) if is_owner && applied != Some(Mode::TryAddColumns) => {
+                    Mode::TryAddColumns
+                }
                 Some(_) => {
                     migrator.set_status(Some(migrator.describe_progress(is_owner).await));
                     return Ok(migrator);
@@ -153,7 +157,11 @@ impl Migrator {
         }
         self.set_status(Some(self.describe_progress(is_owner).await));
         // The owner may take months to migrate a table that works.
-        Ok(if !is_owner && stage >= Stage::HasCronColumns { 10 * POLL_INTERVAL } else { POLL_INTERVAL })
+        Ok(if !is_owner && stage >= Stage::HasCronColumns {
+            10 * POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        })
     }
 
     /// Two concurrent builds would deadlock, and a pooler rules out a session lock. So nodes decide
@@ -238,7 +246,9 @@ impl Migrator {
         };
         let next = match stage {
             _ if version > CURRENT_FORMAT => None,
-            Stage::HasFunctions | Stage::HasCronColumns if flag("is_current") => Some(Step::AddColumns),
+            Stage::HasFunctions | Stage::HasCronColumns if flag("is_current") => {
+                Some(Step::AddColumns)
+            }
             Stage::Full if flag("is_current") && version == CURRENT_FORMAT => {
                 row.get::<_, Option<String>>("index_step").map(Step::Index)
             }

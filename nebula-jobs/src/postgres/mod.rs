@@ -30,7 +30,7 @@ pub(crate) use self::schema::Table;
 use crate::JobId;
 use crate::add::MAX_DURATION;
 use crate::error::JobsError;
-use crate::schedule::{ScheduleUpdate, Rule};
+use crate::schedule::{Rule, ScheduleUpdate};
 use crate::store::{InsertKind, Inserted, NewJob, TransactionId};
 
 /// An insert gets this much more time for each job.
@@ -126,7 +126,9 @@ impl PostgresStore {
         };
         let insert = Insert::new(self, jobs, Some(Duration::from_millis(lock_timeout_ms)));
         let extra_timeout = INSERT_TIME_PER_JOB * jobs.len() as u32;
-        let rows = connection.query_with_extra_timeout(&insert.sql, &insert.params(), extra_timeout).await?;
+        let rows = connection
+            .query_with_extra_timeout(&insert.sql, &insert.params(), extra_timeout)
+            .await?;
         Ok(insert::parse_rows(&rows).0)
     }
 

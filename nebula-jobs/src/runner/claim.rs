@@ -160,7 +160,8 @@ impl Claimer {
             .record_claim_time(jobs.iter().map(|job| job.call.len()).sum(), now - requested_at);
         let attempts = Vec::from_iter(jobs.into_iter().map(|mut job| {
             counts[job.quota_index] += 1;
-            let (slot, no_provider_for) = scheduler.acquire_slot(&quotas[job.quota_index], &job, now);
+            let (slot, no_provider_for) =
+                scheduler.acquire_slot(&quotas[job.quota_index], &job, now);
             // The job would have been rejected all that time, had it been tried.
             job.history.rejected_for =
                 job.history.rejected_for.max(no_provider_for.min(job.overdue));

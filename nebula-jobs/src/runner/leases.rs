@@ -117,7 +117,8 @@ impl Leases {
             while self.held.lock().is_empty() {
                 self.added.notified().await;
             }
-            let is_requested = timeout(CHECK_INTERVAL, self.renewal_requested.notified()).await.is_ok();
+            let is_requested =
+                timeout(CHECK_INTERVAL, self.renewal_requested.notified()).await.is_ok();
             let mut due = Vec::from_iter(self.held.lock().values().cloned());
             if !is_requested && due.iter().all(|lease| lease.staleness() < Some(1.0)) {
                 continue;

@@ -150,7 +150,10 @@ impl Runner {
         }
         drop(scheduler);
         self.has_capacity.notify_one();
-        if attempts.iter().any(|attempt| attempt.result.has_ordering_key || !attempt.result.deletes_job) {
+        if attempts
+            .iter()
+            .any(|attempt| attempt.result.has_ordering_key || !attempt.result.deletes_job)
+        {
             self.has_work.notify_one();
         }
     }

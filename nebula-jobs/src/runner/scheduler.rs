@@ -200,7 +200,12 @@ impl Scheduler {
                 Duration::ZERO => {
                     let level = head.priority.index();
                     due.push((
-                        (state.deprioritized[level], level, state.total_in_flight(), state.last_served),
+                        (
+                            state.deprioritized[level],
+                            level,
+                            state.total_in_flight(),
+                            state.last_served,
+                        ),
                         head,
                     ))
                 }
@@ -211,13 +216,15 @@ impl Scheduler {
         // A method without capacity must not count when the slots are divided.
         due.retain(|(_, head)| self.capacity(&head.method, &mut plan, now, providers).0 > 0);
         for (index, (_, head)) in due.iter().enumerate() {
-            let competing_heads = due[index..].iter().take_while(|it| it.1.priority == head.priority).count();
+            let competing_heads =
+                due[index..].iter().take_while(|it| it.1.priority == head.priority).count();
             let (capacity, cluster_limit) = self.capacity(&head.method, &mut plan, now, providers);
             let jobs = capacity.min(self.fair_share(head, competing_heads, &plan));
             if jobs > 0 {
                 let method = Arc::clone(&head.method);
                 let priority = head.priority;
-                let is_mostly_rejected = self.methods[&method].rejection_score >= REJECTION_THRESHOLD;
+                let is_mostly_rejected =
+                    self.methods[&method].rejection_score >= REJECTION_THRESHOLD;
                 let max_retries = self.remaining_retry_budget(&method);
                 plan.quotas.push(Quota {
                     method,
@@ -255,7 +262,8 @@ impl Scheduler {
         let concurrency = self.settings.concurrency;
         let state = &self.methods[&head.method];
         let may_use_all_slots = self.may_use_all_slots(&head.method);
-        let reserve = if may_use_all_slots || concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
+        let reserve =
+            if may_use_all_slots || concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
         let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
         let unreserved = free.saturating_sub(reserve);
         // Less urgent jobs do not count, so an urgent job can pass slow jobs of its own method.
@@ -301,7 +309,8 @@ impl Scheduler {
         let is_sibling = |other: &str| service_of(other) == service_of(method);
         let siblings = || self.methods.iter().filter(|it| is_sibling(it.0)).map(|it| it.1);
         let service_planned = plan.jobs(|quota| is_sibling(&quota.method));
-        let service_jobs = siblings().map(MethodState::total_in_flight).sum::<usize>() + service_planned;
+        let service_jobs =
+            siblings().map(MethodState::total_in_flight).sum::<usize>() + service_planned;
         let nodes = providers.provider_count(method).max(1);
         let total = |limit: Option<u32>| limit.map(|limit| (limit as usize).saturating_mul(nodes));
         capacity = capacity
@@ -393,7 +402,11 @@ impl Scheduler {
     }
 
     /// Records that a job is about to make its call. Returns whether this allows more claims.
-    pub(super) fn record_started(&mut self, slot: &Slot, limits: Option<ConcurrencyLimits>) -> bool {
+    pub(super) fn record_started(
+        &mut self,
+        slot: &Slot,
+        limits: Option<ConcurrencyLimits>,
+    ) -> bool {
         let Some(state) = self.methods.get_mut(&slot.method) else { return false };
         state.starting -= 1;
         let known = limits.or(state.limits).unwrap_or_default();

@@ -8,7 +8,7 @@ use crate::JobId;
 use crate::add::Priority;
 use crate::error::JobsError;
 use crate::runner::isolation;
-use crate::runner::logic::{RetryHistory, Outcome, exponential_backoff, lease_for};
+use crate::runner::logic::{Outcome, RetryHistory, exponential_backoff, lease_for};
 use crate::store::{AttemptResult, Claim, ClaimedJob, Head, QueueHeads, Quota, Renewal, Token};
 
 /// How long a suspect waits if the runner has no budget for it.
@@ -49,7 +49,8 @@ impl Table {
                     break;
                 }
                 self.update(id, |row| {
-                    let Some(weight) = row.isolate(suspect_budget, claim.initial_backoff, now) else {
+                    let Some(weight) = row.isolate(suspect_budget, claim.initial_backoff, now)
+                    else {
                         return;
                     };
                     suspect_budget -= weight;
@@ -66,7 +67,8 @@ impl Table {
         if self.paused.contains(&*quota.method) {
             return Vec::new();
         }
-        let counted = self.leased.iter().map(|id| &self.rows[id]).filter(|row| row.counts_toward_limit);
+        let counted =
+            self.leased.iter().map(|id| &self.rows[id]).filter(|row| row.counts_toward_limit);
         let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
         let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
         let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
@@ -126,7 +128,12 @@ impl Table {
 
 impl Row {
     /// Records a lost attempt, and returns the job's weight if it may start.
-    fn isolate(&mut self, suspect_budget: u32, initial_backoff: Duration, now: SystemTime) -> Option<u32> {
+    fn isolate(
+        &mut self,
+        suspect_budget: u32,
+        initial_backoff: Duration,
+        now: SystemTime,
+    ) -> Option<u32> {
         let max_attempts = self.job.max_attempts;
         if self.token.take().is_some() {
             self.add_log_entry(now, "lost", "the lease ended without a result");
@@ -198,7 +205,8 @@ impl Row {
         self.attempts = verdict.attempts;
         self.losses = verdict.losses;
         self.failures = verdict.failures;
-        self.rejected_since = verdict.is_retrying_rejection().then(|| self.rejected_since.unwrap_or(now));
+        self.rejected_since =
+            verdict.is_retrying_rejection().then(|| self.rejected_since.unwrap_or(now));
     }
 
     fn confirm_cancellation(&mut self, result: &AttemptResult, now: SystemTime) {

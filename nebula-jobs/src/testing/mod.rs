@@ -49,7 +49,7 @@ use serde::de::DeserializeOwned;
 
 use self::table::Table;
 use crate::admin::{Job, JobState};
-use crate::builder::{JobsBuilder, Backend};
+use crate::builder::{Backend, JobsBuilder};
 use crate::error::JobsError;
 use crate::store::{Inserted, NewJob, TransactionId};
 use crate::transaction::{Driver, Transaction};

@@ -12,7 +12,7 @@ use crate::JobId;
 use crate::add::clamp_to_millis;
 use crate::admin::LogEntry;
 use crate::error::JobsError;
-use crate::schedule::{ScheduleUpdate, Schedule};
+use crate::schedule::{Schedule, ScheduleUpdate};
 use crate::store::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
 
 const MAX_LOG_ENTRIES: usize = 20;
@@ -185,7 +185,8 @@ impl Table {
 
     /// Deletes a row, and unblocks the oldest job with the same ordering key.
     pub(super) fn delete(&mut self, id: JobId) {
-        let Some(Row { job: NewJob { key: Some(key), .. }, is_first_for_key, .. }) = self.take(id) else {
+        let Some(Row { job: NewJob { key: Some(key), .. }, is_first_for_key, .. }) = self.take(id)
+        else {
             return;
         };
         let waiting = self.by_ordering_key.entry(key.clone()).or_default();

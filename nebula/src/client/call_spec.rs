@@ -55,7 +55,8 @@ impl<'a> CallSpec<'a> {
             local_node.failed_calls.record(self.method.names(), error);
         }
         // A call that is cancelled or expired before it begins says nothing about its method.
-        let is_cancelled_or_expired = matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
+        let is_cancelled_or_expired =
+            matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
         let now = Instant::now();
         if let Some(recorder) = self.recorder(now, now).filter(|_| !is_cancelled_or_expired) {
             recorder.failed(error);
@@ -108,7 +109,8 @@ impl<'a> CallSpec<'a> {
 
     /// Returns whether stragglers are cancelled or run to completion once the result is decided.
     pub(crate) fn stragglers(&self, is_quorum: bool) -> Stragglers {
-        let explicit = self.options.stragglers_option().or(self.client_state.options.stragglers_option());
+        let explicit =
+            self.options.stragglers_option().or(self.client_state.options.stragglers_option());
         let (service, method) = self.method.contract().unzip();
         let attributes = method.and_then(MethodInfo::stragglers);
         let is_idempotent = method.is_some_and(MethodInfo::is_idempotent);

@@ -24,7 +24,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::future::{CallDispatch, UnicastState};
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::{observe_call, outcome, in_span};
+use crate::client::observe::{in_span, observe_call, outcome};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
@@ -147,7 +147,10 @@ async fn begin(
             if driver.has_earlier_calls() {
                 return Ok(UnicastState::Searching(driver.wait_for_earlier_calls()));
             }
-            if driver.use_known_candidates(&mut pick).inspect_err(|error| spec.record_failure(error))? {
+            if driver
+                .use_known_candidates(&mut pick)
+                .inspect_err(|error| spec.record_failure(error))?
+            {
                 driver
             } else {
                 driver.search(None, pick).await?

@@ -173,10 +173,7 @@ impl CallDriver {
         })?;
         self.should_start_next = self.route.has_begun()
             || self.plan.policy.is_keyed()
-            || !self
-                .plan
-                .router()
-                .is_some_and(|it| Route::must_ping_first(it, self.plan.started));
+            || !self.plan.router().is_some_and(|it| Route::must_ping_first(it, self.plan.started));
         self.is_just_started &= self.should_start_next;
         self.begin_round(candidates);
         if self.plan.hedge && self.candidates.nodes.len() > 1 {
@@ -227,7 +224,9 @@ impl CallDriver {
                     let can_resend = self.args.retained.is_some() || has_args(payload);
                     self.handle_failure(*error, is_input_taken(payload), can_resend)
                 }
-                None if self.running.is_none() && self.hedged.is_none() => Some(NextStep::PingCandidates),
+                None if self.running.is_none() && self.hedged.is_none() => {
+                    Some(NextStep::PingCandidates)
+                }
                 None if self.loses_dial_race(cx) || self.hedge_is_due(cx) => None,
                 None => return Poll::Pending,
             };

@@ -265,7 +265,11 @@ mod tests {
         }
         let still = RpcError::Incompatible { theirs: [3; 8] };
         assert_eq!(
-            NegotiatedEncoding::FieldNames(None).fallback_after(&still, METHOD, TypesKey::Known(OURS)),
+            NegotiatedEncoding::FieldNames(None).fallback_after(
+                &still,
+                METHOD,
+                TypesKey::Known(OURS)
+            ),
             None
         );
     }

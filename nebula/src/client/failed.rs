@@ -109,7 +109,10 @@ fn retry_info(
             (_, false) if refusal.activation_failure().is_some() => return None,
             (Refusal::Denied(_), false) => return None,
             (Refusal::Unavailable(_), false) => {
-                return Some(RetryInfo { may_retry_node: context.waits_until_accepted, ..rejection });
+                return Some(RetryInfo {
+                    may_retry_node: context.waits_until_accepted,
+                    ..rejection
+                });
             }
             (_, ran) => RetryInfo::from_error(
                 &refusal.clone().into_rpc_error(ran),
@@ -119,7 +122,9 @@ fn retry_info(
         },
         Failure::Cancelled(..) | Failure::TooLarge { .. } => return None,
         // Treated as executed: there is no retry, and a hedged attempt may still reply.
-        Failure::TimedOut(..) => return Some(RetryInfo::new(rpc::Executed::Yes, context.waits_until_accepted)),
+        Failure::TimedOut(..) => {
+            return Some(RetryInfo::new(rpc::Executed::Yes, context.waits_until_accepted));
+        }
         Failure::Rpc(RpcError::Deadline { .. }) => return Some(other_node),
         Failure::Rpc(error) => RetryInfo::from_error(error, executed, context.waits_until_accepted),
         Failure::TooManyStreams { retry_after } => {
@@ -128,7 +133,9 @@ fn retry_info(
         Failure::IncompatibleArguments { .. } | Failure::IncompatibleReplies { .. } => rejection,
         Failure::Unencodable(_) => other_node,
         // The method finished, but its reply is lost, as in a node crash.
-        Failure::Undecodable(_) => RetryInfo::new(rpc::Executed::Unknown, context.waits_until_accepted),
+        Failure::Undecodable(_) => {
+            RetryInfo::new(rpc::Executed::Unknown, context.waits_until_accepted)
+        }
     };
     // The answer of the local service is final, unless it cannot take calls now.
     (context.path != Path::Local || facts.may_retry_node || facts.overload_delay.is_some())

@@ -298,7 +298,8 @@ fn continue_local<'a>(
     }
     match local_start {
         LocalStart::Running(call, permit) if InlineCall::is_eligible(spec, &served, position) => {
-            let spec = std::mem::replace(spec, CallSpec::new(spec.client_state, spec.method.clone()));
+            let spec =
+                std::mem::replace(spec, CallSpec::new(spec.client_state, spec.method.clone()));
             UnicastState::Inline(InlineCall::new(spec, start, served, (call, permit)))
         }
         local_start => drive_local(spec, start, served, local_start, payload),

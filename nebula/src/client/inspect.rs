@@ -152,7 +152,9 @@ impl CallSpec<'_> {
         &self,
         inspect: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {
-        let ClientBackend::Node { local_node, local } = &self.client_state.backend else { return None };
+        let ClientBackend::Node { local_node, local } = &self.client_state.backend else {
+            return None;
+        };
         let mut plan = CallPlan::new(self, CallStart::now(self).0, TypesKey::NeedNames);
         plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
         // Match signatures as for a typed call, even if the call is made by name.

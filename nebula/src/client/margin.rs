@@ -22,7 +22,8 @@ impl DeadlineMargin {
     /// Returns `None` if the call inherits no deadline.
     pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Box<Self>> {
         let handler_context = spec.client_state.handler_context.clone();
-        let remaining = inherited_deadline(handler_context.as_ref())?.saturating_duration_since(Instant::now());
+        let remaining =
+            inherited_deadline(handler_context.as_ref())?.saturating_duration_since(Instant::now());
         let default = MAX_MARGIN.min(remaining / MARGIN_DIVISOR);
         let margin = spec.client_state.options.deadline_margin_option().unwrap_or(default);
         Some(Box::new(Self { handler_context, margin: margin.min(remaining) }))

@@ -182,7 +182,10 @@ fn begin_span(
     options: &mut Options,
     client_state: &ClientState,
 ) -> Span {
-    let parent = match (options.header_or(&client_state.options, trace::PARENT), &client_state.handler_context) {
+    let parent = match (
+        options.header_or(&client_state.options, trace::PARENT),
+        &client_state.handler_context,
+    ) {
         (Some(client), _) if options.continues_trace() => client.parse().ok(),
         (Some(call_span), _) => return span(kind, names, call_span.parse().ok(), None),
         (None, Some(within)) => within.trace(),

@@ -125,7 +125,11 @@ impl CallPlan {
         };
         let has_replicas = matches!(targets, TargetFilter::Among(_));
         let has_selector = matches!(targets, TargetFilter::Selector(_));
-        let topology = client_state.backend.node().filter(|_| has_selector).and_then(|node| node.current_topology());
+        let topology = client_state
+            .backend
+            .node()
+            .filter(|_| has_selector)
+            .and_then(|node| node.current_topology());
         let info = method.contract().map(|(_, info)| info);
         let policy = spec.policy();
         // A keyed call stays in the local cluster unless it names a remote cluster (`Cart@hq`).
@@ -153,7 +157,8 @@ impl CallPlan {
             time_budget: start.time_budget,
             cancellation: client_state.handler_context.as_ref().map(Context::token),
             wait: options.provider_wait().unwrap_or(spec.defaults().wait),
-            waits_for_capacity: options.waits_for_capacity() || client_state.options.waits_for_capacity(),
+            waits_for_capacity: options.waits_for_capacity()
+                || client_state.options.waits_for_capacity(),
             hedge: spec.hedge,
             local: None,
             topology,
@@ -167,7 +172,9 @@ impl CallPlan {
                 || client_state.options.is_local_cluster_only(),
             bridged_id: None,
             origin,
-            is_nested: origin.is_some() || client_state.handler_context.is_some() || AdmittedWork::is_current(),
+            is_nested: origin.is_some()
+                || client_state.handler_context.is_some()
+                || AdmittedWork::is_current(),
             streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
                 let idle_timeout = options.idle_timeout().or(client_state.options.idle_timeout());
                 let idle_timeout = idle_timeout.or(info.and_then(MethodInfo::idle_timeout));
@@ -228,7 +235,11 @@ impl CallPlan {
     }
 
     /// Creates the log of a call whose arguments cannot be sent.
-    pub(crate) fn unsent_log(&self, local_node: Option<&CallingNode>, reason: String) -> AttemptLog {
+    pub(crate) fn unsent_log(
+        &self,
+        local_node: Option<&CallingNode>,
+        reason: String,
+    ) -> AttemptLog {
         let outcome = Outcome::Unwritable(reason.into());
         Attempt::unsent(Some(&NodeRef::local(local_node)), self.started.elapsed(), outcome).into()
     }
@@ -267,7 +278,12 @@ impl CallPlan {
 
     /// Returns the caller's signature key if `node` serves the method under that key, otherwise the
     /// node's first compatible signature key.
-    fn find_signature_key(&self, local_node: &CallingNode, node: &NodeId, ours: Option<[u8; 8]>) -> [u8; 8] {
+    fn find_signature_key(
+        &self,
+        local_node: &CallingNode,
+        node: &NodeId,
+        ours: Option<[u8; 8]>,
+    ) -> [u8; 8] {
         let view = local_node.mesh.view();
         let keys = || served_keys(&view, self.wire_id(), node);
         let served = ours.filter(|ours| keys().any(|key| key == *ours));
@@ -288,7 +304,8 @@ impl CallPlan {
             self.idempotent &= is_uniform;
         } else {
             let known = self.method.key().filter(|_| self.idempotent);
-            let serves = |node: &NodeRef| Some(self.signature_key_for(local_node, &node.id)) == known;
+            let serves =
+                |node: &NodeRef| Some(self.signature_key_for(local_node, &node.id)) == known;
             self.key = known.filter(|_| nodes.iter().all(serves));
             self.idempotent = self.key.is_some();
         }
@@ -348,7 +365,8 @@ impl CallStart {
             Some(overridden) => overridden.budget(started, inherited_deadline),
         };
         let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
-            || handler_context.is_some_and(|handler_context| handler_context.token().is_cancelled());
+            || handler_context
+                .is_some_and(|handler_context| handler_context.token().is_cancelled());
         let trace = match handler_context {
             Some(handler_context) => handler_context.inherited_headers(),
             None => inherited.map_or_else(Headers::new, |inherited| inherited.inherited_headers),

@@ -73,14 +73,16 @@ impl CallRouting {
     #[cold]
     pub(crate) fn rules(spec: &CallSpec<'_>, local_node: &CallingNode) -> Option<Routing> {
         let node_rules = local_node.routing.get(spec.method.names().0);
-        let levels = [spec.options.routing(), spec.client_state.options.routing(), node_rules.as_ref()];
+        let levels =
+            [spec.options.routing(), spec.client_state.options.routing(), node_rules.as_ref()];
         Some(levels.into_iter().flatten().fold(Routing::new(), Routing::or))
             .filter(|rules| !rules.is_empty())
     }
 
     #[inline]
     pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Arc<Self>> {
-        let local_node = spec.client_state.backend.node().filter(|node| Self::may_apply(spec, node))?;
+        let local_node =
+            spec.client_state.backend.node().filter(|node| Self::may_apply(spec, node))?;
         let rules = Self::rules(spec, local_node)?;
         let sticky = match spec.policy() {
             Policy::Sticky(key) | Policy::StickyBounded(key) => Some(key),
@@ -89,8 +91,8 @@ impl CallRouting {
         let key = spec.options.share_key_option().or(spec.client_state.options.share_key_option());
         // Mixed again, so that a key's share does not correlate with its sticky node.
         let share_hash = key.or(sticky).map(StickyKey::as_u64).map(mix);
-        let share_hash =
-            share_hash.unwrap_or_else(|| local_node.histories.routers.random.draw(None).rng.next_u64());
+        let share_hash = share_hash
+            .unwrap_or_else(|| local_node.histories.routers.random.draw(None).rng.next_u64());
         Some(Arc::new(Self { service: spec.method.names().0.into(), rules, share_hash }))
     }
 

@@ -169,8 +169,9 @@ impl MethodDefaults {
         let attributes = || contract.and_then(|(service, method)| service.default_selector(method));
         let selector = options.selector().cloned().or_else(attributes);
         let policy = policy.unwrap_or_default();
-        let is_restricted =
-            selector.is_some() || options.version_requirement().is_some() || options.routing().is_some();
+        let is_restricted = selector.is_some()
+            || options.version_requirement().is_some()
+            || options.routing().is_some();
         let history = node.zip(method).map(|(node, method)| node.histories.get(method));
         Self {
             limits: CallTimeLimits::new(

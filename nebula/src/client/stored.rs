@@ -181,7 +181,9 @@ impl StoredCall {
                 "`among` and `failover_if` are not supported; select nodes with `on`".into()
             );
         }
-        if !matches!(spec.target, CallTarget::Unset) || client_state.options.version_requirement().is_some() {
+        if !matches!(spec.target, CallTarget::Unset)
+            || client_state.options.version_requirement().is_some()
+        {
             return Err(
                 "`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned()
             );
@@ -193,7 +195,8 @@ impl StoredCall {
         codec.read_args(&args, values)?;
         let mut trace = match &client_state.handler_context {
             Some(within) => within.inherited_headers(),
-            None => OuterCall::current().map_or_else(Headers::new, |inherited| inherited.inherited_headers),
+            None => OuterCall::current()
+                .map_or_else(Headers::new, |inherited| inherited.inherited_headers),
         };
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
@@ -201,7 +204,8 @@ impl StoredCall {
         // A stored call runs in the background, so it does not inherit the enclosing call's
         // priority.
         trace.remove(PRIORITY_HEADER);
-        let (headers, error) = headers::merge(client_state.options.headers(), options.headers(), &trace);
+        let (headers, error) =
+            headers::merge(client_state.options.headers(), options.headers(), &trace);
         error.map_or(Ok(()), Err)?;
         let defaults = spec.defaults().limits;
         let now = Instant::now();

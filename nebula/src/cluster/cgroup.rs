@@ -98,7 +98,8 @@ fn groups(mount: &Path, membership: &str, controller: &str) -> impl Iterator<Ite
         // A container without a cgroup namespace sees the host's path, but mounts only a subtree.
         let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | "..")).collect();
         let mut suffixes = (0..names.len()).map(|skipped| PathBuf::from_iter(&names[skipped..]));
-        let process_group = suffixes.find(|suffix| hierarchy.join(suffix).is_dir()).unwrap_or_default();
+        let process_group =
+            suffixes.find(|suffix| hierarchy.join(suffix).is_dir()).unwrap_or_default();
         let group = |path: &Path| Group { version, mount: mount.into(), path: path.into() };
         groups.extend(process_group.ancestors().map(group));
     }
@@ -134,13 +135,18 @@ impl Group {
             Version::V1 => ("memory.usage_in_bytes", "total_inactive_file"),
             Version::V2 => ("memory.current", "inactive_file"),
         };
-        Some(self.read_u64(usage)?.saturating_sub(self.read_stat("memory.stat", inactive).unwrap_or(0)))
+        Some(
+            self.read_u64(usage)?
+                .saturating_sub(self.read_stat("memory.stat", inactive).unwrap_or(0)),
+        )
     }
 
     fn cpu_quota(&self) -> Option<f64> {
         // No quota is written as `-1` or `max`, neither of which parses.
         let (quota, period) = match self.version {
-            Version::V1 => (self.read_u64("cpu.cfs_quota_us")?, self.read_u64("cpu.cfs_period_us")?),
+            Version::V1 => {
+                (self.read_u64("cpu.cfs_quota_us")?, self.read_u64("cpu.cfs_period_us")?)
+            }
             Version::V2 => {
                 let max = self.read("cpu.max")?;
                 let (quota, period) = max.trim().split_once(' ')?;

@@ -139,12 +139,13 @@ impl LiveCluster {
         }
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
         let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));
-        let nodes =
-            view.nodes().iter().zip(facts).zip(gauges).filter_map(|((node, load_report), gauges)| {
+        let nodes = view.nodes().iter().zip(facts).zip(gauges).filter_map(
+            |((node, load_report), gauges)| {
                 let gauges = gauges.map(|(bytes, age)| GaugeValues::decode(&bytes, age));
                 let facts = node_facts(mesh, node.record.as_ref()?, load_report);
                 Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
-            });
+            },
+        );
         self.nodes.store(Arc::new(Nodes::new(nodes.collect())));
         self.revision.send_modify(|revision| *revision += 1);
         #[cfg(feature = "testing")]

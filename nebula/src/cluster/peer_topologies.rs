@@ -131,7 +131,9 @@ async fn fetch(
                     return Fetch { state: PeerTopology::Known(topology.into()), retry_at: None };
                 }
             }
-            Err(RpcError::UnknownMethod) => failure = (PeerTopology::Unsupported, UNSUPPORTED_RETRY_INTERVAL),
+            Err(RpcError::UnknownMethod) => {
+                failure = (PeerTopology::Unsupported, UNSUPPORTED_RETRY_INTERVAL)
+            }
             Err(error) => tracing::debug!(
                 target: "nebula::cluster::live",
                 %hash,
@@ -145,7 +147,8 @@ async fn fetch(
 
 /// Creates the service that replies with `lines`, the node's current topology.
 pub(super) fn service(lines: impl Fn() -> Bytes + Send + Sync + 'static) -> rpc::Service {
-    let method = rpc::Method::new(METHOD, method_id(SERVICE, METHOD), SIGNATURE_KEY, Gate::new(64, 1024));
+    let method =
+        rpc::Method::new(METHOD, method_id(SERVICE, METHOD), SIGNATURE_KEY, Gate::new(64, 1024));
     rpc::Service::new(SERVICE, [method], Arc::new(TopologyHandler(lines))).advertised(false)
 }
 

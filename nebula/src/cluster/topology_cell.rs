@@ -25,7 +25,11 @@ pub(crate) struct DeclaredTopology {
 
 impl DeclaredTopology {
     pub(crate) fn new(topology: Topology) -> Self {
-        Self { hash: topology.hash(), encoded: topology.to_lines().into(), topology: topology.into() }
+        Self {
+            hash: topology.hash(),
+            encoded: topology.to_lines().into(),
+            topology: topology.into(),
+        }
     }
 }
 

@@ -54,7 +54,11 @@ impl CallTimeLimits {
     /// The deadline budget of a call that starts at `started`, nested in a call with the deadline
     /// `inherited_deadline`.
     #[inline]
-    pub(crate) fn budget(&self, started: Instant, inherited_deadline: Option<Instant>) -> DeadlineBudget {
+    pub(crate) fn budget(
+        &self,
+        started: Instant,
+        inherited_deadline: Option<Instant>,
+    ) -> DeadlineBudget {
         let Self { timeout, extensions, max_extension_time } = *self;
         let deadline = started + timeout;
         match inherited_deadline {

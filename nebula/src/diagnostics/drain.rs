@@ -28,7 +28,8 @@ const RESUME_REASON: &str = "an operator has resumed the node";
 /// `drain_timeout`.
 pub(super) async fn drain(node: &Node, drain_timeout: Duration) -> Vec<String> {
     let task_node = node.clone();
-    SpawnOnDrop::new(node.runtime(), async move { drain_services(&task_node, drain_timeout).await }).await
+    SpawnOnDrop::new(node.runtime(), async move { drain_services(&task_node, drain_timeout).await })
+        .await
 }
 
 async fn drain_services(node: &Node, drain_timeout: Duration) -> Vec<String> {

@@ -60,7 +60,10 @@ impl HistoryRecorder {
     ) -> Self {
         let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_path);
         if let Some(path) = &path {
-            history.departure_table.lock().merge(read_departures(path, SystemTime::now()), history.now());
+            history
+                .departure_table
+                .lock()
+                .merge(read_departures(path, SystemTime::now()), history.now());
         }
         let (digest, changes) = watch::channel(history.departure_table.lock().digest());
         if let Some(path) = path {
@@ -159,7 +162,9 @@ impl HistoryRecorder {
 
     fn record_arrivals(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {
         for node in nodes.iter().filter(|node| previous.get(node.id()).is_none()) {
-            self.resolve_unconfirmed_departures(mesh, |(departed, _)| departed.name() == node.name());
+            self.resolve_unconfirmed_departures(mesh, |(departed, _)| {
+                departed.name() == node.name()
+            });
             record_incident(mesh, IncidentKind::Came, &node);
             if self.newcomers.len() < MAX_NEWCOMERS
                 && !self.history.departure_table.lock().contains(node.name())
@@ -171,7 +176,11 @@ impl HistoryRecorder {
     }
 
     /// Records nodes that disappeared without notice, once it is known whether they shut down.
-    fn resolve_unconfirmed_departures(&mut self, mesh: &Mesh, is_overdue: impl Fn(&(NodeInfo, Duration)) -> bool) {
+    fn resolve_unconfirmed_departures(
+        &mut self,
+        mesh: &Mesh,
+        is_overdue: impl Fn(&(NodeInfo, Duration)) -> bool,
+    ) {
         self.unconfirmed_departures.retain(|vanished| {
             let node = &vanished.0;
             if has_left(mesh, node) {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
 use super::actors::{
-    ActorTable, Actors, MailboxWaiter, WaitingCall, not_hosted_here, placement_hash, acquire_slot,
+    ActorTable, Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here, placement_hash,
 };
 use super::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
@@ -215,7 +215,9 @@ impl<T: Send + 'static> Drop for Activation<T> {
 impl<T: Send + 'static> Actors<T> {
     /// Logs and records a failure of the loader. A `Status` does not count as one.
     fn report_failure(&self, key: &str, cause: IncidentCause, refusal: &Refusal) {
-        let (Some(host_context), Some(reason)) = (self.host_context(), refusal.activation_failure()) else {
+        let (Some(host_context), Some(reason)) =
+            (self.host_context(), refusal.activation_failure())
+        else {
             return;
         };
         let service = host_context.host.service();

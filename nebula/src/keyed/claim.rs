@@ -105,7 +105,9 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         };
         let query = async {
             loop {
-                match host_context.send::<Answer<NodeId>>(peer, Message::Claim(self.key, question)).await
+                match host_context
+                    .send::<Answer<NodeId>>(peer, Message::Claim(self.key, question))
+                    .await
                 {
                     Ok(answer) => {
                         self.actors.with_table(|it| it.on_answer(self.id, peer, question, &answer));

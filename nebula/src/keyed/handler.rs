@@ -170,10 +170,11 @@ impl<T: Send + 'static> KeyedHandler<T> {
                 );
             }
         };
-        let task = match self.actors.host_context().and_then(|host_context| host_context.host.node()) {
-            Some(node) => node.server().admitted.track(task.boxed()).boxed(),
-            None => task.boxed(),
-        };
+        let task =
+            match self.actors.host_context().and_then(|host_context| host_context.host.node()) {
+                Some(node) => node.server().admitted.track(task.boxed()).boxed(),
+                None => task.boxed(),
+            };
         self.actors.spawn(match info.filter(|method| method.is_spawned()) {
             Some(method) => run_blocking_method(method.wire_id(), task).boxed(),
             None => task,

@@ -54,7 +54,11 @@ impl Key {
         actors: &Arc<Actors<T>>,
     ) -> Self {
         let weak: Weak<Actors<T>> = Arc::downgrade(actors);
-        Self::new(text, token, actors.host_context().map(|host_context| (host_context.host.clone(), weak as _)))
+        Self::new(
+            text,
+            token,
+            actors.host_context().map(|host_context| (host_context.host.clone(), weak as _)),
+        )
     }
 
     #[inline]

@@ -120,7 +120,8 @@ impl Key {
         let run = async move {
             let mut next = start.checked_add(delay);
             while let Some(due) = next {
-                let Some(turn) = stop.run_until_cancelled(owner.acquire_actor_at(due, &key)).await else {
+                let Some(turn) = stop.run_until_cancelled(owner.acquire_actor_at(due, &key)).await
+                else {
                     return;
                 };
                 if !stop.is_cancelled() {
@@ -144,8 +145,9 @@ impl<T: Send + 'static> Actors<T> {
         sleep_until(due).await;
         loop {
             let turn = self.enter_for_timer(key).await;
-            let is_same_activation =
-                |turn: &Turn<T>| turn.actor.as_ref().is_some_and(|it| it.key.0.is_same_activation(key));
+            let is_same_activation = |turn: &Turn<T>| {
+                turn.actor.as_ref().is_some_and(|it| it.key.0.is_same_activation(key))
+            };
             if let Some(turn) = turn.filter(|turn| turn.is_ready() && is_same_activation(turn)) {
                 return turn;
             }

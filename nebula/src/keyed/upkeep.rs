@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::LeaveReason;
 use super::activation::{FAILURE_LOG_INTERVAL, MAX_REACTIVATIONS};
 use super::actors::Actors;
-use super::exchange::{self, Message, CLAIM_SERVICE_PREFIX};
+use super::exchange::{self, CLAIM_SERVICE_PREFIX, Message};
 use super::logic::peers::DirectoryEntry;
 use super::logic::table::{Availability, Settings, TICK};
 use super::report::ActorList;
@@ -295,13 +295,13 @@ impl<T: Send + 'static> MaintenanceTask<T> {
         let HostContext { mesh, host, claim_service_name, is_global, .. } = &*self.host_context;
         let view = mesh.view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-        let listed = records.filter(|record| *is_global && lists_service(record, claim_service_name)).map(
-            |record| {
+        let listed = records
+            .filter(|record| *is_global && lists_service(record, claim_service_name))
+            .map(|record| {
                 let serves =
                     record.status == NodeStatus::Serving && lists_service(record, host.service());
                 DirectoryEntry { id: record.node, incarnation: record.incarnation, serves }
-            },
-        );
+            });
         let listed: Vec<_> = listed.collect();
         self.actors.with_table(|table| table.set_listed(&listed));
     }
@@ -313,7 +313,9 @@ impl<T: Send + 'static> MaintenanceTask<T> {
         loop {
             let keys = self.actors.with_table(|table| table.misplaced_actors(new_owner, &mut next));
             let notice = Message::Strays(keys.iter().map(|key| &**key).collect());
-            if keys.is_empty() || !matches!(self.host_context.send(new_owner, notice).await, Ok(true)) {
+            if keys.is_empty()
+                || !matches!(self.host_context.send(new_owner, notice).await, Ok(true))
+            {
                 return new_owner;
             }
             self.actors.with_table(|table| table.release_keys(new_owner, &keys));
@@ -373,7 +375,8 @@ impl<T: Send + 'static> MaintenanceTask<T> {
                 self.actors.reactivate(key);
             }
             Some(node) => {
-                if let Err(error) = self.host_context.send::<()>(node, Message::Activate(key)).await {
+                if let Err(error) = self.host_context.send::<()>(node, Message::Activate(key)).await
+                {
                     let service = self.host_context.host.service();
                     let key = Safe(key);
                     tracing::warn!(

@@ -66,7 +66,11 @@ impl LastRunStore {
             let _ = timeout(SYNC_TIMEOUT, self.shared.synced()).await;
         }
         let (started_at_ms, ago) = latest(recorded, self.shared.get(name), now_ms())?;
-        Some(LastRun { started_at_ms, ago: Duration::from_millis(ago), measured_at: Instant::now() })
+        Some(LastRun {
+            started_at_ms,
+            ago: Duration::from_millis(ago),
+            measured_at: Instant::now(),
+        })
     }
 
     /// Records a run of the job that holds this lock.

@@ -198,7 +198,8 @@ fn unsupported_message(name: &str) -> String {
                 .to_owned()
         }
         name => {
-            let name = name.get(..name.floor_char_boundary(MAX_QUOTED_NAME_BYTES)).unwrap_or_default();
+            let name =
+                name.get(..name.floor_char_boundary(MAX_QUOTED_NAME_BYTES)).unwrap_or_default();
             format!("they are in the form `{}`, which this node does not know", Safe(name))
         }
     }

@@ -30,7 +30,8 @@ impl DroppedFieldLog {
     ) -> Result<T, String> {
         match watch(decode) {
             (Ok(value), Some(field)) => {
-                let reason = if denies_dropped_fields { rejection(&field) } else { field.to_string() };
+                let reason =
+                    if denies_dropped_fields { rejection(&field) } else { field.to_string() };
                 self.add((subject.join("."), field.dropped), &reason);
                 if denies_dropped_fields { Err(reason) } else { Ok(value) }
             }

@@ -50,7 +50,9 @@ impl<'j> JsonArgs<'j> {
     pub(crate) fn next<T: DeserializeOwned>(&mut self) -> Result<T, String> {
         let json = self.json().map_or("null", RawValue::get);
         let value = serde_json::from_str(json).or_else(|error| match as_integers(json) {
-            Some(json) => serde_json::from_str(&json).map_err(|error| self.error_message(&json, &error)),
+            Some(json) => {
+                serde_json::from_str(&json).map_err(|error| self.error_message(&json, &error))
+            }
             None => Err(self.error_message(json, &error)),
         });
         self.at += 1;

@@ -44,11 +44,14 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
     let mut announced = state.announced.lock().await;
     loop {
         let session_count = state.session_count.load(Ordering::SeqCst);
-        let announced_position = match announced.filter(|announcement| announcement.session_count == session_count) {
-            Some(AnnouncedInterests { position: None, .. }) => return,
-            announcement => announcement.and_then(|announcement| announcement.position),
-        };
-        let Some((mut update, position)) = topic.subscribers.read().interests.update_since(announced_position) else {
+        let announced_position =
+            match announced.filter(|announcement| announcement.session_count == session_count) {
+                Some(AnnouncedInterests { position: None, .. }) => return,
+                announcement => announcement.and_then(|announcement| announcement.position),
+            };
+        let Some((mut update, position)) =
+            topic.subscribers.read().interests.update_since(announced_position)
+        else {
             return;
         };
         update.since = topic.receiving_since.load(Ordering::SeqCst);
@@ -135,7 +138,8 @@ impl Topic {
         let view = node.mesh().view();
         let mut publishers = self.publishers.lock();
         publishers.retain(|publisher, state| {
-            let is_used = Arc::strong_count(state) > 1 || state.session_count.load(Ordering::SeqCst) > 0;
+            let is_used =
+                Arc::strong_count(state) > 1 || state.session_count.load(Ordering::SeqCst) > 0;
             is_used || view.node(publisher).is_some()
         });
         let departed: Vec<_> =

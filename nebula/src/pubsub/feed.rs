@@ -164,7 +164,9 @@ impl Sessions {
 
     /// A bridge that takes over from another one replays the events that were in flight.
     fn is_new(&mut self, frame: &EventFrame<'_>) -> bool {
-        frame.origin.is_none_or(|it| self.republished_cursor.advance(it.run, it.seq.saturating_add(1)))
+        frame
+            .origin
+            .is_none_or(|it| self.republished_cursor.advance(it.run, it.seq.saturating_add(1)))
     }
 }
 

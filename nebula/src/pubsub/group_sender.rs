@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply};
 use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
-use super::logic::group_queue::{GroupJob, DispatchFailure};
+use super::logic::group_queue::{DispatchFailure, GroupJob};
 use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, group_service};
 use super::sender::is_permanent_error;
@@ -37,7 +37,12 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Dispatches events to workers until the group has had no workers for `WORKER_TIMEOUT`.
-pub(super) async fn dispatch_to_workers(topic: Arc<Topic>, node: Node, group: String, wake: Arc<Notify>) {
+pub(super) async fn dispatch_to_workers(
+    topic: Arc<Topic>,
+    node: Node,
+    group: String,
+    wake: Arc<Notify>,
+) {
     let queue = GroupQueueHandle { topic: &topic, group: &group, wake: &wake };
     let service = group_service(&topic.service, &group);
     let client = match EventWorkerClient::named(&node, &service) {

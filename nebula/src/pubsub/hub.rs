@@ -147,8 +147,9 @@ pub(super) async fn start_publishing(
     drop(is_publishing);
     // A subscriber that is ready has given its record to all members that it knew, but this node
     // may have joined since.
-    let is_receiver =
-        |name: &str| [EVENT_SERVICE_PREFIX, FEED_PREFIX, RETAINER_PREFIX].iter().any(|it| name.starts_with(it));
+    let is_receiver = |name: &str| {
+        [EVENT_SERVICE_PREFIX, FEED_PREFIX, RETAINER_PREFIX].iter().any(|it| name.starts_with(it))
+    };
     node.mesh().sync_directory(Instant::now() + DIRECTORY_TIMEOUT, is_receiver).await;
     // Loaded twice, because changes are not tracked until the topic is marked as published.
     load_subscribing_nodes(&topic, &node);
@@ -209,7 +210,8 @@ impl Receivers {
         if !outbox.accepts_version(self.version) {
             return;
         }
-        let new_subscribers = outbox.set_subscribing_nodes(self.version, subscribers, topic.type_keys);
+        let new_subscribers =
+            outbox.set_subscribing_nodes(self.version, subscribers, topic.type_keys);
         let new_feeds = outbox.set_feeds(&feeds);
         let new_retaining = outbox.set_retaining_nodes(retaining.unwrap_or_default(), node.id());
         drop(outbox);
@@ -322,7 +324,8 @@ impl EventSource for PublisherService {
         let receivers = Receivers::read(&self.node, None);
         for topic in self.hub.published() {
             receivers.apply(&topic, &self.node);
-            let is_open = |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.acked_until() > 0);
+            let is_open =
+                |it: &Outbox| it.feeds.get(&id).is_none_or(|it| it.queue.acked_until() > 0);
             topic.wait_until(is_open).await;
         }
     }

@@ -111,7 +111,10 @@ impl<'de> Visitor<'de> for UntypedVisitor {
         UntypedValue::deserialize(deserializer)
     }
 
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<UntypedValue, D::Error> {
+    fn visit_newtype_struct<D: Deserializer<'de>>(
+        self,
+        deserializer: D,
+    ) -> Result<UntypedValue, D::Error> {
         UntypedValue::deserialize(deserializer)
     }
 

@@ -293,12 +293,18 @@ impl OpaqueEvents {
         let cluster = self.cluster.as_deref();
         let isolates_receivers = self.node.server().has_overload_protection;
         let republish = async {
-            for (waits_for_capacity, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
+            for (waits_for_capacity, deadline) in
+                [(true, now + wait), (false, now + DEFAULT_TIMEOUT)]
+            {
                 loop {
                     let changed = self.topic.changed.notified();
-                    if let Some(dropped) =
-                        self.topic.republish(event, cluster, delivery, waits_for_capacity, isolates_receivers)?
-                    {
+                    if let Some(dropped) = self.topic.republish(
+                        event,
+                        cluster,
+                        delivery,
+                        waits_for_capacity,
+                        isolates_receivers,
+                    )? {
                         return Ok(dropped);
                     }
                     if Instant::now() >= deadline || timeout_at(deadline, changed).await.is_err() {

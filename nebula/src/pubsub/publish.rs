@@ -57,8 +57,12 @@ struct Options {
 }
 
 impl Options {
-    const DEFAULT: Self =
-        Self { waits_for_capacity: false, min_receivers: 0, needs_acks: false, timeout: DEFAULT_TIMEOUT };
+    const DEFAULT: Self = Self {
+        waits_for_capacity: false,
+        min_receivers: 0,
+        needs_acks: false,
+        timeout: DEFAULT_TIMEOUT,
+    };
 }
 
 /// A summary of where an event was sent.
@@ -379,7 +383,8 @@ fn encode<E: Event>(
         let body = |out: &mut Vec<u8>| codec::encode_into(event, format, out);
         EncodedEvent::encode(format, trace, time, key, body)
     };
-    let needs_compact = needed_encodings.compact || topic.has_subscribers() || cfg!(debug_assertions);
+    let needs_compact =
+        needed_encodings.compact || topic.has_subscribers() || cfg!(debug_assertions);
     let compact = match needs_compact.then(|| encode(topic.compact_format())) {
         Some(Err(error)) if error.needs_field_names() => Some(encode(Format::Cbor)?),
         compact => compact.transpose()?,

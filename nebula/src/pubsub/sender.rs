@@ -31,7 +31,12 @@ pub(super) enum Recipient {
 }
 
 /// Sends events until their queue is closed.
-pub(super) async fn send_events(topic: Arc<Topic>, node: Node, recipient: Recipient, wake: Arc<Notify>) {
+pub(super) async fn send_events(
+    topic: Arc<Topic>,
+    node: Node,
+    recipient: Recipient,
+    wake: Arc<Notify>,
+) {
     let (peer, service) = match &recipient {
         Recipient::Node(peer) => (*peer, &topic.service),
         Recipient::Feed(feed) => (feed.node, &feed.service),
@@ -47,12 +52,14 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, recipient: Recipi
         }
     };
     let deliver = method_id(service, "deliver");
-    let reports_undecodable = node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
+    let reports_undecodable =
+        node.mesh().view().providers(deliver).iter().any(|it| it.node == peer);
     let mut calls = FuturesUnordered::new();
     loop {
         loop {
             let next = |it: &mut PeerQueue| (it.next_batch(), it.is_half_empty(), it.acked_until());
-            let Some((batch, has_capacity, acked_until)) = with_queue(&topic, &recipient, &wake, next)
+            let Some((batch, has_capacity, acked_until)) =
+                with_queue(&topic, &recipient, &wake, next)
             else {
                 return;
             };

@@ -308,7 +308,8 @@ impl SubscriptionGuard {
             let _ = spawn(&self.node, announcement).await;
             let has_same_key_type =
                 self.topic.publisher_state(publisher.id).has_same_key_type.load(Ordering::SeqCst);
-            let key_selection = self.subscriber.key_selection.interests().filter(|_| has_same_key_type);
+            let key_selection =
+                self.subscriber.key_selection.interests().filter(|_| has_same_key_type);
             let call = client.last_events(self.topic.service.clone(), key_selection);
             match call.to(publisher.id).no_wait().await {
                 Ok(retained) => Some((publisher, retained?)),

@@ -112,8 +112,7 @@ impl LocalSubscription {
         let mut accepted = false;
         for &DeliveredEvent { publisher, run, seq, event, trace, cluster, bytes, .. } in events {
             let begin = state.start_positions.get(&publisher.id);
-            let is_before_start =
-                begin.is_some_and(|&(known, first)| known == run && seq < first);
+            let is_before_start = begin.is_some_and(|&(known, first)| known == run && seq < first);
             if self.excluded_node == Some(publisher.id) || is_before_start {
                 continue;
             }

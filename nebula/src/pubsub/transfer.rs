@@ -103,7 +103,10 @@ impl EventReceiver for EventReceiverService {
 
 impl Topic {
     /// The state of a publishing node.
-    pub(super) fn publisher_state(&self, publisher: macula::identity::NodeId) -> Arc<PublisherState> {
+    pub(super) fn publisher_state(
+        &self,
+        publisher: macula::identity::NodeId,
+    ) -> Arc<PublisherState> {
         Arc::clone(self.publishers.lock().entry(publisher).or_default())
     }
 
@@ -221,9 +224,9 @@ impl Topic {
         drop(subscribers);
         // A bridge that takes over from another one replays the events that were in flight.
         wanted.retain(|frame| {
-            frame
-                .origin
-                .is_none_or(|it| self.republished_cursor.lock().advance(it.run, it.seq.saturating_add(1)))
+            frame.origin.is_none_or(|it| {
+                self.republished_cursor.lock().advance(it.run, it.seq.saturating_add(1))
+            })
         });
         let decode = |frame: EventFrame<'b>| {
             let decode = || (self.decode)(frame.body, frame.format, &self.dropped_fields);
@@ -248,7 +251,8 @@ impl Topic {
             };
             DecodedEvent { frame, key, event }
         };
-        let is_not_superseded = |event: &DecodedEvent<'_>| self.is_not_superseded(event, batch.head.opened);
+        let is_not_superseded =
+            |event: &DecodedEvent<'_>| self.is_not_superseded(event, batch.head.opened);
         wanted.into_iter().map(decode).filter(is_not_superseded).collect()
     }
 
@@ -257,7 +261,9 @@ impl Topic {
     fn is_not_superseded(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
         let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
         let mut newest = self.newest_event_times.lock();
-        if event.frame.origin.is_some_and(|origin| origin.is_retained) && newest.has_same_or_newer(key, time) {
+        if event.frame.origin.is_some_and(|origin| origin.is_retained)
+            && newest.has_same_or_newer(key, time)
+        {
             return false;
         }
         let is_newest = newest.add(key, time);

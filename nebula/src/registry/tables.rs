@@ -214,7 +214,9 @@ mod tests {
         let (value, second) = values.begin("d", "k").unwrap();
         assert_eq!(value.get().as_deref(), Some(&2_i64));
         values.end("d", "k", first);
-        assert!(values.has_update_in_progress("d", "k") && !values.has_update_in_progress("d", "other"));
+        assert!(
+            values.has_update_in_progress("d", "k") && !values.has_update_in_progress("d", "other")
+        );
         assert!(values.commit("d", "k", first, any_value(3)).is_err());
         assert!(values.commit("d", "k", second, any_value(4)).is_ok());
         assert!(values.has_update_in_progress("d", "k"));

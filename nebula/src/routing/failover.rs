@@ -72,7 +72,11 @@ impl RetryInfo {
         }
     }
 
-    pub(crate) fn from_error(error: &RpcError, executed: Executed, waits_until_accepted: bool) -> Self {
+    pub(crate) fn from_error(
+        error: &RpcError,
+        executed: Executed,
+        waits_until_accepted: bool,
+    ) -> Self {
         let other_node = Self::new(executed, waits_until_accepted);
         let any_node = Self { may_retry_node: true, ..other_node };
         match error {
@@ -222,8 +226,9 @@ impl FailoverMachine {
             RetryDecision::NewRound { after }
         };
         let is_wait = awaits_capacity && failed.executed == Executed::No;
-        let is_free =
-            is_wait || failed.is_rejected && (failed.waits_until_accepted || decision == RetryDecision::TryNext);
+        let is_free = is_wait
+            || failed.is_rejected
+                && (failed.waits_until_accepted || decision == RetryDecision::TryNext);
         if !is_free && !budget.withdraw() {
             self.is_budget_exhausted = true;
             return RetryDecision::GiveUp;

@@ -22,7 +22,11 @@ pub(super) struct PauseDetector {
 
 impl PauseDetector {
     pub(super) fn new(origin: Instant) -> Self {
-        Self { origin, running_since_ms: AtomicU64::new(0), running_until_ms: AtomicU64::new(u64::MAX) }
+        Self {
+            origin,
+            running_since_ms: AtomicU64::new(0),
+            running_until_ms: AtomicU64::new(u64::MAX),
+        }
     }
 
     pub(super) fn tick(&self, now: Instant) {

@@ -72,7 +72,10 @@ impl CallRandomSource {
     /// Returns the random numbers for a call, and advances its counter if it has one.
     pub(crate) fn draw(&self, key: Option<RoundRobinKey>) -> CallRandom {
         let sequence = self.calls.fetch_add(1, Relaxed);
-        CallRandom { rng: self.stream(0, sequence), counter: key.map_or(0, |key| self.counter(key)) }
+        CallRandom {
+            rng: self.stream(0, sequence),
+            counter: key.map_or(0, |key| self.counter(key)),
+        }
     }
 
     /// Returns the generator for the jitter of an ejection time.

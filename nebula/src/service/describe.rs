@@ -85,7 +85,8 @@ fn with_schemas(
         method.schemas = MethodSchemas::find(info, &types, definitions);
     }
     let described = EncodedDescription::new(description);
-    let is_within_limit = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_DESCRIPTION_BYTES);
+    let is_within_limit =
+        described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_DESCRIPTION_BYTES);
     if !is_within_limit {
         let service = &described.description.name;
         tracing::warn!(

@@ -205,7 +205,11 @@ impl ExportedService {
     /// that the caller sent.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
         let positional_encoding = |local_key: Option<[u8; 8]>| {
-            if local_key == Some(key) { CallEncoding::SameTypes } else { CallEncoding::LegacyPositional }
+            if local_key == Some(key) {
+                CallEncoding::SameTypes
+            } else {
+                CallEncoding::LegacyPositional
+            }
         };
         if call.headers.is_empty() {
             let types = self.types_keys.get(call.method).and_then(OnceLock::get);

@@ -50,11 +50,13 @@ impl Failure {
     pub(crate) fn progress(&self) -> (Phase, Executed) {
         match self {
             Self::Rpc(error) => (error.phase(), error.executed()),
-            Self::TimedOut(phase, executed) | Self::Cancelled(phase, executed) => (*phase, *executed),
-            Self::Refused { executed: true, .. } => (Phase::Run, Executed::Yes),
-            Self::Refused { .. } | Self::IncompatibleArguments { .. } | Self::IncompatibleReplies { .. } => {
-                (Phase::Queue, Executed::No)
+            Self::TimedOut(phase, executed) | Self::Cancelled(phase, executed) => {
+                (*phase, *executed)
             }
+            Self::Refused { executed: true, .. } => (Phase::Run, Executed::Yes),
+            Self::Refused { .. }
+            | Self::IncompatibleArguments { .. }
+            | Self::IncompatibleReplies { .. } => (Phase::Queue, Executed::No),
             Self::TooLarge { .. } | Self::TooManyStreams { .. } | Self::Unencodable(_) => {
                 (Phase::Dial, Executed::No)
             }

@@ -55,7 +55,8 @@ impl ServiceGates {
         let methods =
             info.methods().iter().map(|method| method.concurrency().unwrap_or(0) as usize);
         let (running, queue) = limits_or_default(info.concurrency(), info.queue_len());
-        let waiting = queue.max(DEFAULT_QUEUE as usize).saturating_mul(TOTAL_MAILBOX_CAPACITY_FACTOR);
+        let waiting =
+            queue.max(DEFAULT_QUEUE as usize).saturating_mul(TOTAL_MAILBOX_CAPACITY_FACTOR);
         let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
         Self { shared: Gate::new(total, 0), by_position: Box::default(), dedicated: Vec::new() }
     }

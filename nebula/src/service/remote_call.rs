@@ -145,8 +145,8 @@ fn poll_to_reply(
     mut values: Box<dyn TypedPayload>,
 ) -> rpc::HandlerFuture {
     Box::pin(poll_fn(move |cx| {
-        let headers = ready!(call.poll(&mut *values, cx))
-            .map_err(|failure| failure.into_handler_error())?;
+        let headers =
+            ready!(call.poll(&mut *values, cx)).map_err(|failure| failure.into_handler_error())?;
         call.count_reply(&mut *values);
         Poll::Ready(encode(&control, encoding, &mut *values, headers))
     }))
@@ -170,7 +170,9 @@ fn encode(
     let body = if tail.is_empty() { first } else { control.reply_vectored(first, tail) };
     match encoding {
         _ if reply_codec == encoding.codec() => Ok(rpc::Answer { body, headers }),
-        CallEncoding::LegacyPositional => Err(HandlerError::Unwritable(NEEDS_FIELD_NAMES_MESSAGE.to_owned())),
+        CallEncoding::LegacyPositional => {
+            Err(HandlerError::Unwritable(NEEDS_FIELD_NAMES_MESSAGE.to_owned()))
+        }
         _ => cbor_reply(body, headers),
     }
 }

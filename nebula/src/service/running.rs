@@ -122,8 +122,14 @@ fn unfinished(
 ) -> Unfinished {
     let running = served.activity().begin(position);
     // Only a local call is polled again immediately, with the waker that is now registered.
-    let call =
-        RunningCall { start: None, execution, scope, span: None, is_waker_registered: local, running };
+    let call = RunningCall {
+        start: None,
+        execution,
+        scope,
+        span: None,
+        is_waker_registered: local,
+        running,
+    };
     match polled {
         Ok(Poll::Ready(Err(error))) => Unfinished::Failed(error),
         Ok(_) => Unfinished::Pending(Box::new(call)),

@@ -45,7 +45,9 @@ impl StopWatcher {
         let served = Arc::clone(served);
         Self {
             input,
-            unread_input_timer: IdleTimer::new(idle_timeout.map(|idle_timeout| idle_timeout.max(MIN_UNREAD_TIMEOUT))),
+            unread_input_timer: IdleTimer::new(
+                idle_timeout.map(|idle_timeout| idle_timeout.max(MIN_UNREAD_TIMEOUT)),
+            ),
             closed: async move { served.closed().await }.boxed(),
             grace,
             grace_timer: None,

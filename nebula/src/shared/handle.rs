@@ -16,7 +16,7 @@ use nebula_codec::keys::has_list;
 use super::SharedError;
 use super::encoded::Encoded;
 use super::hub::ObjectHub;
-use super::key_forms::{KeyEncodings, EntryDecoder};
+use super::key_forms::{EntryDecoder, KeyEncodings};
 use super::protocol::ExchangeProtocol;
 use super::watchers::PendingChange;
 use crate::node::Node;

@@ -57,7 +57,8 @@ impl EntryDecoder {
 
     /// This program's encoding of a stored key, if it differs from the stored one.
     pub(super) fn reencode_if_different(&self, key: &Encoded, name: &str) -> Option<Encoded> {
-        let local_encoding = if self.has_single_encoding { None } else { (self.local_encoding)(key, name) };
+        let local_encoding =
+            if self.has_single_encoding { None } else { (self.local_encoding)(key, name) };
         local_encoding.filter(|local| local != key)
     }
 }

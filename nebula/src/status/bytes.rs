@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 
-use super::value::{MAX_CODE_BYTES, Reference, Status, StatusFields, is_valid_code, is_valid_http_status};
+use super::value::{
+    MAX_CODE_BYTES, Reference, Status, StatusFields, is_valid_code, is_valid_http_status,
+};
 
 /// The maximum size of an encoded status, in bytes.
 pub const MAX_BYTES: usize = 4096;

@@ -100,7 +100,10 @@ fn components(reachability: &[Vec<bool>]) -> Vec<usize> {
             if *open && components[from] != components[to] {
                 let kept = components[from];
                 let merged = components[to];
-                components.iter_mut().filter(|group| **group == merged).for_each(|group| *group = kept);
+                components
+                    .iter_mut()
+                    .filter(|group| **group == merged)
+                    .for_each(|group| *group = kept);
             }
         }
     }

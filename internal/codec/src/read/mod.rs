@@ -104,7 +104,15 @@ impl<'de> ValueReader<'de> {
     fn new(bytes: &'de [u8], format: Format) -> Self {
         let is_fast_path = format == Format::Postcard;
         let element_budget = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
-        Self { bytes, format, is_fast_path, depth: 0, element_budget, ignored_entries: 0, probe: None }
+        Self {
+            bytes,
+            format,
+            is_fast_path,
+            depth: 0,
+            element_budget,
+            ignored_entries: 0,
+            probe: None,
+        }
     }
 
     /// Starts a scalar.
@@ -198,13 +206,21 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes the entries of a value after [`begin_container`](Self::begin_container), and finishes the value.
     #[inline]
-    fn read_entries_and_end<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
+    fn read_entries_and_end<V: Visitor<'de>>(
+        &mut self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value> {
         let value = self.read_entries(length, visitor)?;
         Ok(self.end_container(value))
     }
 
     /// Decodes all entries of a list in CBOR. `length` is `None` if the list has an end marker.
-    fn read_list<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
+    fn read_list<V: Visitor<'de>>(
+        &mut self,
+        length: Option<usize>,
+        visitor: V,
+    ) -> Result<V::Value> {
         let mut entries = EntryReader::new(self.descend()?, length);
         let value = visitor.visit_seq(&mut entries)?;
         entries.finish()?;

@@ -16,7 +16,10 @@ impl<'de> ValueReader<'de> {
     /// Decodes `length` elements in postcard if `V` is serde's visitor for such a `Vec`. Another
     /// visitor may validate or convert the elements, so it must run.
     #[inline]
-    pub(super) fn try_read_packed<V: Visitor<'de>>(&mut self, length: usize) -> Result<Option<V::Value>> {
+    pub(super) fn try_read_packed<V: Visitor<'de>>(
+        &mut self,
+        length: usize,
+    ) -> Result<Option<V::Value>> {
         let mut value: Option<V::Value> = None;
         if is_from_serde::<V>() && self.is_fast_path {
             if let Ok(value) = cast!(&mut value, &mut Option<Vec<u8>>) {

@@ -146,8 +146,10 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result {
         let elements = elements.into_iter();
         let (length, upper) = elements.size_hint();
-        let is_packed = packed::element_size::<I::IntoIter>().is_some() && self.format == Format::Postcard;
-        let mut list = self.begin_collection(cbor::ARRAY, (upper == Some(length)).then_some(length))?;
+        let is_packed =
+            packed::element_size::<I::IntoIter>().is_some() && self.format == Format::Postcard;
+        let mut list =
+            self.begin_collection(cbor::ARRAY, (upper == Some(length)).then_some(length))?;
         if is_packed {
             packed::put(elements, length, list.bulk_buffer());
         } else {

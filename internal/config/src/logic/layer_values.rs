@@ -207,10 +207,11 @@ impl LayerValues {
         if !matches!(self.layer, Layer::Start | Layer::Runtime) {
             return Vec::new();
         }
-        let plugins = self.by_section.iter().filter_map(|(section_id, config_value)| match section_id {
-            SectionId::Plugin(name) => Some((Arc::clone(name), config_value.origin.clone())),
-            SectionId::Service => None,
-        });
+        let plugins =
+            self.by_section.iter().filter_map(|(section_id, config_value)| match section_id {
+                SectionId::Plugin(name) => Some((Arc::clone(name), config_value.origin.clone())),
+                SectionId::Service => None,
+            });
         plugins.collect()
     }
 
@@ -218,7 +219,10 @@ impl LayerValues {
         let mut by_section = BTreeMap::new();
         if let ValueKind::Table(children) = &mut config_value.kind {
             if let Some(key) = RESERVED_KEYS.into_iter().find(|&key| children.contains_key(key)) {
-                let origin = children.get(key).map_or(&config_value.origin, |config_value| &config_value.origin).clone();
+                let origin = children
+                    .get(key)
+                    .map_or(&config_value.origin, |config_value| &config_value.origin)
+                    .clone();
                 return Err(ConfigError::Reserved {
                     key: key.to_owned(),
                     origin: Box::new(origin),
@@ -230,7 +234,11 @@ impl LayerValues {
                  `[plugins.rate_limit]` (plugins themselves are added in code)";
                 for (name, section) in require_table(plugins, &key, expected)? {
                     let section_key = key.field(&name);
-                    require_table(section.clone(), &section_key, "a table with the plugin's settings")?;
+                    require_table(
+                        section.clone(),
+                        &section_key,
+                        "a table with the plugin's settings",
+                    )?;
                     by_section.insert(SectionId::Plugin(name.into()), section);
                 }
             }

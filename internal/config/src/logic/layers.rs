@@ -86,7 +86,9 @@ impl OverrideLayers {
             }
         }
         let is_over_limit = self.count() > MAX_VALUES;
-        for (section_id, section) in sections.iter().filter(|(_, section)| section.has_custom_merge()) {
+        for (section_id, section) in
+            sections.iter().filter(|(_, section)| section.has_custom_merge())
+        {
             let uncompacted =
                 self.updates.get(section_id).map_or(0, |updates| updates.uncompacted.len());
             if uncompacted > MAX_SEPARATE_UPDATES || is_over_limit && uncompacted > 0 {

@@ -96,7 +96,10 @@ impl<'a> LossCheck<'a> {
     /// # Errors
     ///
     /// The path of a value that would be lost.
-    pub(crate) fn check_defaults(&self, code_defaults: &ConfigValue) -> Result<ConfigValue, OwnedKeyPath> {
+    pub(crate) fn check_defaults(
+        &self,
+        code_defaults: &ConfigValue,
+    ) -> Result<ConfigValue, OwnedKeyPath> {
         let lost = self.find_unserialized(|_, _| true, true).or_else(|| self.find_short_tuple());
         if let Some(path) = lost.or_else(|| self.find_masked()) {
             return Err(path);
@@ -152,7 +155,12 @@ impl<'a> LossCheck<'a> {
             (SerializedValue::Table { entries, .. }, ValueKind::Table(children)) => {
                 for (name, entry) in entries {
                     if let Some(config_value) = children.get(name) {
-                        self.collect_not_overridden(entry, config_value, layer, child_path(&path, name));
+                        self.collect_not_overridden(
+                            entry,
+                            config_value,
+                            layer,
+                            child_path(&path, name),
+                        );
                     }
                 }
             }
@@ -263,9 +271,11 @@ impl<'a> LossCheck<'a> {
     }
 
     fn is_set_by_alias(&self, field: &OwnedKeyPath, value: &SerializedValue) -> bool {
-        let config_value = value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
-        config_value.and_then(Result::ok)
-            .is_some_and(|config_value| self.round_trip_with(field, config_value.kind).has_duplicate)
+        let config_value =
+            value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
+        config_value.and_then(Result::ok).is_some_and(|config_value| {
+            self.round_trip_with(field, config_value.kind).has_duplicate
+        })
     }
 
     /// Whether the field can be `None`, and is skipped in that case.
@@ -284,7 +294,8 @@ impl<'a> LossCheck<'a> {
     /// Finds a mask: a string that its type still serializes after deserializing a different
     /// string.
     fn find_masked(&self) -> Option<OwnedKeyPath> {
-        let strings = self.not_overridden.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
+        let strings =
+            self.not_overridden.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
         let strings: Vec<_> = strings.filter(|(_, text)| may_be_mask(text)).collect();
         // Alter all strings together, and bisect if that is rejected.
         let mut groups = VecDeque::from([&strings[..]]);

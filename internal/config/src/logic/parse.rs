@@ -81,7 +81,8 @@ impl DocumentConverter<'_> {
                 self.budget.charge(key, &origin)?;
                 let children = table.iter().map(|(name, item)| {
                     let name = name.get_ref().to_string();
-                    let config_value = self.convert(item.get_ref(), item.span().start, &key.field(&name))?;
+                    let config_value =
+                        self.convert(item.get_ref(), item.span().start, &key.field(&name))?;
                     Ok((name, config_value))
                 });
                 let kind = ValueKind::Table(children.collect::<Result<_, ConfigError>>()?);
@@ -90,8 +91,9 @@ impl DocumentConverter<'_> {
             DeValue::Array(values) => {
                 self.budget.charge(key, &origin)?;
                 let children = values.iter().enumerate();
-                let children = children
-                    .map(|(i, item)| self.convert(item.get_ref(), item.span().start, &key.index(i)));
+                let children = children.map(|(i, item)| {
+                    self.convert(item.get_ref(), item.span().start, &key.index(i))
+                });
                 let kind = ValueKind::Array(children.collect::<Result<_, _>>()?);
                 return Ok(ConfigValue::new(kind, origin));
             }
@@ -146,7 +148,11 @@ fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
 }
 
 /// Returns the table of one variable.
-fn parse_variable(name: &OsStr, value: &OsStr, name_prefix: &str) -> Result<ConfigValue, ConfigError> {
+fn parse_variable(
+    name: &OsStr,
+    value: &OsStr,
+    name_prefix: &str,
+) -> Result<ConfigValue, ConfigError> {
     let invalid =
         |reason| ConfigError::Variable { variable: name.to_string_lossy().into_owned(), reason };
     let origin = Origin::in_variable(name);

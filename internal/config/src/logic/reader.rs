@@ -45,7 +45,8 @@ pub(crate) fn read_traced<C: DeserializeOwned>(
     key: &KeyPath<'_>,
 ) -> (Result<C>, DeserializeTrace) {
     let trace = RefCell::default();
-    let value = C::deserialize(ConfigReader { config_value, key, trace: &trace, sibling_fields: &[] });
+    let value =
+        C::deserialize(ConfigReader { config_value, key, trace: &trace, sibling_fields: &[] });
     (value, trace.into_inner())
 }
 
@@ -116,12 +117,19 @@ impl<'a> ConfigReader<'a> {
     fn record_unused(&self) {
         let unused = &mut self.trace.borrow_mut().unused;
         if unused.len() < MAX_UNUSED {
-            unused.push(UnusedKey::new(self.key, self.config_value, self.sibling_fields.iter().copied()));
+            unused.push(UnusedKey::new(
+                self.key,
+                self.config_value,
+                self.sibling_fields.iter().copied(),
+            ));
         }
     }
 
     fn record_field(&self, name: &str, id: &dyn Debug) {
-        self.trace.borrow_mut().field_ids.insert(self.key.field(name).segments(), format!("{id:?}"));
+        self.trace
+            .borrow_mut()
+            .field_ids
+            .insert(self.key.field(name).segments(), format!("{id:?}"));
     }
 
     fn table<'de, V: Visitor<'de>>(
@@ -238,13 +246,18 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
         visitor: V,
     ) -> Result<V::Value> {
         let visited = match (&self.config_value.kind, self.text()) {
-            (ValueKind::Table(children), _) if children.len() == 1 => match children.iter().next() {
-                Some((name, config_value)) => {
-                    let key = self.key.field(name);
-                    visitor.visit_enum(VariantTable { name, content: self.child(&key, config_value) })
+            (ValueKind::Table(children), _) if children.len() == 1 => {
+                match children.iter().next() {
+                    Some((name, config_value)) => {
+                        let key = self.key.field(name);
+                        visitor.visit_enum(VariantTable {
+                            name,
+                            content: self.child(&key, config_value),
+                        })
+                    }
+                    None => self.deserialize_any(visitor),
                 }
-                None => self.deserialize_any(visitor),
-            },
+            }
             (_, Some(name)) => visitor.visit_enum(StrDeserializer::new(name)),
             _ => self.deserialize_any(visitor),
         };
@@ -299,7 +312,8 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
         let Some((name, config_value)) = self.rest.next() else { return Ok(None) };
         self.value = Some((name, config_value));
         let read = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
-        let read = read.map_err(|error| error.with_location(&self.table.key.field(name), config_value))?;
+        let read =
+            read.map_err(|error| error.with_location(&self.table.key.field(name), config_value))?;
         if !self.fields.is_empty() {
             // Serde's derive deserializes a key as an enum with one variant per field.
             self.table.record_field(name, &discriminant(&read));
@@ -312,7 +326,8 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
             return Err(de::Error::custom("value requested before its key"));
         };
         let key = self.table.key.field(name);
-        let reader = ConfigReader { sibling_fields: self.fields, ..self.table.child(&key, config_value) };
+        let reader =
+            ConfigReader { sibling_fields: self.fields, ..self.table.child(&key, config_value) };
         seed.deserialize(reader).map_err(|error| error.with_location(&key, config_value))
     }
 

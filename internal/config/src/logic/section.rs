@@ -166,9 +166,10 @@ impl SectionDefinition {
             let (value, unused) = if config_value.value_eq(&defaults) {
                 (Arc::clone(&value), Vec::new())
             } else {
-                let config_value = LossCheck::new(&serialized, Layer::Code, &config_value, round_trip::<C>)
-                    .check_defaults(&defaults)
-                    .map_err(|path| lost_value_error(key, &path, Layer::Code))?;
+                let config_value =
+                    LossCheck::new(&serialized, Layer::Code, &config_value, round_trip::<C>)
+                        .check_defaults(&defaults)
+                        .map_err(|path| lost_value_error(key, &path, Layer::Code))?;
                 let (value, unused) =
                     catch_config_panic(section_id, "reads", || read::<C>(&config_value, key))??;
                 (Arc::new(value), unused)
@@ -257,7 +258,9 @@ impl SectionDefinition {
         config_value: &ConfigValue,
     ) -> Result<(), ConfigError> {
         match LossCheck::new(patch, layer, config_value, self.round_trip).lost_in_patch() {
-            Some(path) => Err(with_section_path(section_id, |key| lost_value_error(key, &path, layer))),
+            Some(path) => {
+                Err(with_section_path(section_id, |key| lost_value_error(key, &path, layer)))
+            }
             None => Ok(()),
         }
     }
@@ -276,7 +279,11 @@ fn lost_value_error(section: &KeyPath<'_>, path: &[KeySegment], layer: Layer) ->
 }
 
 /// Converts an error of `validate`.
-fn validation_error(invalid: Invalid, config_value: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
+fn validation_error(
+    invalid: Invalid,
+    config_value: &ConfigValue,
+    key: &KeyPath<'_>,
+) -> ConfigError {
     let Invalid { key: path, message: reason } = invalid;
     let key = match (key.to_string(), path.as_str()) {
         (section, "") => section,

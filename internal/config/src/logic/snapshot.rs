@@ -108,8 +108,9 @@ impl ConfigSnapshot {
             let config_value = layers.merge_layers(section_id, section)?;
             for (layer, by_section) in &patches {
                 let mut serialized = by_section.iter().filter(|(id, _)| id == section_id);
-                serialized
-                    .try_for_each(|(_, it)| section.check_patch(section_id, it, *layer, &config_value))?;
+                serialized.try_for_each(|(_, it)| {
+                    section.check_patch(section_id, it, *layer, &config_value)
+                })?;
             }
             let before = self.checked.get(section_id);
             let unchanged = before.filter(|before| before.config_value.value_eq(&config_value));
@@ -178,7 +179,11 @@ fn find_unused_keys(
                     let ValueKind::Table(children) = &config_value.kind else { continue };
                     let keys = children.iter();
                     unused_keys.extend(keys.map(|(name, config_value)| {
-                        UnusedKey::new(&KeyPath::Root.field(name), config_value, [PLUGINS_KEY].into_iter())
+                        UnusedKey::new(
+                            &KeyPath::Root.field(name),
+                            config_value,
+                            [PLUGINS_KEY].into_iter(),
+                        )
                     }));
                 }
             }

@@ -49,7 +49,9 @@ impl ConfigValue {
     pub(crate) fn to_value(&self) -> Value {
         match &self.kind {
             ValueKind::Scalar(value) => value.clone(),
-            ValueKind::Array(children) => Value::Array(children.iter().map(Self::to_value).collect()),
+            ValueKind::Array(children) => {
+                Value::Array(children.iter().map(Self::to_value).collect())
+            }
             ValueKind::Table(_) | ValueKind::None => Value::Table(self.to_table()),
         }
     }
@@ -155,7 +157,9 @@ impl ConfigValue {
         match (&mut self.kind, overlay) {
             (
                 ValueKind::Table(children),
-                Self { kind: ValueKind::Table(others), origin, replaces_lower_layers: false, .. },
+                Self {
+                    kind: ValueKind::Table(others), origin, replaces_lower_layers: false, ..
+                },
             ) => {
                 for (name, other) in others {
                     match children.get_mut(&name) {
@@ -195,8 +199,10 @@ impl ConfigValue {
         if let (ValueKind::Array(children), Some(ValueKind::Array(source))) =
             (&mut self.kind, current.map(|current| &current.kind))
         {
-            let unchanged =
-                children.iter_mut().zip(source).filter(|(config_value, source)| config_value.kind_eq(source));
+            let unchanged = children
+                .iter_mut()
+                .zip(source)
+                .filter(|(config_value, source)| config_value.kind_eq(source));
             unchanged.for_each(|(config_value, source)| config_value.clone_from(source));
         }
     }
@@ -222,7 +228,11 @@ impl ValueBudget {
         Ok(())
     }
 
-    fn charge_recursively(&mut self, config_value: &ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
+    fn charge_recursively(
+        &mut self,
+        config_value: &ConfigValue,
+        key: &KeyPath<'_>,
+    ) -> Result<(), ConfigError> {
         self.charge(key, &config_value.origin)?;
         match &config_value.kind {
             ValueKind::Scalar(_) | ValueKind::None => Ok(()),
@@ -230,9 +240,9 @@ impl ValueBudget {
                 .iter()
                 .enumerate()
                 .try_for_each(|(i, child)| self.charge_recursively(child, &key.index(i))),
-            ValueKind::Table(children) => {
-                children.iter().try_for_each(|(name, child)| self.charge_recursively(child, &key.field(name)))
-            }
+            ValueKind::Table(children) => children
+                .iter()
+                .try_for_each(|(name, child)| self.charge_recursively(child, &key.field(name))),
         }
     }
 

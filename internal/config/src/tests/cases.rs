@@ -290,8 +290,7 @@ async fn watched_config_returns_the_latest_change() {
     change(&cell, vec![runtime("decimals = 4")]).unwrap();
     {
         let mut waiting = std::pin::pin!(watched.changed());
-        let polled =
-            std::future::poll_fn(|cx| std::task::Poll::Ready(waiting.as_mut().poll(cx)));
+        let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(waiting.as_mut().poll(cx)));
         assert!(polled.await.is_pending());
     }
     // After several changes the watcher receives the latest one. Dropping the future lost no change

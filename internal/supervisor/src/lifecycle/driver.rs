@@ -167,7 +167,9 @@ impl LifecycleDriver {
         let jitter = jitter(&mut rand::rng());
         for action in self.machine.handle_event(event, now, jitter) {
             match action {
-                LifecycleAction::Transition(old, new) => self.hooks.notify_transition(&old, new).await,
+                LifecycleAction::Transition(old, new) => {
+                    self.hooks.notify_transition(&old, new).await
+                }
                 LifecycleAction::Publish(status) => self.hooks.cell.set(status),
                 LifecycleAction::Begin(work) => self.begin(work),
                 LifecycleAction::Cancel => self.work = None,

@@ -199,8 +199,8 @@ impl LifecycleMachine {
 
     fn apply(&mut self, event: LifecycleEvent, now: DualClockTime, jitter: u32) {
         match event {
-            LifecycleEvent::SetDesired(..) | LifecycleEvent::Shutdown(_) if self.is_shutting_down => {
-            }
+            LifecycleEvent::SetDesired(..) | LifecycleEvent::Shutdown(_)
+                if self.is_shutting_down => {}
             LifecycleEvent::SetDesired(desired, reason) => self.set_desired(desired, reason),
             LifecycleEvent::Shutdown(reason) => {
                 self.is_shutting_down = true;
@@ -273,7 +273,8 @@ impl LifecycleMachine {
             self.consecutive_failures = 0;
         }
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
-        let delay = (self.desired == DesiredState::Active).then(|| backoff(self.consecutive_failures, jitter));
+        let delay = (self.desired == DesiredState::Active)
+            .then(|| backoff(self.consecutive_failures, jitter));
         self.retry_at = delay.map(|delay| now.monotonic + delay);
         self.failure = Some(Failure {
             who: cause.component,

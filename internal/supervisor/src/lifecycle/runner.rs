@@ -92,7 +92,9 @@ impl HookRunner {
     }
 
     pub(super) async fn drain(&self) {
-        if let Err(remaining) = wait_until_drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
+        if let Err(remaining) =
+            wait_until_drained(&*self.managed, self.cell.hook_scope(), self.grace).await
+        {
             tracing::warn!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
@@ -140,7 +142,11 @@ impl ReadinessPoller {
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self { next_check: Box::pin(pending()), last_not_ready: Some(Vec::new()), backoff: NOT_READY_BACKOFF }
+        Self {
+            next_check: Box::pin(pending()),
+            last_not_ready: Some(Vec::new()),
+            backoff: NOT_READY_BACKOFF,
+        }
     }
 
     /// Returns whether the hooks have returned at least once.

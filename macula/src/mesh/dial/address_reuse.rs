@@ -90,7 +90,12 @@ impl Dialler {
     }
 
     /// Describes a failed dial of `node` at `addr` for the error of a call.
-    pub(super) fn describe_dial_error(&self, error: &DialError, node: NodeId, addr: SocketAddr) -> String {
+    pub(super) fn describe_dial_error(
+        &self,
+        error: &DialError,
+        node: NodeId,
+        addr: SocketAddr,
+    ) -> String {
         if NodeIdPrefix::from_addr(&addr).is_some() {
             return error.to_string();
         }

@@ -91,7 +91,8 @@ impl DirectorySync {
         let (members, mut batch) = {
             let mut state = self.cluster.state();
             state.broadcasts_mut().set_local(fact, now)?;
-            let batch = state.broadcasts_mut().batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
+            let batch =
+                state.broadcasts_mut().batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
             (Vec::from_iter(state.members().values().copied()), batch)
         };
         let reaches_all =

@@ -98,7 +98,8 @@ impl Neighbours {
                 let known = known.filter(|known| known.member == member);
                 actions.extend(self.monitor(member, connection_state, known));
             } else if self.optional.contains(&member.id) {
-                let known = optional_redials.remove(&member.id).filter(|known| known.member == member);
+                let known =
+                    optional_redials.remove(&member.id).filter(|known| known.member == member);
                 let mut redial = known.unwrap_or(Redial { member, since: now, next: now });
                 if redial.next <= now {
                     let backoff = 4 * (now - redial.since);

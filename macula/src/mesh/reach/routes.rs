@@ -78,7 +78,8 @@ mod tests {
         const NEW: &str = "10.0.0.3";
         let seed = Seed::parse("10.1.0.1:9", "").unwrap();
         let member = "10.2.0.1:9".parse().unwrap();
-        let destinations = [seed.literal().unwrap(), member, DEFAULT_ROUTE_TARGETS[0], DEFAULT_ROUTE_TARGETS[1]];
+        let destinations =
+            [seed.literal().unwrap(), member, DEFAULT_ROUTE_TARGETS[0], DEFAULT_ROUTE_TARGETS[1]];
         let targets = RouteTargets::new("[::]:9".parse().unwrap(), &[seed], true);
         for (case, current, sources, expected) in [
             ("new lease", OLD, [NEW, NEW, NEW, ""], NEW),

@@ -88,9 +88,12 @@ impl MethodLimits {
         match self.update(method, |limiter, now| limiter.arrive(now, flow, time_left, waiter)) {
             Arrival::Start(ticket) => LimiterOutcome::Decided(Ok(self.observation(method, ticket))),
             Arrival::Rejected { retry_after } => LimiterOutcome::Decided(Err(retry_after)),
-            Arrival::Queued(entry_id) => {
-                LimiterOutcome::Queued(LimiterQueueEntry { limits: Arc::clone(self), method, entry_id, decision })
-            }
+            Arrival::Queued(entry_id) => LimiterOutcome::Queued(LimiterQueueEntry {
+                limits: Arc::clone(self),
+                method,
+                entry_id,
+                decision,
+            }),
         }
     }
 
@@ -176,8 +179,9 @@ impl LimiterQueueEntry {
     pub(super) async fn decision(mut self) -> Decision {
         loop {
             // The limiter has no task, so queued calls keep its time while all handlers are parked.
-            let tick =
-                self.limits.update(self.method, |limiter, now| limiter.next_tick(now, self.entry_id));
+            let tick = self
+                .limits
+                .update(self.method, |limiter, now| limiter.next_tick(now, self.entry_id));
             if let Ok(decision) = timeout_at(self.limits.origin + tick, &mut self.decision).await {
                 // The sender is dropped only after it has sent, or together with this future.
                 return decision.unwrap_or(Err(Duration::ZERO));

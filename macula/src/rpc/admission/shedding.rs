@@ -141,7 +141,12 @@ impl Gate {
     }
 
     /// Whether a call would finish in time behind `ahead` queued calls. `None` without an estimate.
-    fn meets_deadline_behind(&self, ahead: usize, inner: Option<&Self>, time_left: Duration) -> Option<bool> {
+    fn meets_deadline_behind(
+        &self,
+        ahead: usize,
+        inner: Option<&Self>,
+        time_left: Duration,
+    ) -> Option<bool> {
         let hold_time = self.hold_time.reliable_mean()?;
         // A call that has a slot here keeps it while it waits for the outer gate.
         let outer_wait = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());

@@ -119,7 +119,8 @@ impl<T> CallSlots<T> {
             queue.victims(flow, queue.len().saturating_sub(allowed(queue.len())?), scope)
         });
         let Some(victims) = victims else { return false };
-        let evicted = Vec::from_iter(victims.into_iter().filter_map(|entry_id| queue.remove(entry_id)));
+        let evicted =
+            Vec::from_iter(victims.into_iter().filter_map(|entry_id| queue.remove(entry_id)));
         self.counts.fetch_sub(evicted.len() as u64 * ONE_WAITING, SeqCst);
         // Dropping the senders wakes the evicted calls, so the lock is released first.
         drop(queue);

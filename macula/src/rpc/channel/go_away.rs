@@ -48,10 +48,9 @@ impl Channel {
     /// the request, so that [`finish`](Self::finish) cannot miss the request.
     pub(in crate::rpc) fn closing_status(&self) -> Option<ReplyStatus> {
         let is_peer_declared_dead = || self.go_away.is_peer_declared_dead.load(Ordering::SeqCst);
-        self.go_away
-            .is_closing
-            .load(Ordering::SeqCst)
-            .then(|| if is_peer_declared_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced })
+        self.go_away.is_closing.load(Ordering::SeqCst).then(|| {
+            if is_peer_declared_dead() { ReplyStatus::HeldForDead } else { ReplyStatus::Replaced }
+        })
     }
 
     /// Records that a started request finished without a reply: its `deadline` passed, or the peer

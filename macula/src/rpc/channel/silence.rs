@@ -54,7 +54,9 @@ impl Channel {
 
     /// Whether anything on this connection measures time in ticks.
     pub(crate) fn needs_ticks(&self) -> bool {
-        !self.is_idle() || !self.peer_health.health.lock().is_idle() || self.link.socket.needs_ticks()
+        !self.is_idle()
+            || !self.peer_health.health.lock().is_idle()
+            || self.link.socket.needs_ticks()
     }
 
     /// Forgets what was received while the ticks were suspended, because it is too old to show that

@@ -53,8 +53,7 @@ impl ServiceTable {
                 if let Some((other, other_index)) =
                     methods.insert(method.id, (service.clone(), method_index))
                 {
-                    let other =
-                        other.methods.get(other_index).map(|method| path(&other, method));
+                    let other = other.methods.get(other_index).map(|method| path(&other, method));
                     let other = other.unwrap_or_default();
                     return Err(ServeError::MethodCollision(other, path(service, method)));
                 }

@@ -226,8 +226,9 @@ impl IncomingCall {
         let status = match end {
             HandlerOutcome::Returned(result) => self.finish(result, permit),
             HandlerOutcome::Cancelled => {
-                let is_timed_out = is_nearly_expired(started_at, control.deadline(), Instant::now())
-                    && !control.has_no_deadline();
+                let is_timed_out =
+                    is_nearly_expired(started_at, control.deadline(), Instant::now())
+                        && !control.has_no_deadline();
                 self.finish_without_reply();
                 if !is_timed_out {
                     return;

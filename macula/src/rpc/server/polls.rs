@@ -121,7 +121,8 @@ impl TimedCall {
         // A stream is polled so often that some polls are slow on a busy machine.
         let has_streams = self.control.has_streams();
         let mut blocks = |method: &Method| {
-            !has_streams && (std::mem::take(&mut self.first_poll_blocks) || method.polls.may_block())
+            !has_streams
+                && (std::mem::take(&mut self.first_poll_blocks) || method.polls.may_block())
         };
         let may_block = method.is_some_and(|method| method.spawn || blocks(method));
         let should_offload = may_block && is_multi_threaded();

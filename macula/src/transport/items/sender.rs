@@ -9,7 +9,7 @@ use quinn::SendStream;
 
 use super::credit::SendCredit;
 use super::{ItemBuffer, ItemsError};
-use crate::limits::{MAX_FRAGMENT_BYTES, ITEM_WINDOW};
+use crate::limits::{ITEM_WINDOW, MAX_FRAGMENT_BYTES};
 use crate::transport::lane::DequeueSignal;
 use crate::transport::link::PeerLink;
 use crate::wire::{
@@ -126,7 +126,8 @@ impl ItemWriter {
                 ItemWriterState::OnLane(None) => {
                     let credit = ready!(self.credit.poll(self.sent, cx))?;
                     let mut chunks: [Bytes; CHUNKS_PER_WRITE] = Default::default();
-                    let taken = items.take(credit.min(MAX_FRAGMENT_BYTES as u64) as usize, &mut chunks);
+                    let taken =
+                        items.take(credit.min(MAX_FRAGMENT_BYTES as u64) as usize, &mut chunks);
                     self.push_fragment(chunks.get(..taken).unwrap_or_default());
                 }
                 ItemWriterState::Unopened => {

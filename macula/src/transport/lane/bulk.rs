@@ -76,7 +76,8 @@ impl BulkQueue {
     /// result before it queues more.
     pub(crate) fn push_items(&mut self, frame: Vec<Bytes>) -> Option<DequeueSignal> {
         self.item_bytes += frame.iter().map(Bytes::len).sum::<usize>();
-        let (dequeued, receiver) = (self.item_bytes > ITEMS_HIGH_WATER).then(oneshot::channel).unzip();
+        let (dequeued, receiver) =
+            (self.item_bytes > ITEMS_HIGH_WATER).then(oneshot::channel).unzip();
         self.items.push_back((frame, dequeued));
         receiver
     }
@@ -143,7 +144,8 @@ mod tests {
     fn large_frames_take_turns_and_an_abandoned_frame_frees_its_slot() {
         let mut queue = BulkQueue::default();
         let mut push = |length| queue.push_frame(vec!["h".into(), vec![0; length].into()]);
-        let (long, mut short, unsent) = (push(9 * MAX_FRAGMENT_BYTES), push(MAX_FRAGMENT_BYTES + 5), push(MAX_FRAGMENT_BYTES));
+        let (long, mut short, unsent) =
+            (push(9 * MAX_FRAGMENT_BYTES), push(MAX_FRAGMENT_BYTES + 5), push(MAX_FRAGMENT_BYTES));
         drop(unsent);
         assert_eq!(take(&mut queue), [(0, MAX_FRAGMENT_BYTES), (1, MAX_FRAGMENT_BYTES)]);
         assert!(short.try_recv().is_err());

@@ -108,7 +108,8 @@ impl PartialFrame {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), WireError> {
-        let remaining_bytes = self.remaining_bytes.checked_sub(bytes.len()).ok_or(WireError::Trailing)?;
+        let remaining_bytes =
+            self.remaining_bytes.checked_sub(bytes.len()).ok_or(WireError::Trailing)?;
         if let Some(content) = &mut self.content {
             if content.capacity() - content.len() < bytes.len() {
                 let max_reserve = (content.len() + bytes.len()).saturating_mul(MAX_RESERVE_FACTOR);

@@ -24,7 +24,13 @@ pub(super) struct LaneBudget {
 impl LaneBudget {
     /// Accepts a body of `length` bytes if it fits the budget. `sent` is the connection's
     /// sent-bytes counter, and `window` is its congestion window, in bytes per `round_trip`.
-    pub(super) fn try_reserve(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
+    pub(super) fn try_reserve(
+        &self,
+        length: usize,
+        sent: u64,
+        window: u64,
+        round_trip: Duration,
+    ) -> bool {
         let budget = window as f64
             * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));
         let take = |sent_after: u64| {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-use crate::limits::{MAX_LANE_FRAME_BYTES, MAX_ITEM_WINDOW};
+use crate::limits::{MAX_ITEM_WINDOW, MAX_LANE_FRAME_BYTES};
 
 /// The capacity of a buffer, in bytes.
 const CAPACITY: usize = 2 * MAX_LANE_FRAME_BYTES;

@@ -203,7 +203,8 @@ impl SocketSlot {
     /// Resolves when the handshake of this socket has finished here too, which may be never.
     pub(super) fn poll_reader(&self, socket_id: u64, cx: &Context<'_>) -> Poll<Box<SocketReader>> {
         let mut state = self.state.lock();
-        if let Some(reader) = state.reader.take_if(|reader| reader.progress.socket_id == socket_id) {
+        if let Some(reader) = state.reader.take_if(|reader| reader.progress.socket_id == socket_id)
+        {
             return Poll::Ready(reader);
         }
         state.waiting_reader = Some(cx.waker().clone());
@@ -212,7 +213,9 @@ impl SocketSlot {
 
     /// Makes the writer leave this socket, because the peer has.
     pub(super) fn on_resume(&self, socket_id: u64) {
-        if let Some(current) = self.state.lock().current.as_ref().filter(|it| it.socket_id == socket_id) {
+        if let Some(current) =
+            self.state.lock().current.as_ref().filter(|it| it.socket_id == socket_id)
+        {
             current.end(SocketCloseReason::PeerLeft);
         }
     }

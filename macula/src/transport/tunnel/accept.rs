@@ -76,8 +76,8 @@ impl TunnelListener {
         }
         let (stream, peer) = accepted?;
         let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit =
-            permit.map_err(|_| io::Error::other(format!("limit of {MAX_TUNNELS} tunnels reached")))?;
+        let permit = permit
+            .map_err(|_| io::Error::other(format!("limit of {MAX_TUNNELS} tunnels reached")))?;
         let socket = Arc::clone(&self.socket);
         let tls = self.tls.clone();
         let serve = async move {

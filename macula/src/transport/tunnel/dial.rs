@@ -197,7 +197,11 @@ impl TunnelSocket {
         }
     }
 
-    async fn connect_tls(&self, target: &TunnelTarget, route: Route<'_>) -> io::Result<StreamWithPeerAddr> {
+    async fn connect_tls(
+        &self,
+        target: &TunnelTarget,
+        route: Route<'_>,
+    ) -> io::Result<StreamWithPeerAddr> {
         let (stream, peer) = match route {
             Route::Direct => self.connect_directly(target).await?,
             Route::Proxy(proxy, is_usable) => through_proxy(proxy, target, is_usable).await?,

@@ -20,7 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::framing::{first_datagram, put_datagram};
 use super::{ProxyFailure, TunnelId, is_tunnel};
-use crate::limits::{Limits, SHORT_TUNNEL_QUEUE_BYTES, TUNNEL_QUEUE_BYTES, MAX_QUEUED_TUNNEL_READS};
+use crate::limits::{
+    Limits, MAX_QUEUED_TUNNEL_READS, SHORT_TUNNEL_QUEUE_BYTES, TUNNEL_QUEUE_BYTES,
+};
 use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
 
@@ -145,8 +147,11 @@ impl Tunnel {
     /// Queues datagrams. A full queue drops them, like a router, so that QUIC slows down.
     fn send(&self, transmit: &Transmit<'_>) {
         let is_congested = self.is_congested.load(Relaxed);
-        let capacity =
-            if self.is_admitted() && !is_congested { TUNNEL_QUEUE_BYTES } else { SHORT_TUNNEL_QUEUE_BYTES };
+        let capacity = if self.is_admitted() && !is_congested {
+            TUNNEL_QUEUE_BYTES
+        } else {
+            SHORT_TUNNEL_QUEUE_BYTES
+        };
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut unsent = self.unsent.lock();
         for datagram in transmit.contents.chunks(size) {

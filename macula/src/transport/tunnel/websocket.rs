@@ -26,7 +26,11 @@ fn config() -> Option<WebSocketConfig> {
     let config = WebSocketConfig::default().read_buffer_size(4 << 10).write_buffer_size(0);
     // The write limit bounds the pongs for a peer that pings without reading.
     let config = config.max_write_buffer_size(MAX_WEBSOCKET_MESSAGE_BYTES);
-    Some(config.max_message_size(Some(MAX_WEBSOCKET_MESSAGE_BYTES)).max_frame_size(Some(MAX_WEBSOCKET_MESSAGE_BYTES)))
+    Some(
+        config
+            .max_message_size(Some(MAX_WEBSOCKET_MESSAGE_BYTES))
+            .max_frame_size(Some(MAX_WEBSOCKET_MESSAGE_BYTES)),
+    )
 }
 
 /// Performs the client's handshake.
@@ -146,7 +150,9 @@ mod tests {
 
     #[tokio::test]
     async fn pings_are_skipped_and_text_and_oversized_messages_are_rejected() {
-        for bad in [Message::text("hello"), Message::binary(vec![1; MAX_WEBSOCKET_MESSAGE_BYTES + 1])] {
+        for bad in
+            [Message::text("hello"), Message::binary(vec![1; MAX_WEBSOCKET_MESSAGE_BYTES + 1])]
+        {
             let (near, far) = duplex(2 * MAX_WEBSOCKET_MESSAGE_BYTES);
             let client = client_async("ws://relay/macula", near);
             let (client, mut server) = tokio::join!(client, serve(Box::new(far)));

@@ -40,15 +40,17 @@ fn status() -> impl Strategy<Value = ReplyStatus> {
 fn message() -> impl Strategy<Value = Message> {
     prop_oneof![
         (any::<(u64, u64, [u8; 8], u32)>(), micros(), micros(), headers(), body()).prop_map(
-            |((id, method, key, extensions), remaining, extension_budget, headers, body)| Message::Request {
-                id,
-                method,
-                key,
-                remaining,
-                extension_budget,
-                extensions,
-                headers,
-                body
+            |((id, method, key, extensions), remaining, extension_budget, headers, body)| {
+                Message::Request {
+                    id,
+                    method,
+                    key,
+                    remaining,
+                    extension_budget,
+                    extensions,
+                    headers,
+                    body,
+                }
             }
         ),
         (any::<u64>(), any::<u16>(), status(), headers(), body()).prop_map(

@@ -90,7 +90,9 @@ pub(crate) struct InlineCall<'a> {
 impl<'a> InlineCall<'a> {
     /// Whether a call needs neither a cancellation token nor reports to its router.
     pub(crate) fn is_eligible(spec: &CallSpec<'_>, served: &ServedService, position: u16) -> bool {
-        spec.client_state.handler_context.is_none() && !is_local_suspect(spec) && !served.is_congested(position)
+        spec.client_state.handler_context.is_none()
+            && !is_local_suspect(spec)
+            && !served.is_congested(position)
     }
 
     pub(crate) fn new(
@@ -174,7 +176,8 @@ fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPa
     if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
         recorder.failed_locally(payload);
     }
-    let (Some(local_node), Some(history)) = (spec.client_state.backend.node(), &spec.defaults().history)
+    let (Some(local_node), Some(history)) =
+        (spec.client_state.backend.node(), &spec.defaults().history)
     else {
         return;
     };

@@ -196,8 +196,10 @@ impl UnadmittedCall {
             RpcError::Overloaded { retry_after }
         })?;
         // The plugins of the service may have changed during the wait.
-        let current =
-            self.local_node.as_ref().and_then(|local_node| local_node.local_service_for(&self.method));
+        let current = self
+            .local_node
+            .as_ref()
+            .and_then(|local_node| local_node.local_service_for(&self.method));
         if let Some(current) = current.filter(|current| current.is_same_service(&self.served)) {
             self.served = current;
         }

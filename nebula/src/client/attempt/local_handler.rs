@@ -200,8 +200,12 @@ impl LocalStreams {
         let (sent, opened) = HandlerOutput::for_caller(cx, errors);
         let stop = StopWatcher::new(served, position, input.clone());
         let StreamOptions { idle_timeout, reply_timeout } = options;
-        let limits =
-            |input| UploadTimeouts { input, idle_timer: IdleTimer::new(idle_timeout), reply_timeout, reply_timer: None };
+        let limits = |input| UploadTimeouts {
+            input,
+            idle_timer: IdleTimer::new(idle_timeout),
+            reply_timeout,
+            reply_timer: None,
+        };
         Self { opened, sent, stop, upload: input.map(limits) }
     }
 

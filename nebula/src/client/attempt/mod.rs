@@ -55,7 +55,8 @@ impl RunningAttempt {
         if let Some(served) = local.filter(|_| local_node.is_none_or(|it| node.id == it.id())) {
             if options.retains_args {
                 // Arguments that cannot be encoded fail only an attempt on another node.
-                let _ = args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true);
+                let _ =
+                    args.encode(payload, NegotiatedEncoding::initial(plan.types_key).codec(), true);
             }
             let served = Arc::clone(served);
             let start = LocalStart::New(args.retained_if_consumed(payload));

@@ -195,20 +195,21 @@ impl ProviderQuery<'_> {
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let selects_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
-        let exclusion = if plan.is_local_cluster_only || selects_nodes || picks || !plan.method.is_global() {
-            Some(
-                "is a bridge to a remote cluster, but this call stays in the local cluster"
-                    .to_owned(),
-            )
-        } else if record.node == local_node.id() {
-            Some("is the local node, which cannot use itself as a bridge".to_owned())
-        } else if record.status != NodeStatus::Serving {
-            Some("is shutting down".to_owned())
-        } else {
-            plan.targets
-                .exclusion_reason(record)
-                .or_else(|| self.offer_exclusion_reason(service, id))
-        };
+        let exclusion =
+            if plan.is_local_cluster_only || selects_nodes || picks || !plan.method.is_global() {
+                Some(
+                    "is a bridge to a remote cluster, but this call stays in the local cluster"
+                        .to_owned(),
+                )
+            } else if record.node == local_node.id() {
+                Some("is the local node, which cannot use itself as a bridge".to_owned())
+            } else if record.status != NodeStatus::Serving {
+                Some("is shutting down".to_owned())
+            } else {
+                plan.targets
+                    .exclusion_reason(record)
+                    .or_else(|| self.offer_exclusion_reason(service, id))
+            };
         Some((NodeRef::bridged_name(&record.name, clusters), exclusion))
     }
 

@@ -141,7 +141,10 @@ impl Candidates {
     }
 
     /// Finds the candidates among the currently known nodes, even if others may still appear.
-    pub(crate) fn find_now(local_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
+    pub(crate) fn find_now(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+    ) -> Result<Self, NoCandidates> {
         let known = Self::try_find(local_node, plan);
         known.unwrap_or_else(|| Self::search(local_node, plan, &local_node.mesh.view()))
     }
@@ -185,7 +188,9 @@ impl Candidates {
                 Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending) => {
                     NoCandidates::Incompatible(node, theirs)
                 }
-                _ => NoCandidates::Transient(add_join_attempts(local_node, plan, query.report(view))),
+                _ => {
+                    NoCandidates::Transient(add_join_attempts(local_node, plan, query.report(view)))
+                }
             });
         }
         Ok(Self::from_nodes(local_node, nodes).or_bridges_if_unresponsive(local_node, plan, view))

@@ -142,10 +142,14 @@ impl ProviderQuery<'_> {
         reasons.sort_by(|(a, a_reason), (b, b_reason)| {
             a_reason.is_some().cmp(&b_reason.is_some()).then_with(|| a.cmp(b))
         });
-        let why = reasons.into_iter().fold(self.plan.empty_report(), |why, (name, reason)| match reason {
-            Some(reason) => why.node(&name, &reason),
-            None => why.available(&name),
-        });
+        let why =
+            reasons.into_iter().fold(
+                self.plan.empty_report(),
+                |why, (name, reason)| match reason {
+                    Some(reason) => why.node(&name, &reason),
+                    None => why.available(&name),
+                },
+            );
         let absent = self.plan.targets.node_ids().iter().filter(|id| view.node(id).is_none());
         let mut absent = Vec::from_iter(absent.map(NodeId::short));
         if let TargetFilter::Among(replicas) = &self.plan.targets {

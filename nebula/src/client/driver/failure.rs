@@ -63,8 +63,7 @@ impl CallDriver {
             self.plan.time_budget = error.time_budget;
         }
         // The decision of the actor's node is final, because no other node would run the call.
-        let is_retryable =
-            |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_keyed();
+        let is_retryable = |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_keyed();
         let retry = error.retry.filter(is_retryable);
         let Some(failed) = retry.filter(|_| can_resend && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
@@ -86,8 +85,13 @@ impl CallDriver {
         };
         route.failover.waits_for_capacity = plan.waits_for_capacity;
         let deadline = plan.time_budget.deadline();
-        let decision =
-            route.after_failure(&providers, failed, error.attempt.elapsed, deadline, has_other_attempt);
+        let decision = route.after_failure(
+            &providers,
+            failed,
+            error.attempt.elapsed,
+            deadline,
+            has_other_attempt,
+        );
         if let Some(RetryDecision::TryNext | RetryDecision::NewRound { .. }) = decision {
             counters::increment(counters::RETRIES, &local_node.name);
         }
@@ -111,7 +115,9 @@ impl CallDriver {
                 return Some(self.fail_call(error));
             }
             None => None,
-            Some(RetryDecision::TryNext) if failed.lost && !has_other_attempt => Some(NextStep::PingCandidates),
+            Some(RetryDecision::TryNext) if failed.lost && !has_other_attempt => {
+                Some(NextStep::PingCandidates)
+            }
             Some(RetryDecision::TryNext) => {
                 self.should_start_next = true;
                 None

@@ -443,7 +443,9 @@ mod tests {
 
     #[test]
     fn candidate_report_says_that_a_joined_node_has_met_no_other() {
-        let why = CandidateReport::new("Users", "find").node("web@h", "does not serve it").with_no_peers();
+        let why = CandidateReport::new("Users", "find")
+            .node("web@h", "does not serve it")
+            .with_no_peers();
         let sentence = "the only known node is not eligible for `Users.find`: web@h (does not \
             serve it); this node has found no other node in its realm";
         assert_eq!(why.to_string(), sentence);

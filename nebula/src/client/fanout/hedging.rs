@@ -39,7 +39,12 @@ impl Spares {
         }
         let latency = plan.history.as_ref().map_or(Duration::MAX, |method| method.latency.get());
         let delay = latency.min(plan.remaining() / TIMEOUT_DIVISOR);
-        Box::new(Self { request, order: order.into_iter(), delay, hedge_at: Instant::now() + delay })
+        Box::new(Self {
+            request,
+            order: order.into_iter(),
+            delay,
+            hedge_at: Instant::now() + delay,
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use super::{FanoutCall, ReplyClassifier, ReplyDecoder, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::client::error::candidate_report::NoTarget;
-use crate::client::observe::{CallObservers, success, in_span};
+use crate::client::observe::{CallObservers, in_span, success};
 use crate::client::reply::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Entry, Replies, Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;

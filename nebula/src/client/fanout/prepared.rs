@@ -24,7 +24,7 @@ use crate::client::error::attempt::Outcome;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::margin::DeadlineMargin;
 use crate::client::method::CalledMethod;
-use crate::client::observe::{CallObservers, observe_call, in_span};
+use crate::client::observe::{CallObservers, in_span, observe_call};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientBackend;
@@ -234,7 +234,9 @@ impl Request {
         };
         let values = (&mut *args, &mut **payload);
         let attempt = RunningAttempt::start(local_node.as_ref(), &plan, node, values, options)
-            .map_err(|reason| CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason)))?;
+            .map_err(|reason| {
+                CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason))
+            })?;
         let deadline = match &attempt {
             RunningAttempt::Local(attempt) => AttemptDeadline::Local(attempt.control.clone()),
             RunningAttempt::Remote(_) => {

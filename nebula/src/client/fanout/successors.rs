@@ -52,7 +52,9 @@ impl Successors {
         let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
         let max_wait = match plan.wait {
             ProviderWaitLimit::UntilDeadline => timeout,
-            ProviderWaitLimit::WhileLikely if target.node().is_some() => timeout.min(RESTART_TIMEOUT),
+            ProviderWaitLimit::WhileLikely if target.node().is_some() => {
+                timeout.min(RESTART_TIMEOUT)
+            }
             ProviderWaitLimit::WhileLikely | ProviderWaitLimit::NoWait => Duration::ZERO,
         };
         let until = Instant::now() + max_wait;
@@ -65,7 +67,8 @@ impl Successors {
             }
             let same_name = with_name(eligible, &target.name);
             let is_eligible = same_name.binary_search(target).is_ok();
-            if let Some(new) = newest(mesh, same_name.iter().filter(|it| !assigned.contains(&it.id)))
+            if let Some(new) =
+                newest(mesh, same_name.iter().filter(|it| !assigned.contains(&it.id)))
                 && (!is_eligible || mesh.answering(&[target.id], PING_TIMEOUT).await.is_empty())
             {
                 assigned.insert(new.id);

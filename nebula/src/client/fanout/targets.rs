@@ -109,7 +109,9 @@ impl Targets {
                     Err(no_candidates) => Self::none(local_node, plan, kind, no_candidates),
                 };
             };
-            if let Err(no_candidates) = Box::pin(wait_for_cluster_change(local_node, plan, revision, until)).await {
+            if let Err(no_candidates) =
+                Box::pin(wait_for_cluster_change(local_node, plan, revision, until)).await
+            {
                 return Self::none(local_node, plan, kind, no_candidates);
             }
             plan.local = local_node.local_service_for(&plan.method);

@@ -88,7 +88,10 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 /// Returns the indices of the attempts that timed out.
 async fn late(call: &mut FanoutCall) -> Vec<usize> {
     assert!(call.receive().await);
-    let late = call.pending_results.drain(..).filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
+    let late = call
+        .pending_results
+        .drain(..)
+        .filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
 }
 

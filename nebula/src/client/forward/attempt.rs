@@ -43,7 +43,11 @@ impl ForwardedCall<'_> {
         let time_budget = incoming.lease.budget();
         let counts_for_error_rate =
             self.forwarder.is_last_hop && !self.policy.is_keyed() && self.hop.targets().len() > 1;
-        let ticket = Ticket::remote(began, counts_for_error_rate, counts_for_error_rate && !hints.has_streams);
+        let ticket = Ticket::remote(
+            began,
+            counts_for_error_rate,
+            counts_for_error_rate && !hints.has_streams,
+        );
         let mut attempt = ForwardedAttempt {
             call: self,
             target,
@@ -85,7 +89,8 @@ impl ForwardedCall<'_> {
         let mut outcome = attempt.outcome.lock();
         // The last item of a stream has already decided.
         if *outcome == Outcome::Inconclusive {
-            let is_error = attempt.is_error(&answer.body, |return_type| return_type.reply_is_result);
+            let is_error =
+                attempt.is_error(&answer.body, |return_type| return_type.reply_is_result);
             *outcome = Outcome::from_reply(is_error);
         }
         Ok((answer, *outcome))
@@ -95,7 +100,9 @@ impl ForwardedCall<'_> {
 impl ForwardedAttempt<'_> {
     pub(super) fn return_type(&self) -> Option<ReturnTypeInfo> {
         let return_types = &self.call.forwarder.return_types;
-        self.ticket.counts_for_error_rate.then(|| return_types.get_or_request(self.call, self.target))?
+        self.ticket
+            .counts_for_error_rate
+            .then(|| return_types.get_or_request(self.call, self.target))?
     }
 
     fn is_error(&self, value: &[u8], is_result: fn(ReturnTypeInfo) -> bool) -> bool {

@@ -171,13 +171,13 @@ impl ForwardedCall<'_> {
         let mut began = Instant::now();
         let mut route = Route::new(self.hints.is_idempotent);
         route.begin_round(self, began);
-        let mut must_ping =
-            !self.policy.is_keyed() && Route::must_ping_first(self.router, began);
+        let mut must_ping = !self.policy.is_keyed() && Route::must_ping_first(self.router, began);
         let mut errors = AttemptErrors::default();
         let mut attempts = 0;
         for step in 0..MAX_ATTEMPTS + MAX_SKIPPED {
             if std::mem::take(&mut must_ping) {
-                Box::pin(peers::ping_candidates(self.mesh(), &mut route, self, lease.deadline())).await;
+                Box::pin(peers::ping_candidates(self.mesh(), &mut route, self, lease.deadline()))
+                    .await;
             }
             let Some(target) = route.next(self).map(|at| &self.hop.targets()[at]) else { break };
             let load = route.current().filter(|_| !self.policy.is_keyed()).map_or(0, |it| it.load);
@@ -186,7 +186,8 @@ impl ForwardedCall<'_> {
                 continue;
             }
             // Resending costs the caller two round trips once, and then spreads its load evenly.
-            let is_busier = errors.mismatched_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
+            let is_busier =
+                errors.mismatched_types.is_some_and(|(_, it)| it < load.saturating_sub(1));
             if self.hints.can_use_names && is_busier {
                 break;
             }

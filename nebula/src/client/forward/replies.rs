@@ -101,7 +101,8 @@ impl ReturnTypeCache {
             let read = |body: Bytes| decode(&body, Format::Cbor).map_err(|it| it.to_string());
             match response.result.map_err(|error| error.to_string()).and_then(read) {
                 Ok(ServiceDescription { methods, .. }) => {
-                    let methods = methods.iter().map(|it| (it.name.clone(), ReturnTypeInfo::new(it)));
+                    let methods =
+                        methods.iter().map(|it| (it.name.clone(), ReturnTypeInfo::new(it)));
                     cache.known.get_or_init(|| methods.collect());
                 }
                 Err(error) => tracing::debug!(

@@ -293,8 +293,12 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let metadata = options.request_metadata();
         let client_state = ClientState::by_name(local_node, &method);
         let target = multicast::target(to);
-        let spec =
-            CallSpec { options, target, wants_stream, ..CallSpec::new(&client_state, method.clone()) };
+        let spec = CallSpec {
+            options,
+            target,
+            wants_stream,
+            ..CallSpec::new(&client_state, method.clone())
+        };
         let mut call = UnicastState::New(spec);
         let mut payload = JsonPayload::new(Some(args));
         match poll_fn(|cx| call.poll(&mut payload, cx)).await {
@@ -365,7 +369,13 @@ impl<V: Wire> Drop for JsonPayload<V> {
 
 impl<V: Wire> JsonPayload<V> {
     fn new(args: Option<V>) -> Self {
-        Self { args, reply: None, stream: None, description: None, is_deeply_nested: Cell::new(false) }
+        Self {
+            args,
+            reply: None,
+            stream: None,
+            description: None,
+            is_deeply_nested: Cell::new(false),
+        }
     }
 
     /// Returns the value that the method returned, or its own error.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::edge::{CallOutcome, FinishedCalls};
 use super::report::FailureCause;
-use super::{MethodStatistics, CallingService};
+use super::{CallingService, MethodStatistics};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::reply::NodeRef;

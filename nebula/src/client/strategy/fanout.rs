@@ -134,7 +134,12 @@ impl<T, E> FanoutMachine<T, E> {
 
     /// Also requires this many successes among `members`, which are sorted indices of targets.
     pub(crate) fn require_among(&mut self, members: Vec<usize>, required: usize) {
-        self.sets.push(QuorumSet { outstanding: members.len(), members, needed: required, timed_out: 0 });
+        self.sets.push(QuorumSet {
+            outstanding: members.len(),
+            members,
+            needed: required,
+            timed_out: 0,
+        });
     }
 
     /// The least number of further results that can complete the call.
@@ -159,8 +164,8 @@ impl<T, E> FanoutMachine<T, E> {
             self.accept(arrived, success);
             self.needed() == 0
         });
-        let can_reach =
-            self.outstanding >= self.needed() && self.sets.iter().all(|set| set.outstanding >= set.needed);
+        let can_reach = self.outstanding >= self.needed()
+            && self.sets.iter().all(|set| set.outstanding >= set.needed);
         self.decision = if is_reached {
             Some(FanoutDecision::Reached)
         } else {

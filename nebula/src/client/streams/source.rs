@@ -100,10 +100,8 @@ pub(super) trait ItemFormat: 'static {
     /// Takes the items of a local handler; `None` if they belong to another method.
     fn local(items: Box<dyn EncodeItems>) -> Option<Self::Local>;
     /// The next item of a handler.
-    fn poll_local(
-        items: &mut Self::Local,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<DecodedItem<Self>>>;
+    fn poll_local(items: &mut Self::Local, cx: &mut Context<'_>)
+    -> Poll<Option<DecodedItem<Self>>>;
     /// Decodes an item received from a remote node.
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }

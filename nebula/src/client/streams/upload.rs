@@ -96,7 +96,11 @@ async fn send_input(
 
 /// Resolves when the upload makes no progress for the idle timeout while the caller waits for the
 /// handler. Once the handler sends items itself, both sides may be idle.
-fn poll_idle(idle_timer: &mut IdleTimer, call: &CallInput, cx: &mut Context<'_>) -> Poll<UploadError> {
+fn poll_idle(
+    idle_timer: &mut IdleTimer,
+    call: &CallInput,
+    cx: &mut Context<'_>,
+) -> Poll<UploadError> {
     ready!(idle_timer.poll(call.writer.progress(), cx));
     if call.awaits_reply() {
         Poll::Ready(UploadError::Idle)

@@ -151,7 +151,9 @@ impl<'a> RoutesRenderer<'a> {
         for (route, name) in &named {
             for (cell, is_unused) in route.cells.iter().zip(unused) {
                 let (glyph, style) = match LEGEND.iter().find(|(known, ..)| known == cell) {
-                    Some((RouteCell::NotServed, ..)) | None => (VERTICAL_LINE, line_style(*is_unused)),
+                    Some((RouteCell::NotServed, ..)) | None => {
+                        (VERTICAL_LINE, line_style(*is_unused))
+                    }
                     Some((_, glyph, style, _)) => (*glyph, *style),
                 };
                 write!(f, "{} ", self.styled(style, glyph))?;
@@ -180,9 +182,9 @@ impl<'a> RoutesRenderer<'a> {
         let known = LEGEND.iter().filter(|(cell, ..)| occurring.contains(cell));
         let entries = known
             .map(|(_, glyph, style, meaning)| format!("{} {meaning}", self.styled(*style, glyph)))
-            .chain(
-                unknown.map(|meaning| format!("{} {meaning}", self.styled(AnsiStyle::Dim, VERTICAL_LINE))),
-            );
+            .chain(unknown.map(|meaning| {
+                format!("{} {meaning}", self.styled(AnsiStyle::Dim, VERTICAL_LINE))
+            }));
         writeln!(f, "{}", entries.collect::<Vec<_>>().join("  "))
     }
 }

@@ -102,7 +102,8 @@ pub(crate) fn inherited(headers: &Headers, span: &TraceContext) -> Headers {
         }
     }
     // Nested calls do not send the other headers, but a stored call can ask for them.
-    for (key, value) in headers.iter().filter(|(key, _)| ![PARENT, TRACESTATE_HEADER].contains(key)) {
+    for (key, value) in headers.iter().filter(|(key, _)| ![PARENT, TRACESTATE_HEADER].contains(key))
+    {
         inherited_headers.insert_optional(key, value);
     }
     inherited_headers
@@ -126,9 +127,11 @@ mod tests {
 
     #[test]
     fn nested_call_continues_the_outer_trace() {
-        let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1"), ("tenant", "acme")]);
+        let inherited_headers =
+            headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1"), ("tenant", "acme")]);
         let propagated = propagate(headers(&[("k", "v")]), &inherited_headers, None);
-        let (parent, span) = (parent_span(&inherited_headers).unwrap(), parent_span(&propagated).unwrap());
+        let (parent, span) =
+            (parent_span(&inherited_headers).unwrap(), parent_span(&propagated).unwrap());
         assert_eq!(span.trace_id(), parent.trace_id());
         assert_ne!(span.span_id(), parent.span_id());
         assert_eq!(
@@ -137,21 +140,31 @@ mod tests {
         );
         let known = TraceContext::root(|| 7);
         let propagated = propagate(Headers::new(), &inherited_headers, Some(known));
-        assert_eq!((parent_span(&propagated), propagated.get(TRACESTATE_HEADER)), (Some(known), Some("a=1")));
-        assert_eq!(inherited(&propagated, &parent), headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]));
+        assert_eq!(
+            (parent_span(&propagated), propagated.get(TRACESTATE_HEADER)),
+            (Some(known), Some("a=1"))
+        );
+        assert_eq!(
+            inherited(&propagated, &parent),
+            headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")])
+        );
     }
 
     #[test]
     fn explicit_trace_headers_win_and_invalid_ones_are_dropped() {
         let inherited_headers = headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "a=1")]);
         let explicit = headers(&[(PARENT, "mine")]);
-        assert_eq!(propagate(explicit.clone(), &inherited_headers, Some(TraceContext::root(|| 7))), explicit);
+        assert_eq!(
+            propagate(explicit.clone(), &inherited_headers, Some(TraceContext::root(|| 7))),
+            explicit
+        );
         // A `tracestate` is not combined with another trace, and an invalid one is dropped.
         let wrong = headers(&[(PARENT, "wrong"), (TRACESTATE_HEADER, "a=1")]);
         assert!(propagate(Headers::new(), &wrong, None).is_empty());
         let propagated = propagate(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
         assert_eq!((propagated.len(), propagated.get(TRACESTATE_HEADER)), (1, None));
-        let propagated = propagate(Headers::new(), &headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "A")]), None);
+        let propagated =
+            propagate(Headers::new(), &headers(&[(PARENT, TEXT), (TRACESTATE_HEADER, "A")]), None);
         assert_eq!((propagated.len(), propagated.get(TRACESTATE_HEADER)), (1, None));
         let span = propagate(headers(&[(TRACESTATE_HEADER, "b=2")]), &inherited_headers, None);
         assert_eq!((span.len(), span.get(TRACESTATE_HEADER)), (2, Some("b=2")));

@@ -43,7 +43,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             && let Some(slot) = self.slots.get(*cursor)
         {
             *cursor += 1;
-            let active = slot.as_ref().filter(|it| it.claim_acks.is_none() && it.deactivation_reason.is_none());
+            let active = slot
+                .as_ref()
+                .filter(|it| it.claim_acks.is_none() && it.deactivation_reason.is_none());
             let misplaced =
                 active.filter(|entry| new_owner.outranks(self.local_node.0, entry.key_hash));
             keys.extend(

@@ -8,7 +8,8 @@ use std::time::Duration;
 use macula::rpc::admission::hold_time::{MeanHoldTime, fits};
 
 /// The range of the delay that is suggested to a rejected call.
-const RETRY_AFTER_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
+const RETRY_AFTER_RANGE: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_secs(10));
 
 /// Each sample lowers a method's peak run time by this fraction.
 const PEAK_DECAY: u32 = 512;
@@ -83,7 +84,10 @@ impl<W: Waiter> Mailbox<W> {
             }
             if !self.has_capacity(method, timeout, capacity) {
                 self.is_overloaded = true;
-                return Err(self.run_time(method).mean.clamp(RETRY_AFTER_RANGE.0, RETRY_AFTER_RANGE.1));
+                return Err(self
+                    .run_time(method)
+                    .mean
+                    .clamp(RETRY_AFTER_RANGE.0, RETRY_AFTER_RANGE.1));
             }
         }
         self.push_back(waiter);

@@ -158,7 +158,8 @@ impl<N: Member> Peers<N> {
     /// in vain.
     pub(super) fn reportable(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
         let is_new = move |peer: &Peer<N>| {
-            !peer.was_listed && peer.last_seen_at.is_some_and(|last_seen_at| now < last_seen_at + PEER_RETENTION)
+            !peer.was_listed
+                && peer.last_seen_at.is_some_and(|last_seen_at| now < last_seen_at + PEER_RETENTION)
         };
         self.0
             .iter()
@@ -174,9 +175,9 @@ impl<N: Member> Peers<N> {
         match liveness {
             PeerLiveness::Alive => false,
             PeerLiveness::Unresponsive => true,
-            PeerLiveness::NotMember => self
-                .get(id)
-                .is_none_or(|peer| peer.was_listed || now >= peer.known_since + UNKNOWN_PEER_TIMEOUT),
+            PeerLiveness::NotMember => self.get(id).is_none_or(|peer| {
+                peer.was_listed || now >= peer.known_since + UNKNOWN_PEER_TIMEOUT
+            }),
         }
     }
 }

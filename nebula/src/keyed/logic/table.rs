@@ -189,7 +189,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Sets the time, and deactivates actors that have been idle for too long.
     pub(crate) fn tick(&mut self, now: Duration) {
-        let has_stalled = now.saturating_sub(std::mem::replace(&mut self.now, now)) >= STALL_THRESHOLD;
+        let has_stalled =
+            now.saturating_sub(std::mem::replace(&mut self.now, now)) >= STALL_THRESHOLD;
         if has_stalled && self.peers_discovered && !self.peers.0.is_empty() {
             self.record_reconnect();
         }
@@ -315,7 +316,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             (Some(waiter), None) => {
                 entry.claim_acks = Some(Vec::new());
                 entry.is_deactivation_awaited = false;
-                self.deactivating_count -= usize::from(self.entry(id)?.deactivation_reason.take().is_some());
+                self.deactivating_count -=
+                    usize::from(self.entry(id)?.deactivation_reason.take().is_some());
                 Some((waiter, None))
             }
             (None, Some(actor)) => {
@@ -336,7 +338,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let Some(entry) = self.entry(id) else { return };
         let earlier = entry.deactivation_reason;
         let is_free = entry.actor.is_some();
-        entry.deactivation_reason = earlier.filter(|earlier| earlier.releases_key()).or(Some(reason));
+        entry.deactivation_reason =
+            earlier.filter(|earlier| earlier.releases_key()).or(Some(reason));
         if reason.releases_key() {
             entry.mailbox = None;
         }
@@ -358,7 +361,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     fn prioritize_deactivation(&mut self, id: u32) {
-        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_deactivation_awaited, true)) {
+        if self
+            .entry(id)
+            .is_some_and(|entry| !std::mem::replace(&mut entry.is_deactivation_awaited, true))
+        {
             self.deactivations.push_front(id);
         }
     }

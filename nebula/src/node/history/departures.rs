@@ -155,14 +155,16 @@ impl DepartureTable {
     /// Evicts departures, oldest first, until the table is within its limits.
     /// [Missed](Departure::is_missed) departures are evicted last.
     fn evict_to_limits(&mut self) {
-        let mut bytes: usize = self.by_name.values().map(|(departure, _)| departure.string_bytes()).sum();
+        let mut bytes: usize =
+            self.by_name.values().map(|(departure, _)| departure.string_bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
             let first = self
                 .by_name
                 .values()
                 .min_by_key(|(departure, departed_at)| (departure.is_missed(), *departed_at));
             let Some(name) = first.map(|(departure, _)| departure.name.clone()) else { return };
-            bytes -= self.by_name.remove(&name).map_or(0, |(departure, _)| departure.string_bytes());
+            bytes -=
+                self.by_name.remove(&name).map_or(0, |(departure, _)| departure.string_bytes());
         }
     }
 

@@ -230,7 +230,11 @@ impl<T: Send + 'static> Incoming<T> {
     }
 
     /// Registers the handler of this call as a reader of the stream.
-    pub(super) fn with_reader(mut self, control: CallControl, progress: Arc<InputProgress>) -> Self {
+    pub(super) fn with_reader(
+        mut self,
+        control: CallControl,
+        progress: Arc<InputProgress>,
+    ) -> Self {
         self.are_deadlines_lifted = false;
         self.calls.push(ReadingCall { control, progress, finished: None });
         self
@@ -258,7 +262,8 @@ impl<T: Send + 'static> Incoming<T> {
                 Some(Err("the call finished before its input stream".to_owned()))
             }
         };
-        if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.are_deadlines_lifted, true) {
+        if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.are_deadlines_lifted, true)
+        {
             // From here on, no deadline applies while the caller is sending.
             self.calls.iter().for_each(|call| call.control.lift_deadline());
         }

@@ -93,7 +93,8 @@ impl WorkerBalancer {
         let free = (self.workers.iter_mut()).filter(|(id, it)| {
             it.has_capacity() && can_decode(id) && (is_healthy(id) || !has_healthy)
         });
-        let load = |worker: &WorkerLoad| worker.in_flight / worker.max_concurrent.unwrap_or(1).max(1);
+        let load =
+            |worker: &WorkerLoad| worker.in_flight / worker.max_concurrent.unwrap_or(1).max(1);
         let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last_dispatch))?;
         self.dispatched += 1;
         worker.in_flight += 1;
@@ -141,7 +142,8 @@ impl WorkerBalancer {
 
     /// Clears all in-flight probes.
     pub(crate) fn clear_probes(&mut self) {
-        let probing = self.workers.values_mut().filter(|worker| worker.state == WorkerState::Probing);
+        let probing =
+            self.workers.values_mut().filter(|worker| worker.state == WorkerState::Probing);
         probing.for_each(|worker| worker.state = WorkerState::Busy);
     }
 

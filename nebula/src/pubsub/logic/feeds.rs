@@ -112,7 +112,8 @@ struct KeyBacklog {
 /// Frees at least a third of a full queue, so that the amortized cost per event is low. Returns the
 /// number of dropped events, and the number of lost events that no marker reports.
 fn shed(events: &mut VecDeque<QueuedEvent>) -> (u64, u64) {
-    let count_events = |all: &VecDeque<_>| all.iter().filter(|it| queued_loss_count(it).is_none()).count();
+    let count_events =
+        |all: &VecDeque<_>| all.iter().filter(|it| queued_loss_count(it).is_none()).count();
     let before = count_events(events);
     let mut longest = longest_backlogs(events);
     // A key keeps its newest event, and the entry before it becomes the marker.

@@ -107,7 +107,10 @@ impl GroupJob {
     }
 
     fn report_failure(self, delivery: DeliveryOutcome) {
-        report_outcome(self.receipt, if self.may_have_run { DeliveryOutcome::Unknown } else { delivery });
+        report_outcome(
+            self.receipt,
+            if self.may_have_run { DeliveryOutcome::Unknown } else { delivery },
+        );
     }
 
     pub(crate) fn is_withdrawn(&self) -> bool {
@@ -203,7 +206,8 @@ impl JobQueue {
         workers: &mut WorkerBalancer,
     ) -> Option<(GroupJob, Option<WorkerId>)> {
         let (seq, worker) = self.undecodable.iter().find_map(|(seq, job)| {
-            let is_finished = workers.are_all_incompatible(&job.incompatible_workers) || job.is_withdrawn();
+            let is_finished =
+                workers.are_all_incompatible(&job.incompatible_workers) || job.is_withdrawn();
             let worker =
                 if is_finished { None } else { workers.next_except(&job.incompatible_workers) };
             (is_finished || worker.is_some()).then_some((*seq, worker))

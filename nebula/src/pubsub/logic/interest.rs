@@ -135,7 +135,9 @@ impl NodeInterests {
         let epoch = self.epoch;
         self.lossless -= usize::from(lossless);
         match selection {
-            KeySelection::Everything => self.unfiltered_count = self.unfiltered_count.saturating_sub(1),
+            KeySelection::Everything => {
+                self.unfiltered_count = self.unfiltered_count.saturating_sub(1)
+            }
             KeySelection::Only(interests) => {
                 for interest in interests {
                     if let Some(count) = self.counts.get_mut(interest).filter(|count| **count > 0) {

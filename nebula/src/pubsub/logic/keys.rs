@@ -152,7 +152,9 @@ fn check(text: &str) -> Result<(), PatternErrorKind> {
         "*" | "#" => Ok(()),
         "" => Err(PatternErrorKind::EmptySegment),
         "**" => Err(PatternErrorKind::DoubleStar),
-        _ if segment.contains(['*', '#']) => Err(PatternErrorKind::WildcardInSegment(truncate(segment))),
+        _ if segment.contains(['*', '#']) => {
+            Err(PatternErrorKind::WildcardInSegment(truncate(segment)))
+        }
         _ => Ok(()),
     })
 }

@@ -185,17 +185,24 @@ impl Outbox {
     /// capacity; otherwise only the queues to lossless nodes.
     pub(crate) fn has_capacity(&self, event: &OutgoingEvent, waits_for_capacity: bool) -> bool {
         self.has_capacity_for(&event.key, event.len(), waits_for_capacity)
-            && (!waits_for_capacity || self.feeds.values().all(|feed| feed.queue.has_capacity(event.len())))
+            && (!waits_for_capacity
+                || self.feeds.values().all(|feed| feed.queue.has_capacity(event.len())))
     }
 
-    pub(crate) fn has_capacity_for(&self, key: &[u8], length: usize, waits_for_capacity: bool) -> bool {
+    pub(crate) fn has_capacity_for(
+        &self,
+        key: &[u8],
+        length: usize,
+        waits_for_capacity: bool,
+    ) -> bool {
         let blocks = |peer: &RemoteSubscriber| {
             (waits_for_capacity || peer.queue.filter.is_lossless())
                 && !peer.queue.has_capacity(length)
                 && peer.queue.filter.matches(key)
         };
         !self.peers.values().any(blocks)
-            && (!waits_for_capacity || self.groups.values().all(|group| group.queue.has_capacity(length)))
+            && (!waits_for_capacity
+                || self.groups.values().all(|group| group.queue.has_capacity(length)))
     }
 
     /// Assigns a sequence number to an event and enqueues it.
@@ -243,13 +250,15 @@ impl Outbox {
     pub(crate) fn must_delay_import(&mut self, key: &[u8], length: usize, may_wait: bool) -> bool {
         let can_enqueue = self.has_capacity_for(key, length, may_wait);
         // Subscribers of other keys count too, because their events wait behind this one.
-        let peers = self.peers.values_mut().map(|RemoteSubscriber { queue, receiver_state, .. }| {
-            let has_capacity = queue.has_capacity(length) || !queue.filter.matches(key);
-            (receiver_state, FillLevel::new(has_capacity, queue.is_half_empty()))
-        });
-        let groups = self.groups.values_mut().map(|WorkerGroup { queue, receiver_state, .. }| {
-            (receiver_state, FillLevel::new(queue.has_capacity(length), queue.is_half_empty()))
-        });
+        let peers =
+            self.peers.values_mut().map(|RemoteSubscriber { queue, receiver_state, .. }| {
+                let has_capacity = queue.has_capacity(length) || !queue.filter.matches(key);
+                (receiver_state, FillLevel::new(has_capacity, queue.is_half_empty()))
+            });
+        let groups =
+            self.groups.values_mut().map(|WorkerGroup { queue, receiver_state, .. }| {
+                (receiver_state, FillLevel::new(queue.has_capacity(length), queue.is_half_empty()))
+            });
         pacing::must_wait(peers.chain(groups), may_wait, can_enqueue)
     }
 
@@ -270,9 +279,7 @@ impl Outbox {
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.matches(&key)) {
             match (peer.subscribing_node.supports_origins, delivery) {
                 (true, _) => queued.dropped += peer.queue.push(seq, with_origin.clone(), None),
-                (_, Delivery::New) => {
-                    queued.dropped += peer.queue.push(seq, event.clone(), None)
-                }
+                (_, Delivery::New) => queued.dropped += peer.queue.push(seq, event.clone(), None),
                 (_, Delivery::Replay) => peer.queue.add_lost(seq, 1),
                 (_, Delivery::Retained) => {}
             }
@@ -371,8 +378,12 @@ impl Outbox {
             self.peers.entry(subscriber.node.id).or_insert_with(|| {
                 let type_key = subscriber.shared_type_key(type_keys);
                 let supports_timestamps = !subscriber.is_legacy;
-                let session =
-                    SendSession { run: self.run, start: self.next_seq, type_key, supports_timestamps };
+                let session = SendSession {
+                    run: self.run,
+                    start: self.next_seq,
+                    type_key,
+                    supports_timestamps,
+                };
                 let retained = self.retained.as_ref().map(|retained| retained.matching(|_| true));
                 let queue = PeerQueue::new(session, retained.unwrap_or_default());
                 let needs_field_names = subscriber.needs_field_names(type_keys);

@@ -333,7 +333,8 @@ impl PeerQueue {
         batch.head.lost += events as u64;
         let later = self.receipts.split_off(&batch.head.end);
         let lost = self.receipts.split_off(&batch.head.first);
-        lost.into_values().for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::NotDelivered));
+        lost.into_values()
+            .for_each(|receipt| report_outcome(Some(receipt), DeliveryOutcome::NotDelivered));
         self.receipts.extend(later);
         batch.events = Bytes::new();
         self.retransmit(batch);

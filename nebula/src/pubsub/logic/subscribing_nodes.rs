@@ -95,7 +95,9 @@ pub(crate) fn read_subscribing_nodes(
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     // While this node drains, its own workers still handle its events.
     for record in records.filter(|it| it.status == NodeStatus::Serving || it.node == this_node) {
-        for service in record.services.iter().filter(|known| known.name.starts_with(EVENT_SERVICE_PREFIX)) {
+        for service in
+            record.services.iter().filter(|known| known.name.starts_with(EVENT_SERVICE_PREFIX))
+        {
             let (name, group) = match split_group_service(&service.name) {
                 Some((name, group)) => (name, Some(group)),
                 None => (&*service.name, None),

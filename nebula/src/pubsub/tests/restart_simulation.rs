@@ -20,7 +20,7 @@ use crate::pubsub::contract::HandleReply;
 use crate::pubsub::logic::balancer::{WorkerBalancer, WorkerId};
 use crate::pubsub::logic::frames;
 use crate::pubsub::logic::frames::tests::encoded;
-use crate::pubsub::logic::group_queue::{GroupJob, DispatchFailure};
+use crate::pubsub::logic::group_queue::{DispatchFailure, GroupJob};
 use crate::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
 use crate::pubsub::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
 use crate::pubsub::logic::receipt::{DeliveryOutcome, Receipt};

@@ -263,7 +263,8 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
 #[test]
 fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     let budget = RetryBudget::new(0, 1);
-    let rejection = RetryInfo { is_rejected: true, waits_until_accepted: true, ..failed(Executed::No) };
+    let rejection =
+        RetryInfo { is_rejected: true, waits_until_accepted: true, ..failed(Executed::No) };
     // A node that aborts the call is no longer processing it.
     let stopped = RetryInfo { executed: Executed::Unknown, ..rejection };
     for (failure, candidates) in [(rejection, 1), (stopped, 1), (stopped, 3)] {

@@ -63,7 +63,9 @@ impl HealthTable {
     }
 
     fn exploration(&self, now: Instant) -> (Instant, u32) {
-        self.exploration_window.filter(|(since, _)| now < *since + EXPLORATION_INTERVAL).unwrap_or((now, 0))
+        self.exploration_window
+            .filter(|(since, _)| now < *since + EXPLORATION_INTERVAL)
+            .unwrap_or((now, 0))
     }
 
     /// Diverts this call from all candidates with many errors, if one of them needs a comparison.

@@ -79,8 +79,8 @@ impl HealthTable {
         random: &CallRandomSource,
     ) -> Option<HealthChange> {
         let began = ticket.began;
-        let is_error =
-            ticket.counts_for_error_rate && matches!(outcome, Outcome::MethodError | Outcome::Panicked);
+        let is_error = ticket.counts_for_error_rate
+            && matches!(outcome, Outcome::MethodError | Outcome::Panicked);
         let is_outlier = is_error && {
             self.instance(node, began).errors.add(began, true);
             self.is_error_outlier(node, began)
@@ -92,7 +92,8 @@ impl HealthTable {
             Outcome::Panicked | Outcome::Lost => (&mut instance.breaker, Cause::Failures),
             Outcome::TimedOut => (&mut instance.method(method).timeouts, Cause::Timeouts),
             Outcome::Rejected(retry_after) => {
-                instance.method(method).shedding_until = Some(clock() + retry_after.min(MAX_BACKOFF));
+                instance.method(method).shedding_until =
+                    Some(clock() + retry_after.min(MAX_BACKOFF));
                 return None;
             }
             Outcome::Dropped | Outcome::Inconclusive => return None,
@@ -162,14 +163,17 @@ impl HealthTable {
             let active = active.filter(|it| includes_error_rate || it.cause != Cause::ErrorRate);
             if let Some(severity) = active.map(|it| (it.prior_ejections, it.until)).max() {
                 candidate.health = Health::Ejected;
-                ejected.extend(candidate.is_reachable_within_share().then_some((Reverse(severity), at)));
+                ejected.extend(
+                    candidate.is_reachable_within_share().then_some((Reverse(severity), at)),
+                );
             }
         }
         let is_stable = |instance: &Instance| {
             instance.ejections(method).next().is_none()
                 && instance.recovered_at.is_none_or(|at| now >= at + STABLE_AFTER)
         };
-        let mut contenders = candidates.iter().filter(|candidate| candidate.is_reachable_within_share());
+        let mut contenders =
+            candidates.iter().filter(|candidate| candidate.is_reachable_within_share());
         let half = contenders.clone().count() / 2;
         if ejected.len() > half
             && !contenders.any(|it| self.instances.get(&it.node).is_none_or(is_stable))

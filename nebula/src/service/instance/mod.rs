@@ -347,7 +347,8 @@ impl Instance {
         let mut entries = self.entries();
         entries.retain(|entry| entry.has(hook));
         let checks = entries.iter().map(async |entry| {
-            let result = self.hook_scope().call(timeout, async { check(&entry.hosted).await }).await;
+            let result =
+                self.hook_scope().call(timeout, async { check(&entry.hosted).await }).await;
             result.flatten().err().map(|reason| NotReady::new(entry.name().clone(), reason))
         });
         join_all(checks.map(FutureExt::boxed)).await.into_iter().flatten().collect()

@@ -43,9 +43,15 @@ impl Around<'_> {
     /// Dropping the future cancels the remaining plugins and the method at their next await.
     pub async fn next(&mut self) -> Result<(), Refusal> {
         if self.call.is_answered() {
-            return if self.call.progress.method_started { Err(next_called_twice()) } else { Ok(()) };
+            return if self.call.progress.method_started {
+                Err(next_called_twice())
+            } else {
+                Ok(())
+            };
         }
-        let Some((HostedPlugin { plugin, host }, remaining_plugins)) = self.remaining_plugins.split_first() else {
+        let Some((HostedPlugin { plugin, host }, remaining_plugins)) =
+            self.remaining_plugins.split_first()
+        else {
             return run_method(self.service, &mut self.call).await;
         };
         let Inbound { method, cx, values, progress, .. } = &mut self.call;
@@ -110,7 +116,8 @@ impl AroundCall {
     pub(super) fn around(&mut self) -> Option<Around<'_>> {
         let Self { after_hooks: AfterHooksGuard { service, method, cx, .. }, values, progress } =
             self;
-        let (HostedPlugin { host, .. }, remaining_plugins) = service.chain().around.split_first()?;
+        let (HostedPlugin { host, .. }, remaining_plugins) =
+            service.chain().around.split_first()?;
         let call = Inbound { method, cx, host, values: &mut **values, progress };
         Some(Around { call, remaining_plugins, service })
     }

@@ -103,7 +103,10 @@ impl Inbound<'_> {
     /// The arguments in their wire encoding, for example for cache keys and logs. `None` if the
     /// method has taken them, or if they cannot be encoded.
     pub fn encoded_args(&self) -> Option<Bytes> {
-        CallCodec::for_types(self.values.types_key()).write_args(self.values).ok().map(|(_, args)| args)
+        CallCodec::for_types(self.values.types_key())
+            .write_args(self.values)
+            .ok()
+            .map(|(_, args)| args)
     }
 
     /// Whether there is a reply, from the method or from a plugin.

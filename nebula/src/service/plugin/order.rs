@@ -86,7 +86,9 @@ impl Order {
     /// Whether this order requires a plugin of this type, which may be listed or added.
     pub(crate) fn requires(&self, plugin_type: TypeId) -> bool {
         let is_required = |missing| !matches!(missing, MissingPluginAction::Ignore);
-        self.dependencies.iter().any(|dependency| dependency.plugin_type == plugin_type && is_required(dependency.missing))
+        self.dependencies.iter().any(|dependency| {
+            dependency.plugin_type == plugin_type && is_required(dependency.missing)
+        })
     }
 
     fn with_dependency<P: Plugin>(mut self, missing: MissingPluginAction) -> Self {
@@ -143,13 +145,18 @@ pub(crate) fn resolve(
             }
             match dependency.missing {
                 MissingPluginAction::Create(make) => {
-                    let installed = existing.iter().find(|installed| installed.plugin_type() == dependency.plugin_type);
+                    let installed = existing
+                        .iter()
+                        .find(|installed| installed.plugin_type() == dependency.plugin_type);
                     plugins.push(installed.cloned().unwrap_or_else(make));
                 }
                 MissingPluginAction::Ignore => {}
                 MissingPluginAction::Reject => {
                     let plugin = plugin.name().into_owned();
-                    return Err(OrderError::Missing { plugin, missing: dependency.name.to_owned() });
+                    return Err(OrderError::Missing {
+                        plugin,
+                        missing: dependency.name.to_owned(),
+                    });
                 }
             }
         }
@@ -169,8 +176,9 @@ pub(crate) fn resolve(
     for (index, order) in orders.iter().enumerate() {
         for dependency in &order.dependencies {
             let needed = plugins.iter().enumerate();
-            let needed =
-                needed.filter(|(other, plugin)| *other != index && plugin.plugin_type() == dependency.plugin_type);
+            let needed = needed.filter(|(other, plugin)| {
+                *other != index && plugin.plugin_type() == dependency.plugin_type
+            });
             dependencies[index].extend(needed.map(|(other, _)| other));
         }
         // Only listed plugins: an added plugin has no defined position in a group.

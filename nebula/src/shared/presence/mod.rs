@@ -28,7 +28,7 @@ use super::encoded::Encoded;
 use super::handle::private::OpenObject;
 use super::handle::{KeyChange, ObjectHandle, WatchedObject as _, impl_shared_object};
 use super::hub::ObjectHub;
-use super::key_forms::{KeyEncodings, EntryDecoder};
+use super::key_forms::{EntryDecoder, KeyEncodings};
 use super::protocol::ExchangeProtocol as _;
 use super::{Change, Key, SharedError, Watch};
 use crate::builtin::key::IntoKey;
@@ -110,7 +110,8 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     pub fn nodes(&self, key: impl IntoKey<K>) -> Vec<NodeRef> {
         let mut nodes = self.read(key, |state, keys, key| {
             let objects = &state.table.objects;
-            let stored = keys.equivalents(key).filter_map(|key| objects.find(&*self.object.id, key));
+            let stored =
+                keys.equivalents(key).filter_map(|key| objects.find(&*self.object.id, key));
             stored.flat_map(PresenceEntries::nodes).map(|node| NodeRef::clone(node)).collect()
         });
         nodes.sort_by_key(|node| node.id);

@@ -149,7 +149,11 @@ impl ExchangeProtocol for PresenceState {
     }
 
     fn values(&self, id: &Arc<str>, keys: &KeyEncodings, key: &Encoded) -> Vec<Encoded> {
-        self.table.entries_for_keys(id, keys.equivalents(key)).into_iter().map(|entry| entry.value.clone()).collect()
+        self.table
+            .entries_for_keys(id, keys.equivalents(key))
+            .into_iter()
+            .map(|entry| entry.value.clone())
+            .collect()
     }
 
     fn first_value(&self, id: &Arc<str>, key: &Encoded) -> Option<Encoded> {

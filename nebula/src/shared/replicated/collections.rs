@@ -123,8 +123,12 @@ impl<K: Wire, V: Wire> Map<K, V> {
 
 impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let object =
-            ReplicatedObject::open(node, Kind::MAP, key.name(), EntryDecoder::for_entries::<K, V>());
+        let object = ReplicatedObject::open(
+            node,
+            Kind::MAP,
+            key.name(),
+            EntryDecoder::for_entries::<K, V>(),
+        );
         Self { object, types: PhantomData }
     }
 }
@@ -311,8 +315,12 @@ impl<T: Wire> Register<T> {
 
 impl<T: Wire> OpenObject for Register<T> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let object =
-            ReplicatedObject::open(node, Kind::REGISTER, key.name(), EntryDecoder::for_keys::<u64>());
+        let object = ReplicatedObject::open(
+            node,
+            Kind::REGISTER,
+            key.name(),
+            EntryDecoder::for_keys::<u64>(),
+        );
         Self { object, value: PhantomData }
     }
 }

@@ -84,8 +84,12 @@ impl Counter {
 
 impl OpenObject for Counter {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let object =
-            ReplicatedObject::open(node, Kind::COUNTER, key.name(), EntryDecoder::for_keys::<u64>());
+        let object = ReplicatedObject::open(
+            node,
+            Kind::COUNTER,
+            key.name(),
+            EntryDecoder::for_keys::<u64>(),
+        );
         let cell = object.hub.with(|state| state.open_counter(&object.handle.id));
         Self { object, cell }
     }

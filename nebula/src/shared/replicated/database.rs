@@ -159,7 +159,9 @@ fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     let format = transaction.open_table(FORMAT)?.get(())?.map(|format| format.value());
     if format != Some(FORMAT_VERSION) {
         let format = format.unwrap_or_default();
-        return Err(format!("unsupported format {format}: this program supports {FORMAT_VERSION}").into());
+        return Err(
+            format!("unsupported format {format}: this program supports {FORMAT_VERSION}").into()
+        );
     }
     for entry in transaction.open_table(VERSION_VECTOR)?.iter()? {
         let (writer, last) = entry?;

@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::database::{KeyVersions, DatabaseFile, UnsavedChanges, storage_error};
+use super::database::{DatabaseFile, KeyVersions, UnsavedChanges, storage_error};
 use super::handover::finish;
 use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;

@@ -14,7 +14,7 @@ use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;
 use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::ObjectHub;
-use crate::shared::key_forms::{KeyEncodings, EntryDecoder};
+use crate::shared::key_forms::{EntryDecoder, KeyEncodings};
 
 /// An untyped handle to a replicated object.
 pub(super) struct ReplicatedObject {
@@ -80,7 +80,8 @@ impl ReplicatedObject {
         key: &Encoded,
     ) -> Vec<ValueLocation> {
         let objects = &state.replica.store.objects;
-        let stored = keys.equivalents(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
+        let stored =
+            keys.equivalents(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
         stored.map(|key| self.location(key)).collect()
     }
 

@@ -44,7 +44,9 @@ pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, Str
     let owners = collect_owned_ids(hub, node).await?;
     let earlier = hub.with(|state| state.replica.seen().clone());
     sleep(COLLECTION_INTERVAL).await;
-    if collect_owned_ids(hub, node).await? != owners || nodes_by_age(node).first() != Some(&node.id()) {
+    if collect_owned_ids(hub, node).await? != owners
+        || nodes_by_age(node).first() != Some(&node.id())
+    {
         return Err("a node has started or stopped meanwhile; try again".into());
     }
     let owned: BTreeSet<_> = owners.into_values().flatten().collect();
@@ -52,7 +54,10 @@ pub(super) async fn reclaim(hub: &ReplicatedHub, node: &Node) -> Result<u64, Str
 }
 
 /// Returns the ids that each node owns, and fetches the changes that each node has seen.
-async fn collect_owned_ids(hub: &ReplicatedHub, node: &Node) -> Result<BTreeMap<NodeId, Vec<u64>>, String> {
+async fn collect_owned_ids(
+    hub: &ReplicatedHub,
+    node: &Node,
+) -> Result<BTreeMap<NodeId, Vec<u64>>, String> {
     check_members(node).await?;
     let client = ReplicaContractClient::new(node);
     let mut owners = BTreeMap::new();

@@ -50,7 +50,8 @@ pub(super) struct ReplicatedHub {
 impl ReplicatedHub {
     /// The hub of a node. The first call starts replication.
     pub(super) fn for_node(node: &Node) -> Arc<Self> {
-        node.extensions().get_or_insert_with(|| HandOverHook(|node| hand_over_replica(node).boxed()));
+        node.extensions()
+            .get_or_insert_with(|| HandOverHook(|node| hand_over_replica(node).boxed()));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
@@ -69,7 +70,8 @@ impl ReplicatedHub {
         });
         if is_new {
             let stop = StopHook::new("CloseOnStop", &hub, finish);
-            let service = Service::new(ReplicaService(Arc::clone(&hub), node.downgrade())).plugin(stop);
+            let service =
+                Service::new(ReplicaService(Arc::clone(&hub), node.downgrade())).plugin(stop);
             let client = ReplicaContractClient::new(node);
             let run = hub.with(|state| state.replica.writer());
             spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, run, client));

@@ -115,7 +115,9 @@ pub(super) fn describe(
             let aliases = Vec::from_iter(unused.into_iter().filter_map(alias));
             for (key, value) in map.entries() {
                 let Some(name) = key.as_text() else { continue };
-                if value.is_omitted() || matches!(sample_map.entry_handling(name), EntryHandling::Field(_)) {
+                if value.is_omitted()
+                    || matches!(sample_map.entry_handling(name), EntryHandling::Field(_))
+                {
                     let matching = aliases.iter().filter(|(field, _)| field == name);
                     let aliases = matching.map(|(_, alias)| alias.clone()).collect();
                     let field = sample_map.field(&key.entry_path(&path), name, names);

@@ -135,9 +135,9 @@ impl ContractFile {
         let service = toml_string(service);
         let head = format!("{HEADER}format = {format}\nservice = {service}\nglobal = {global}\n");
         let event = event.as_ref().map(|event| event.to_toml("event")).unwrap_or_default();
-        methods
-            .iter()
-            .fold(head + ACCEPTED_CHANGES_TEMPLATE + &event, |file, method| file + "\n" + &method.to_toml())
+        methods.iter().fold(head + ACCEPTED_CHANGES_TEMPLATE + &event, |file, method| {
+            file + "\n" + &method.to_toml()
+        })
     }
 }
 
@@ -184,7 +184,9 @@ impl Field {
         keys.extend(
             (!self.aliases.is_empty()).then(|| format!("aliases = {}", list(&self.aliases))),
         );
-        keys.extend(self.default.iter().map(|default| format!("default = {}", toml_string(default))));
+        keys.extend(
+            self.default.iter().map(|default| format!("default = {}", toml_string(default))),
+        );
         keys.extend(self.omitted.then(|| "omitted = true".to_owned()));
         format!("{{ {} }}", keys.join(", "))
     }

@@ -29,7 +29,12 @@ pub(super) struct Incompatibilities {
 
 impl Incompatibilities {
     /// Compares one type.
-    pub(super) fn compare(&mut self, released: &TypeFile, ty: &SampledType, rules: FieldChangeRules<'_>) {
+    pub(super) fn compare(
+        &mut self,
+        released: &TypeFile,
+        ty: &SampledType,
+        rules: FieldChangeRules<'_>,
+    ) {
         let names = &(ty.samples)().names;
         let seen = &mut BTreeSet::new();
         for text in &released.samples {
@@ -41,8 +46,17 @@ impl Incompatibilities {
             match (ty.round_trip)(&old.to_bytes()) {
                 Ok(round_tripped) => {
                     let Some(new) = &CborTree::parse(&mut &round_tripped[..]) else { continue };
-                    Comparison { released, ty, names, seen, rules, old, new, incompatibilities: self }
-                        .compare_values(("", old), ("", new));
+                    Comparison {
+                        released,
+                        ty,
+                        names,
+                        seen,
+                        rules,
+                        old,
+                        new,
+                        incompatibilities: self,
+                    }
+                    .compare_values(("", old), ("", new));
                 }
                 Err(why) => {
                     self.reasons
@@ -103,7 +117,9 @@ impl<'a> Comparison<'a> {
                     Some(successor)
                 }
                 // A variant under an alias. Old nodes reject its new name, so nothing is lost.
-                EntryHandling::Other if old.entries().len() == 1 && new.entries().len() == 1 => Some(0),
+                EntryHandling::Other if old.entries().len() == 1 && new.entries().len() == 1 => {
+                    Some(0)
+                }
                 EntryHandling::Ignored | EntryHandling::Other => None,
             });
             let Some((new_key, new_value)) = successor.map(|index| &new.entries()[index]) else {

@@ -8,7 +8,7 @@ use nebula_util::probing;
 
 use super::fields;
 use super::file::{Samples, TypeFile, from_hex, to_hex};
-use super::losses::{Incompatibilities, FieldChangeRules};
+use super::losses::{FieldChangeRules, Incompatibilities};
 use super::tree::{CborTree, FieldPaths};
 use crate::payload::sampled::{SampledType, TypeSamples};
 

@@ -123,7 +123,10 @@ pub fn assert_event_contract<E: Event>(path: impl AsRef<Path>) {
     let compare = |released: &ContractFile| match &released.event {
         Some(samples) if released.service == name => {
             let denies_dropped_fields = E::INFO.deny_dropped_fields;
-            event.compare(samples, FieldChangeRules { intended: &released.intended, denies_dropped_fields })
+            event.compare(
+                samples,
+                FieldChangeRules { intended: &released.intended, denies_dropped_fields },
+            )
         }
         _ => vec![format!("the name or the version has changed from `{}`", released.service)],
     };

@@ -23,7 +23,8 @@ impl Harness {
     }
 
     fn after(&mut self, time: Duration) {
-        self.now = DualClockTime { monotonic: self.now.monotonic + time, wall: self.now.wall + time };
+        self.now =
+            DualClockTime { monotonic: self.now.monotonic + time, wall: self.now.wall + time };
     }
 
     /// Applies an event without jitter.

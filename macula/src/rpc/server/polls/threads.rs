@@ -74,7 +74,8 @@ impl BlockingThread {
         let _permits = match SHARED_PERMITS.try_acquire() {
             Ok(permit) => Ok((permit, None)),
             Err(_) => {
-                let pending_acquire = self.pending_acquire.get_or_insert_with(|| Box::pin(acquire(method)));
+                let pending_acquire =
+                    self.pending_acquire.get_or_insert_with(|| Box::pin(acquire(method)));
                 ready!(pending_acquire.as_mut().poll(cx))
             }
         };

@@ -281,9 +281,7 @@ impl ExchangeProtocol for ReplicatedState {
         let local = if acked < last { replica.local_changes(acked) } else { None };
         let delta = local.or_else(|| state.final_delta(hand_over.as_ref()?, replica, acked));
         let Some(delta) = delta else {
-            if acked == last
-                && hand_over.as_ref().is_none_or(|target| state.has_reached(target))
-            {
+            if acked == last && hand_over.as_ref().is_none_or(|target| state.has_reached(target)) {
                 return SendDecision::Idle;
             }
             state.unacked = hand_over.is_some().then(|| replica.seen().clone());

@@ -12,7 +12,8 @@
 use super::removals::RemovalLog;
 use super::store::{VersionStore, accounted_bytes};
 use super::versions::{
-    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_OVERHEAD_BYTES, ValueLocation, Version,
+    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_OVERHEAD_BYTES, ValueLocation,
+    Version,
 };
 use crate::shared::encoded::Encoded;
 use crate::shared::{MAX_BYTES, SharedError};

@@ -41,7 +41,9 @@ impl ReplicatedState {
     /// Ends buffering if there are local changes.
     #[cfg(feature = "persist")]
     pub(crate) fn stop_buffering_if_written(&mut self) {
-        if self.writer_ids.is_buffering && (self.replica.last() > 0 || self.counters.has_unflushed()) {
+        if self.writer_ids.is_buffering
+            && (self.replica.last() > 0 || self.counters.has_unflushed())
+        {
             self.stop_buffering();
         }
     }
@@ -62,7 +64,8 @@ impl ReplicatedState {
     /// Gives up a spare id whose changes this node has all seen.
     pub(crate) fn take_spare_id(&mut self) -> Option<ChangeId> {
         let seen = self.replica.seen();
-        let mut usable = self.writer_ids.spare.iter().map(to_change_id).filter(|it| is_last(seen, *it));
+        let mut usable =
+            self.writer_ids.spare.iter().map(to_change_id).filter(|it| is_last(seen, *it));
         let last = usable.next()?;
         self.writer_ids.spare.remove(&last.writer);
         Some(last)

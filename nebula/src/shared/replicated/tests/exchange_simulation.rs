@@ -150,7 +150,8 @@ impl World {
                     continue;
                 }
                 let peer_ahead = self.nodes[from].peer_ahead.take();
-                let peer_ahead = self.others(from).find(|&other| Some(node_ref(other).id) == peer_ahead);
+                let peer_ahead =
+                    self.others(from).find(|&other| Some(node_ref(other).id) == peer_ahead);
                 let starts = !self.nodes[from].is_synced;
                 if let Some(source) = peer_ahead.or(starts.then_some(to))
                     && !(is_push_only && source == at)
@@ -171,10 +172,7 @@ impl World {
                 };
                 let peer = self.nodes[from].peers().get(node_ref(to).id);
                 let acked = peer.filter(|peer| peer.run == run).and_then(|peer| peer.acked);
-                assert!(
-                    acked.unwrap_or(0) <= seen,
-                    "{from} believes that {to} has {acked:?}"
-                );
+                assert!(acked.unwrap_or(0) <= seen, "{from} believes that {to} has {acked:?}");
             }
         }
     }
