@@ -46,7 +46,7 @@ impl NodeRef {
 
     /// The placeholder `NodeRef` for a service that is called without a node.
     pub(crate) fn in_process() -> Self {
-        Self::absent(IN_PROCESS.into())
+        Self::placeholder(IN_PROCESS.into())
     }
 
     /// The placeholder for a name that no eligible node has.
