@@ -20,7 +20,6 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("private/*/zone_*,*crash,shutdown,restart,partition", "no other provider is involved"),
     ("private/*/dead_flow,address_change", "the call uses no connection"),
     ("*/relayed/dead_flow", "the in-memory network cannot tell relayed connections apart"),
-    ("stream/cold/dead_flow", "the caller exits unnoticed, so its stream awaits the idle timeout"),
     ("feed/nested/*", "handlers publish the feed on every path"),
     ("feed/*/*errors,*panics,*hangs,*slow,hot_row", "they affect the work before an event exists"),
     ("feed/*/caller_stalls,caller_cancels,caller_shutdown", "the caller only subscribes"),

@@ -116,6 +116,11 @@ impl Scenario {
 
         self.load_under_faults(&world, steps).await;
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
+        if workloads[0].history.lock().has_short_lived_callers {
+            // If a caller exits while it is unreachable, only the idle timeout ends its stream.
+            let is_idle = |id| world.provider(id).mesh().serving() == 0;
+            until(EVENTUALLY, || (0..PROVIDERS).all(is_idle)).await;
+        }
         world.stop().await;
         drop(world);
         until_quiescent(&workloads, before_start, |it| &mut it.growth_when_stopped).await;
