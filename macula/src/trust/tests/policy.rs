@@ -6,7 +6,7 @@ use test_support::TestCa;
 use super::{YEAR_2100, issued, now};
 use crate::identity::{Cookie, NodeId, Realm};
 use crate::trust::CertificateError;
-use crate::trust::policy::{Distrust, PeerProofs, Session, TrustPolicy};
+use crate::trust::policy::{ProofError, PeerProofs, Session, TrustPolicy};
 use crate::trust::revocation::{Entry, RevocationSet};
 
 const LOCAL: NodeId = NodeId::from_bytes([1; 32]);
@@ -27,7 +27,7 @@ fn certified(ca: &TestCa, id: &str, node: NodeId) -> TrustPolicy {
     policy
 }
 
-fn check(policy: &TrustPolicy, peer: &mut PeerProofs) -> Result<(), Distrust> {
+fn check(policy: &TrustPolicy, peer: &mut PeerProofs) -> Result<(), ProofError> {
     policy.check_peer(peer, |_| Ok(()), now())
 }
 
@@ -42,7 +42,7 @@ fn peer_is_trusted_only_while_its_secret_is_accepted() {
 
     policy.cookies.pop();
     policy.version += 1;
-    assert_eq!(check(&policy, &mut peer), Err(Distrust::Cookie));
+    assert_eq!(check(&policy, &mut peer), Err(ProofError::Cookie));
     peer.replace(vec![proof(&policy.cookies[0])], Bytes::new());
     assert_eq!(check(&policy, &mut peer), Ok(()));
     peer.replace(Vec::new(), Bytes::new());
@@ -53,7 +53,7 @@ fn peer_is_trusted_only_while_its_secret_is_accepted() {
 fn reflected_proof_is_rejected() {
     let policy = TrustPolicy { cookies: vec![new_secret()], ..TrustPolicy::new("shop") };
     let mut peer = PeerProofs::new(SESSION, SESSION.prove(&policy.cookies[0]), Bytes::new());
-    assert_eq!(check(&policy, &mut peer), Err(Distrust::Cookie));
+    assert_eq!(check(&policy, &mut peer), Err(ProofError::Cookie));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn peer_is_trusted_only_while_its_certificate_and_its_ca_are_valid() {
     assert_eq!(check(&policy, &mut peer), Ok(()));
     assert!(peer.is_leaf());
     let expired = policy.check_peer(&mut peer, |_| Ok(()), YEAR_2100);
-    assert!(matches!(expired, Err(Distrust::Certificate(CertificateError::Expired { .. }))));
+    assert!(matches!(expired, Err(ProofError::Certificate(CertificateError::Expired { .. }))));
 
     policy.set_certs(issued(&TestCa::new(), "shop/member/db"), LOCAL).unwrap();
     policy.version += 1;

@@ -52,7 +52,7 @@ async fn socket_is_accepted_only_with_the_key_the_connection_and_the_number_of_i
     };
     let both = timeout(SECOND, async { tokio::join!(listeners.accept(), connect) });
     let (accepted, connected) = both.await.unwrap();
-    assert_eq!((accepted.number, connected.number), (7, 7));
+    assert_eq!((accepted.socket_id, connected.socket_id), (7, 7));
 }
 
 #[tokio::test(start_paused = true)]
