@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn voter_that_always_lags_by_an_entry_still_notices_a_late_run() {
         use Step::{Applies, Committed};
-        assert!(!was_prompt([(9, Committed(5)), (10, Applies(5)), (11, Committed(6))]));
+        assert!(!applied_without_lag([(9, Committed(5)), (10, Applies(5)), (11, Committed(6))]));
     }
 
     #[test]

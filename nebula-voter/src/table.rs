@@ -598,9 +598,9 @@ mod tests {
     fn later_leaders_keep_the_identity_of_the_group() {
         let mut table = table(&[]);
         apply(&mut table, LEADER, &Command::Begin { token: 500 });
-        assert_eq!((table.began(), table.has_new_commands()), (100, false));
+        assert_eq!((table.token_base(), table.has_new_commands()), (100, false));
         apply(&mut table, LEADER, &Command::RaiseToken { above: 500 });
-        assert_eq!((table.began(), table.has_new_commands()), (100, true));
+        assert_eq!((table.token_base(), table.has_new_commands()), (100, true));
     }
 
     #[test]

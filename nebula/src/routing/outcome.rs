@@ -57,7 +57,7 @@ mod tests {
             (RpcError::Panicked(String::new()), true, Outcome::Panicked),
             (RpcError::Overloaded { retry_after }, true, Outcome::Rejected(retry_after)),
             (RpcError::Overloaded { retry_after }, false, Outcome::Inconclusive),
-            (RpcError::Overran, true, Outcome::Answered),
+            (RpcError::Overran, true, Outcome::Completed),
             (RpcError::Silent, false, Outcome::Lost),
             (RpcError::Deadline { phase: Phase::Run }, false, Outcome::TimedOut),
             (RpcError::Deadline { phase: Phase::Queue }, true, Outcome::Inconclusive),

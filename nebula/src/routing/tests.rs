@@ -71,7 +71,7 @@ impl Providers for Caller {
         self.nodes.iter().position(|node| node.is_local)
     }
 
-    fn shares_packets(&self, index: usize) -> bool {
+    fn can_batch(&self, index: usize) -> bool {
         !self.nodes[index].is_unreachable
     }
 }

@@ -325,7 +325,7 @@ mod tests {
         }
         table
             .merge(vec![Departure { machine: "m".repeat(MAX_BYTES), ..lost("x", 3, MINUTE) }], NOW);
-        assert!(table.read(NOW).iter().map(Departure::bytes).sum::<usize>() <= MAX_BYTES);
+        assert!(table.read(NOW).iter().map(Departure::string_bytes).sum::<usize>() <= MAX_BYTES);
         assert!(table.contains("db") && !table.contains("x"));
     }
 }

@@ -115,9 +115,9 @@ mod tests {
     fn verdicts_need_enough_calls_and_enough_errors() {
         let expected = [true, false, false];
         assert_eq!([rate(2, 7), rate(1, 7), rate(6, 6)].map(ErrorRate::may_be_outlier), expected);
-        assert_eq!([rate(2, 4), rate(2, 5), rate(1, 1)].map(ErrorRate::is_suspicious), expected);
+        assert_eq!([rate(2, 4), rate(2, 5), rate(1, 1)].map(ErrorRate::is_at_least_half_errors), expected);
         assert_eq!(
-            [rate(11, 14), rate(10, 14), rate(13, 13)].map(ErrorRate::is_alarming),
+            [rate(11, 14), rate(10, 14), rate(13, 13)].map(ErrorRate::warrants_exploration),
             expected
         );
     }
@@ -126,9 +126,9 @@ mod tests {
     fn outlier_needs_a_large_and_significant_excess() {
         let peers = [rate(6, 32); 2].into_iter().sum();
         // The z-scores are 3.46 and 3.74.
-        assert!(!rate(17, 32).is_far_above(peers));
-        assert!(rate(18, 32).is_far_above(peers));
-        assert!(!rate(6, 32).is_far_above(rate(0, 500)), "significant, but small");
-        assert!(!rate(32, 32).is_far_above(rate(0, 6)), "too few calls of the peers");
+        assert!(!rate(17, 32).is_significantly_above(peers));
+        assert!(rate(18, 32).is_significantly_above(peers));
+        assert!(!rate(6, 32).is_significantly_above(rate(0, 500)), "significant, but small");
+        assert!(!rate(32, 32).is_significantly_above(rate(0, 6)), "too few calls of the peers");
     }
 }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::contract::sticky_key::StickyKey;
 
-fn lost() -> RetryFacts {
-    RetryFacts::from_error(&RpcError::Disconnected, Executed::Unknown, false)
+fn lost() -> RetryInfo {
+    RetryInfo::from_error(&RpcError::Disconnected, Executed::Unknown, false)
 }
 
 /// Returns the first node of a call, and how many candidates were compared to find it.
@@ -103,7 +103,7 @@ fn call_with_another_attempt_in_flight_neither_gives_up_nor_starts_a_round() {
     for (count, failed, expected) in [
         (1, lost(), None),
         (2, lost(), Some(RetryDecision::TryNext)),
-        (2, RetryFacts::new(Executed::Yes, false), None),
+        (2, RetryInfo::new(Executed::Yes, false), None),
     ] {
         let caller = Caller::new(count);
         let mut route = caller.route();
@@ -118,7 +118,7 @@ fn success_refunds_the_retries_of_its_call() {
     let mut route = caller.route();
     for _ in 0..2 {
         route.next(&caller);
-        let failed = RetryFacts::new(Executed::No, false);
+        let failed = RetryInfo::new(Executed::No, false);
         route.after_failure(&caller, failed, MS, caller.now + SECOND, false);
     }
     let drain = || (0..2000).filter(|_| caller.router.retries().withdraw()).count();
@@ -133,7 +133,7 @@ fn gap_of_over_three_seconds_between_ticks_is_a_pause() {
     routers.tick(now, |_| true);
     routers.tick(now + 3 * SECOND, |_| true);
     let is_paused =
-        [3000, 6000, 6001].map(|millis| Route::must_confirm_first(&router, now + millis * MS));
+        [3000, 6000, 6001].map(|millis| Route::must_ping_first(&router, now + millis * MS));
     assert_eq!(is_paused, [false, false, true]);
 }
 
@@ -151,7 +151,7 @@ fn attempt_that_began_before_a_pause_is_not_blamed_after_it() {
     for (elapsed, is_excused) in [(2 * SECOND, true), (MS, false)] {
         let mut route = caller.route();
         route.after_failure(&caller, lost(), elapsed, caller.now + SECOND, false);
-        assert_eq!(route.may_lose_another(&caller.router), is_excused);
+        assert_eq!(route.can_survive_node_loss(&caller.router), is_excused);
     }
 }
 

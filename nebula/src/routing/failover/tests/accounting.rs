@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn facts(error: &RpcError) -> RetryFacts {
-    RetryFacts::from_error(error, error.executed(), true)
+fn facts(error: &RpcError) -> RetryInfo {
+    RetryInfo::from_error(error, error.executed(), true)
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn error_decides_whether_its_node_is_retried_and_whether_that_is_free() {
             "{error}"
         );
     }
-    let aborted = RetryFacts::from_error(&RpcError::Aborted, Executed::Yes, false);
+    let aborted = RetryInfo::from_error(&RpcError::Aborted, Executed::Yes, false);
     assert_eq!(aborted.executed, Executed::Unknown);
 }
 
@@ -31,7 +31,7 @@ fn hedges_count_as_attempts() {
     let budget = RetryBudget::new(0, 100);
     let mut machine = FailoverMachine::new(true);
     assert_eq!((0..100).filter(|_| machine.hedge(&budget)).count(), 31);
-    assert!(!machine.may_lose_another(&budget));
+    assert!(!machine.can_survive_node_loss(&budget));
 }
 
 /// The backoffs of a call that waits for capacity, and whose only node always returns `error`.
