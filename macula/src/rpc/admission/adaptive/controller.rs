@@ -8,6 +8,10 @@
 //! - Calls start at a minimum rate, however many are in flight.
 //! - The limit is removed as soon as its budget is exhausted.
 //! - The limit is a lease, which only a significant gain under continued overload renews.
+//!
+//! Replicas may share the hidden queue, and one that removes its limit fills that queue for all. So
+//! a small share of the capacity ends only a trial. A quiet round ends no limit, because callers
+//! avoid a node for a while after timeouts and rejections.
 
 use std::time::Duration;
 
@@ -33,7 +37,7 @@ const MAX_CRUISE: u32 = 64;
 /// The number of calls in a round and in a latency probe, unless the method is too slow for that.
 const ROUND_CALLS: f64 = 32.0;
 const PROBE_CALLS: u32 = 6;
-/// With fewer calls per timeout, a gain cannot be measured.
+/// With fewer calls per timeout, a gain cannot be measured. Also the lowest capacity estimate.
 const MIN_ROUND_CALLS: f64 = 5.0;
 /// While load is shed, a call of the heaviest flow waits for at most this many times the latency,
 /// and the queue's capacity is the limit plus the headroom.
@@ -110,7 +114,7 @@ impl Controller {
             round: Round { started_at: now, ..Round::default() },
             window: Window::default(),
             budget: Budget::default(),
-            expires_at: now + timeout.mul_f64(2.0 + drain),
+            expires_at: now + timeout.mul_f64(2.0 + drain).max(timeout * LEASE),
             timeout,
             capacity,
             min_latency: collapse.min_latency,
@@ -304,20 +308,18 @@ impl Controller {
         }
     }
 
-    /// Whether the round looks like one busy queue that the limit controls. If not, the workload
+    /// Whether the round looks like one queue that the limit controls. If not, the workload
     /// has changed or was misjudged, and the baseline says nothing about it.
     fn fits_one_bottleneck(&self, round: &Round) -> bool {
         let calls = round.calls;
-        let is_idle =
-            calls.lost == 0 && round.queued == 0 && round.load() < 0.7 * self.capacity.rate;
         let is_bypassed = f64::from(round.bypassed) > MAX_BYPASS * f64::from(calls.started) + 4.0;
         // Waiting for the work of lost calls to drain is free only while no call completes.
         let is_failing =
             (self.has_recovered || self.has_bypass) && round.timed_out > calls.completed / 2 + 1;
-        !(is_idle || is_bypassed || is_failing)
+        !(is_bypassed || is_failing)
     }
 
-    /// Returns false if the capacity is no higher than the baseline, or too low to measure.
+    /// Returns false if a trial's capacity is no higher than the baseline, or too low to measure.
     fn advance_phase(&mut self, now: Duration, round: &Round) -> bool {
         let is_steady = (0.7..1.4).contains(&(round.calls.goodput() / self.capacity.rate));
         match self.phase {
@@ -365,7 +367,10 @@ impl Controller {
                 self.phase = Phase::ProbeCapacity;
             }
         }
-        self.capacity.calls_in(self.timeout) >= MIN_ROUND_CALLS
+        let min_rate = MIN_ROUND_CALLS / self.timeout.as_secs_f64();
+        let is_measurable = self.capacity.rate >= min_rate;
+        self.capacity.rate = self.capacity.rate.max(min_rate);
+        is_measurable || !self.is_trial()
     }
 
     fn update_capacity(&mut self, round: &Round) {

@@ -72,6 +72,15 @@ fn trial_is_removed_when_its_deficit_exceeds_the_budget() {
 }
 
 #[test]
+fn limit_outlasts_a_pause_of_its_callers_until_the_lease_expires() {
+    let mut limiter = trial(0);
+    for second in 1..10 {
+        limiter.tick(at(second * 1000));
+        assert_eq!(limiter.limit().is_some(), second < 8, "after {second} s");
+    }
+}
+
+#[test]
 fn completed_call_releases_the_slots_of_two_older_calls() {
     let mut window = Window::default();
     for number in [1, 2, 3, 9] {

@@ -76,11 +76,14 @@ fn nightly_goodput_holds_with_one_bottleneck() {
 
 #[test]
 #[ignore = "nightly"]
-fn nightly_overload_of_a_pool_that_five_replicas_share_is_recognised() {
+fn nightly_overload_of_a_pool_that_replicas_share_is_recognised() {
     isolate!();
     let calls = Class { timeout: 5.0, ..class(Part::Pool, 80.0, 0.0, 100.0) };
-    let (succeeded, _) = outcomes(&Workload { replicas: 5, ..workload([calls]) }, 50.0);
-    assert!(succeeded >= 1600, "{succeeded} of a possible 2,000");
+    for replicas in [5, 12] {
+        let (succeeded, _) = outcomes(&Workload { replicas, ..workload([calls.clone()]) }, 50.0);
+        println!("{replicas} replicas: {succeeded} of a possible 2,000");
+        assert!(succeeded >= 1600);
+    }
 }
 
 #[test]
