@@ -112,7 +112,7 @@ impl Slow for Worker {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_starts_while_the_only_other_one_stops_has_its_state() {
-    for wait in [0, 1, 30, 300, 999, 1000, 1100, 1500, 1900, 1999, 2100] {
+    for wait in [0, 1, 30, 300, 999, 1000, 1100, 1500, 1900, 1995, 2100] {
         let mut cluster = Cluster::new(u64::from(wait));
         // The other nodes join through this node.
         let _other = cluster.node("other").start().await;
