@@ -233,3 +233,19 @@ async fn event_that_was_replaced_during_a_partition_does_not_return() {
     tokio::time::sleep(seconds(1)).await;
     assert_eq!(retained(&a).await, [(1, 1)]);
 }
+
+/// A signature key covers the types of a method's arguments and result, and so their encoding.
+#[tokio::test(start_paused = true)]
+async fn methods_for_feeds_and_claims_keep_their_wire_format() {
+    let mut cluster = Cluster::new(1);
+    let node = cluster.node("a").start().await;
+    let _subscription = node.subscribe::<Reading>().await.unwrap();
+    node.publish(Reading { sensor: 1, value: 1 }).await.unwrap();
+    cluster.settle().await;
+    let record = node.mesh().record(&node.id()).unwrap();
+    let ids_and_keys = ["deliver", "open_feed", "claim"].map(|name| {
+        let method = record.services.iter().find_map(|service| service.method(name)).unwrap();
+        format!("{:016x} {:016x}", method.id, u64::from_be_bytes(method.key))
+    });
+    assert_eq!(ids_and_keys, ["", "", ""]);
+}

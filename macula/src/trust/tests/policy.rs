@@ -6,7 +6,7 @@ use test_support::TestCa;
 use super::{YEAR_2100, issued, now};
 use crate::identity::{Cookie, NodeId, Realm};
 use crate::trust::CertificateError;
-use crate::trust::policy::{ProofError, PeerProofs, Session, TrustPolicy};
+use crate::trust::policy::{PeerProofs, ProofError, Session, TrustPolicy};
 use crate::trust::revocation::{Entry, RevocationSet};
 
 const LOCAL: NodeId = NodeId::from_bytes([1; 32]);

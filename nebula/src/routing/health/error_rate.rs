@@ -115,7 +115,10 @@ mod tests {
     fn verdicts_need_enough_calls_and_enough_errors() {
         let expected = [true, false, false];
         assert_eq!([rate(2, 7), rate(1, 7), rate(6, 6)].map(ErrorRate::may_be_outlier), expected);
-        assert_eq!([rate(2, 4), rate(2, 5), rate(1, 1)].map(ErrorRate::is_at_least_half_errors), expected);
+        assert_eq!(
+            [rate(2, 4), rate(2, 5), rate(1, 1)].map(ErrorRate::is_at_least_half_errors),
+            expected
+        );
         assert_eq!(
             [rate(11, 14), rate(10, 14), rate(13, 13)].map(ErrorRate::warrants_exploration),
             expected
