@@ -135,7 +135,11 @@ impl LiveCluster {
         let view = mesh.view();
         if has_joined && view.nodes().len() > 1 {
             self.joined_at.get_or_init(Instant::now);
-            self.has_synced.fetch_or(view.is_complete(), Relaxed);
+            if view.is_complete() && !self.has_synced.load(Relaxed) {
+                // Recorded first, so that these members do not count as newly joined.
+                self.record_providers(mesh, &view);
+                self.has_synced.store(true, Relaxed);
+            }
         }
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
         let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));

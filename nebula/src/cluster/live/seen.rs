@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use macula::Mesh;
 use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
+use tokio::time::Instant;
 
 use super::LiveCluster;
 use crate::cluster::logic::roster::{Roster, SeenNode};
@@ -14,6 +17,8 @@ use crate::cluster::{Selector, Topology};
 
 /// The maximum number of remembered nodes.
 const MAX_REMEMBERED_NODES: usize = 16_384;
+/// For this time after its join, a node may still be starting its services.
+const STARTUP_TIME: Duration = Duration::from_secs(10);
 
 /// The latest node with a given name that has served methods and has not left gracefully.
 #[derive(Clone, Debug)]
@@ -24,6 +29,8 @@ pub(super) struct SeenProvider {
     withdrawn: BTreeSet<u64>,
     /// Whether an operator has said that the node is not expected back.
     is_forgotten: bool,
+    /// When the node joined, unless it was a member before this node.
+    joined_at: Option<Instant>,
 }
 
 impl LiveCluster {
@@ -51,7 +58,8 @@ impl LiveCluster {
                 name,
                 tags: &node.record.tags,
                 serves,
-                serves_nothing: node.methods.is_empty(),
+                may_be_starting: node.methods.is_empty()
+                    || node.joined_at.is_some_and(|at| at.elapsed() < STARTUP_TIME),
                 is_expected,
             }
         });
@@ -68,7 +76,8 @@ impl LiveCluster {
         }
     }
 
-    /// Whether the live node with this name serves the method or has served it since it joined.
+    /// Whether the live node with this name serves the method or has served it, also before a
+    /// crash.
     pub(crate) fn has_served(&self, name: &str, method: u64) -> bool {
         let seen = self.seen.lock();
         seen.get(name)
@@ -103,17 +112,26 @@ impl LiveCluster {
             } else if seen.len() < MAX_REMEMBERED_NODES || previous.is_some() {
                 let methods = record.services.iter().flat_map(|service| &service.methods);
                 let methods: BTreeSet<_> = methods.map(|method| method.id).collect();
-                let same_node = previous.filter(|seen| seen.record.node == record.node);
+                // The replacement of a crashed node may start its services one by one.
+                let same_node = previous.filter(|seen| {
+                    seen.record.node == record.node
+                        || (seen.record.tags == record.tags && !seen.is_forgotten)
+                });
                 let previous_methods =
                     same_node.into_iter().flat_map(|seen| seen.methods.union(&seen.withdrawn));
                 let withdrawn =
                     previous_methods.filter(|id| !methods.contains(id)).take(MAX_METHODS);
                 let withdrawn = withdrawn.copied().collect();
+                let joined_at = match previous {
+                    Some(seen) if seen.record.node == record.node => seen.joined_at,
+                    _ => self.has_synced.load(Relaxed).then(Instant::now),
+                };
                 let node = SeenProvider {
                     record: record.clone(),
                     methods,
                     withdrawn,
                     is_forgotten: false,
+                    joined_at,
                 };
                 seen.insert(record.name.clone(), node);
             }
@@ -162,6 +180,7 @@ mod tests {
                 methods: [7].into(),
                 withdrawn: BTreeSet::new(),
                 is_forgotten: false,
+                joined_at: None,
             }
         };
         let mut all = names.into_iter().zip(1..).map(|(name, n)| (name.into(), seen(n))).collect();

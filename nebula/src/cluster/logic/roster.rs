@@ -17,8 +17,8 @@ pub(crate) struct SeenNode<'a> {
     pub(crate) tags: &'a BTreeSet<String>,
     /// Whether its last record has the method.
     pub(crate) serves: bool,
-    /// Whether its last record has no method at all, as while it starts.
-    pub(crate) serves_nothing: bool,
+    /// Whether it has just joined, or its last record has no method at all.
+    pub(crate) may_be_starting: bool,
     /// Whether it should be a provider: it is one, was one until it was lost, or is drained.
     pub(crate) is_expected: bool,
 }
@@ -73,7 +73,7 @@ impl Roster {
         let has_selector = *selector != Selector::any();
         let roles = BTreeSet::from_iter(seen.values().filter(|it| it.serves).map(|it| it.tags));
         let has_role =
-            |it: &SeenNode<'_>| it.serves || (it.serves_nothing && roles.contains(it.tags));
+            |it: &SeenNode<'_>| it.serves || (it.may_be_starting && roles.contains(it.tags));
         let may_serve = |name: &&str| has_selector || seen.get(name).is_none_or(has_role);
         let mut expected = named;
         expected.extend(declared.into_iter().filter(may_serve));

@@ -186,3 +186,35 @@ fn lost_and_drained_providers_are_missing_without_a_topology() {
         assert_eq!(fleet.admin.value().missing_nodes().await, names([2]));
     });
 }
+
+#[service(global)]
+trait Sidecar {
+    #[api]
+    async fn ping(&self);
+}
+
+struct IdleSidecar;
+
+impl Sidecar for IdleSidecar {
+    async fn ping(&self) {}
+}
+
+#[test]
+fn replacement_is_missing_while_it_starts_its_services() {
+    run(1, async |mut cluster| {
+        let nodes = declared(&mut cluster, names([0, 1, 2, 3, 4])).await;
+        cluster.kill(&nodes[3]);
+        cluster.shutdown(&nodes[4]).await.unwrap();
+        cluster.settle().await;
+        for name in names([3, 4]) {
+            cluster.node(name).tag("db").serve(IdleSidecar).start().await;
+        }
+        cluster.settle().await;
+        let admin = AdminClient::new(&nodes[0]);
+        assert_eq!(admin.value().all().await.unwrap().missing(), names([3, 4]));
+
+        // A graceful restart may have moved the service to other nodes.
+        sleep(ms(12_000)).await;
+        assert_eq!(admin.value().all().await.unwrap().missing(), names([3]));
+    });
+}
