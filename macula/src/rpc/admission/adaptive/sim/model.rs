@@ -223,7 +223,7 @@ impl Model<'_> {
                 panic!("only running calls wait for the pool");
             };
             *has_connection = true;
-            self.busy = self.busy + 1;
+            self.busy += 1;
             let now = self.now.as_secs_f64();
             let stall = &self.scenario.stall;
             let elapsed = *work + if stall.contains(&now) { stall.end - now } else { 0.0 };
