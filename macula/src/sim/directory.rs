@@ -320,7 +320,9 @@ impl Directory {
         let mut record = NodeRecord::clone(self.nodes[victim].local_record.record());
         record.version += 1000;
         record.name = "forged".into();
-        let key = &self.nodes[forger].key;
+        // With the key of the victim itself, the record would be authentic.
+        let signer = if forger == victim { (victim + 1) % self.nodes.len() } else { forger };
+        let key = &self.nodes[signer].key;
         let forged = SignedRecord::sign(record, REALM, |bytes| key.sign(bytes)).unwrap();
         let bytes = match self.world.rng.random_range(0..3) {
             // The record is signed with another key.
