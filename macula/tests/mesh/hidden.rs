@@ -192,7 +192,7 @@ async fn member_unknown_to_the_contact_is_removed_when_it_is_unresponsive_or_lea
 }
 
 #[tokio::test]
-async fn hidden_node_finds_its_machine_without_a_seed_and_may_be_starting() {
+async fn hidden_node_finds_its_machine_without_a_seed_and_serves_nothing() {
     let site = Site::new();
     let (refused, _) = site.server("tool");
     let refused = refused.hidden(true).start().await.unwrap_err();

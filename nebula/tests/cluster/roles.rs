@@ -74,7 +74,7 @@ async fn boot_07_only_a_node_that_matches_the_build_starts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn boot_08_generic_node_may_be_starting_and_calls_others() {
+async fn boot_08_generic_node_serves_nothing_and_calls_others() {
     let network = MemoryNetwork::new(1);
     let db = builder(&network, 1, "db").serve(Books("db")).start().await.unwrap();
     let generic = builder(&network, 2, "shell").tag("web").generic_on_mismatch(true);
