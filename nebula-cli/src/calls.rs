@@ -70,9 +70,9 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
     let (rows, other_rows): (Vec<_>, Vec<_>) =
         node_rows(node, &history.departures).into_iter().partition(|row| row.name == name);
     if rows.is_empty() {
-        let other_rows = join_limited(&Vec::from_iter(other_rows.iter().map(|row| &row.name)), 12);
+        let known_names = join_limited(&Vec::from_iter(other_rows.iter().map(|row| &row.name)), 12);
         return Err(CommandError::NotRun(format!(
-            "no node is named {name}; known nodes: {other_rows}"
+            "no node is named {name}; known nodes: {known_names}"
         )));
     }
     for row in rows {

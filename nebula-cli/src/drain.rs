@@ -25,12 +25,12 @@ pub(crate) async fn drain(
 ) -> CommandResult {
     let selected = select(node, &options.nodes)?;
     if !options.force {
-        let sole_provided = services_without_other_provider(node, &selected).await;
-        if !sole_provided.is_empty() {
+        let without_other_provider = services_without_other_provider(node, &selected).await;
+        if !without_other_provider.is_empty() {
             let names = join_limited(&Vec::from_iter(selected.iter().map(NodeInfo::name)), 8);
             let (serves, it) =
                 if selected.len() == 1 { ("serves", "it") } else { ("serve", "them") };
-            let services = join_limited(&sole_provided, 8);
+            let services = join_limited(&without_other_provider, 8);
             let text =
                 format!("only {names} {serves} {services}; add `--force` to drain {it} anyway");
             return Err(CommandError::NotRun(text));

@@ -235,7 +235,7 @@ fn elide_middle(text: &str, width: usize) -> String {
     if display_width(text) <= width {
         return text.to_owned();
     }
-    let take = |chars: &mut dyn Iterator<Item = char>, mut remaining: usize| {
+    let take_columns = |chars: &mut dyn Iterator<Item = char>, mut remaining: usize| {
         let fits_width = |c: &char| {
             remaining
                 .checked_sub(display_width(c.encode_utf8(&mut [0; 4])))
@@ -244,8 +244,8 @@ fn elide_middle(text: &str, width: usize) -> String {
         };
         Vec::from_iter(chars.take_while(fits_width))
     };
-    let head = take(&mut text.chars(), width / 2);
-    let tail = take(&mut text.chars().rev(), width.saturating_sub(1) / 2);
+    let head = take_columns(&mut text.chars(), width / 2);
+    let tail = take_columns(&mut text.chars().rev(), width.saturating_sub(1) / 2);
     head.into_iter().chain(['…']).chain(tail.into_iter().rev()).collect()
 }
 

@@ -80,23 +80,23 @@ pub(crate) async fn gateway(
     };
     let set_listen = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
     let node = join("gateway", &target, &gateway.node, set_listen).await?;
-    let exposed = gateway
+    let builder = gateway
         .expose
         .iter()
-        .fold(Gateway::new(&node), |exposed, name| exposed.expose(&*name.service, [&*name.method]));
-    let exposed = gateway.events.iter().fold(exposed, Gateway::expose_events);
-    let exposed = gateway
+        .fold(Gateway::new(&node), |builder, name| builder.expose(&*name.service, [&*name.method]));
+    let builder = gateway.events.iter().fold(builder, Gateway::expose_events);
+    let builder = gateway
         .tool
         .iter()
-        .fold(exposed, |exposed, name| exposed.expose_tools(&*name.service, [&*name.method]));
+        .fold(builder, |builder, name| builder.expose_tools(&*name.service, [&*name.method]));
     let read_only = |name: &MethodName| Tool::new(&*name.service, &*name.method).read_only();
-    let exposed = gateway.read_only_tool.iter().map(read_only).fold(exposed, Gateway::tool);
-    let exposed = gateway.title.iter().fold(exposed, Gateway::title);
-    let exposed = gateway.api_version.iter().fold(exposed, Gateway::version);
-    let exposed = exposed
+    let builder = gateway.read_only_tool.iter().map(read_only).fold(builder, Gateway::tool);
+    let builder = gateway.title.iter().fold(builder, Gateway::title);
+    let builder = gateway.api_version.iter().fold(builder, Gateway::version);
+    let builder = builder
         .adapt_schemas(!gateway.no_adapt_schemas)
         .check_tool_arguments(!gateway.no_check_tool_arguments);
-    let router = exposed.origins(&gateway.origin).compression(!gateway.no_compression).router();
+    let router = builder.origins(&gateway.origin).compression(!gateway.no_compression).router();
     let address = listener.local_addr().unwrap_or(gateway.listen);
     let router =
         if gateway.public { router } else { router.layer(from_fn_with_state(address, check_host)) };

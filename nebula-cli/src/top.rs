@@ -142,8 +142,8 @@ impl TopView {
 
     fn draw_nodes(&mut self, frame: &mut Frame<'_>, area: Rect, nodes: &[NodeRow]) {
         let is_shown = |index: &usize| area.width >= COLUMNS[*index].2;
-        let shown: Vec<usize> = (0..COLUMNS.len()).filter(is_shown).collect();
-        let headings = shown.iter().map(|index| {
+        let visible_columns: Vec<usize> = (0..COLUMNS.len()).filter(is_shown).collect();
+        let headings = visible_columns.iter().map(|index| {
             let highlight =
                 if *index == self.sort_column { Modifier::REVERSED } else { Modifier::empty() };
             Line::from(COLUMNS[*index].0).style(Style::new().bold().add_modifier(highlight))
@@ -152,11 +152,11 @@ impl TopView {
         let height = usize::from(area.height.saturating_sub(1)).max(1);
         self.scroll = self.scroll.clamp((self.selected + 1).saturating_sub(height), self.selected);
         let rows = nodes.iter().enumerate().skip(self.scroll).take(height).map(|(index, node)| {
-            let row = Row::new(shown.iter().map(|column| cell(node, COLUMNS[*column].0)));
+            let row = Row::new(visible_columns.iter().map(|column| cell(node, COLUMNS[*column].0)));
             let style = row_style(node);
             row.style(if index == self.selected { style.reversed() } else { style })
         });
-        let widths = shown.iter().map(|index| match index {
+        let widths = visible_columns.iter().map(|index| match index {
             0 => Constraint::Min(COLUMNS[0].1.min(area.width / 3)),
             index => Constraint::Length(COLUMNS[*index].1),
         });
@@ -218,11 +218,11 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let reports = [("", report)];
     let methods = method_rows(&reports, None);
     let failures = failure_rows(&reports, None);
-    let shown = height.saturating_sub(failures.len().min(height / 2));
+    let line_budget = height.saturating_sub(failures.len().min(height / 2));
     let mut actors = actor_rows(&reports, None);
     actors.retain(|row| row.per_second > 0.0 || row.load > 0);
-    actors.truncate(shown.saturating_sub(methods.len()).max(shown / 2));
-    let methods = methods.into_iter().take(shown - actors.len()).map(|row| {
+    actors.truncate(line_budget.saturating_sub(methods.len()).max(line_budget / 2));
+    let methods = methods.into_iter().take(line_budget - actors.len()).map(|row| {
         let name = truncate(&format!("{}.{}", row.service, row.method), 26);
         let calls = row.per_second;
         let failed = row.failed_per_second;

@@ -80,13 +80,14 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
                 .to_owned(),
         )),
         (VotersCommand::Recover { force: false }, _) => {
-            let (kept, lost): (Vec<_>, Vec<_>) = members.partition(|voter| voter.state.votes());
-            let [kept, lost] = [kept, lost].map(|voters| match &voters[..] {
+            let (survivors, lost): (Vec<_>, Vec<_>) =
+                members.partition(|voter| voter.state.votes());
+            let [survivors, lost] = [survivors, lost].map(|voters| match &voters[..] {
                 [] => "no voter".to_owned(),
                 _ => join_limited(&Vec::from_iter(voters.iter().map(|voter| &voter.name)), 8),
             });
             Err(CommandError::Usage(format!(
-                "{kept} would continue without {lost}.\n{RECOVERY_WARNING}"
+                "{survivors} would continue without {lost}.\n{RECOVERY_WARNING}"
             )))
         }
         (VotersCommand::Recover { force: true }, _) => {

@@ -194,8 +194,8 @@ impl BridgeBuilder {
 
 /// Shuts a node down when awaited or dropped, because the start has failed or was cancelled.
 fn shutdown_guard(node: &Node) -> SpawnOnDrop<()> {
-    let owned = node.clone();
-    SpawnOnDrop::new(node.runtime(), async move { drop(owned.shutdown().await) })
+    let owned_node = node.clone();
+    SpawnOnDrop::new(node.runtime(), async move { drop(owned_node.shutdown().await) })
 }
 
 fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeError> {

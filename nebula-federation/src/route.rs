@@ -105,8 +105,8 @@ impl Route {
         }
         cluster_rtts.sort_by_key(|(rtt, _)| *rtt);
         for (rtt, nodes) in &cluster_rtts {
-            let nearer = cluster_rtts.partition_point(|(other, _)| other < rtt);
-            let preference = u8::try_from(nearer).unwrap_or(u8::MAX);
+            let rank = cluster_rtts.partition_point(|(other, _)| other < rtt);
+            let preference = u8::try_from(rank).unwrap_or(u8::MAX);
             targets[nodes.clone()].iter_mut().for_each(|target| target.preference = preference);
         }
         // A node is listed once for each of its signatures.

@@ -299,7 +299,7 @@ fn check_content_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status>
 
 fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(TIMEOUT_HEADER) else { return Ok(None) };
-    let seconds = value.to_str().ok().and_then(|message| message.trim().parse().ok());
+    let seconds = value.to_str().ok().and_then(|text| text.trim().parse().ok());
     match seconds.and_then(|seconds: f64| Duration::try_from_secs_f64(seconds).ok()) {
         Some(timeout) if !timeout.is_zero() => Ok(Some(timeout)),
         _ => {
@@ -327,11 +327,11 @@ fn effective_timeout(
 async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> {
     let mut chunks = body.into_data_stream();
     let mut buffer = Vec::new();
-    let mut expected = 0;
+    let mut target_len = 0;
     loop {
-        expected += MIN_PROGRESS_BYTES;
+        target_len += MIN_PROGRESS_BYTES;
         let progress = async {
-            while buffer.len() < expected {
+            while buffer.len() < target_len {
                 let Some(chunk) = chunks.next().await else { return Ok::<_, Status>(true) };
                 let chunk =
                     chunk.map_err(|_| Status::bad_request("the request body is truncated"))?;

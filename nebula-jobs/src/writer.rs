@@ -132,9 +132,9 @@ impl Writer {
         let is_bulk = jobs.len() > MAX_BATCH || bytes > FULL_BATCH_BYTES;
         let mut kind = if is_bulk { InsertKind::Bulk } else { InsertKind::Batch };
         let mut backoff = UNIQUE_KEY_BACKOFF;
-        let mut polling = None;
+        let mut poll_guard = None;
         loop {
-            if polling.is_none()
+            if poll_guard.is_none()
                 && let Some(done) = self.polled_keys.poller_done_token(jobs)
             {
                 // After a timeout, the last try returns the database's error.
@@ -145,8 +145,8 @@ impl Writer {
                 return inserted;
             }
             if kind == InsertKind::Batch {
-                polling = self.polled_keys.try_start_polling(jobs);
-                if polling.is_some() {
+                poll_guard = self.polled_keys.try_start_polling(jobs);
+                if poll_guard.is_some() {
                     kind = InsertKind::Isolated;
                 }
             } else {

@@ -166,10 +166,10 @@ fn initial_voters(
     local: &VoterInfo,
     others: &FoundVoters,
 ) -> Result<BTreeMap<u64, String>, String> {
-    let known = others
+    let responses = others
         .iter()
         .flat_map(|(name, found)| found.iter().flatten().map(move |info| (name, info)));
-    if let Some((_, info)) = known.clone().find(|(_, info)| !info.voters.is_empty()) {
+    if let Some((_, info)) = responses.clone().find(|(_, info)| !info.voters.is_empty()) {
         return Err(match info.voters.get(&local.id) {
             Some(_) => format!("{name} is waiting for the log from the other voters"),
             None => format!(

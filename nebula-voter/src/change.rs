@@ -88,9 +88,9 @@ impl VoterEngine {
             )));
         }
         let discovered = discovered_voters(&self.node);
-        let is_old = |id: &u64| !discovered.get(id).is_some_and(supports_new_commands);
+        let is_old_release = |id: &u64| !discovered.get(id).is_some_and(supports_new_commands);
         if self.state.borrow().table.has_new_commands()
-            && let Some((_, name)) = added.iter().find(|(id, _)| is_old(id))
+            && let Some((_, name)) = added.iter().find(|(id, _)| is_old_release(id))
         {
             return Err(failed(format!("{name} runs an older release than the current voters")));
         }
@@ -230,26 +230,27 @@ fn new_voters(
     match change {
         VoterChange::Replace { old, new } => {
             let new_id = find(new).ok_or_else(|| not_running(new))?;
-            let is_old = |id: u64, name: &str| name == old && id != new_id;
+            let is_replaced = |id: u64, name: &str| name == old && id != new_id;
             let names = BTreeSet::from_iter(current.values().map(String::as_str));
             // An earlier attempt may have succeeded.
-            if !current.iter().any(|(id, name)| is_old(*id, name)) && !current.contains_key(&new_id)
+            if !current.iter().any(|(id, name)| is_replaced(*id, name))
+                && !current.contains_key(&new_id)
             {
                 return Err(format!(
                     "{old} is not among the voters {}",
                     Vec::from_iter(names).join(", ")
                 ));
             }
-            let kept = current.iter().filter(|(id, name)| !is_old(**id, name));
-            let kept = kept.map(|(id, name)| (*id, name.clone()));
-            Ok(kept.chain([(new_id, new.clone())]).collect())
+            let remaining = current.iter().filter(|(id, name)| !is_replaced(**id, name));
+            let remaining = remaining.map(|(id, name)| (*id, name.clone()));
+            Ok(remaining.chain([(new_id, new.clone())]).collect())
         }
         VoterChange::Set(names) => {
-            let known =
+            let member_id =
                 |name: &str| current.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
             let voter = |name: &String| {
                 // A voter that is down remains a member.
-                let id = find(name).or_else(|| known(name)).ok_or_else(|| not_running(name))?;
+                let id = find(name).or_else(|| member_id(name)).ok_or_else(|| not_running(name))?;
                 Ok((id, name.clone()))
             };
             names.iter().map(voter).collect()

@@ -58,7 +58,7 @@ pub(crate) struct VoterEngine {
     pub(crate) failure: OnceLock<String>,
     /// Why other voters have stopped voting, by voter id.
     pub(crate) peer_failures: watch::Sender<BTreeMap<u64, String>>,
-    pub(crate) disk_stats: watch::Sender<DiskUsage>,
+    pub(crate) disk_usage: watch::Sender<DiskUsage>,
     pub(crate) started_at: Instant,
     pub(crate) session_times: Mutex<SessionTimes>,
     /// The latest membership change reported by another voter.
@@ -102,7 +102,7 @@ impl VoterEngine {
             was_initialized: AtomicBool::new(false),
             failure: OnceLock::new(),
             peer_failures: watch::Sender::default(),
-            disk_stats: watch::Sender::default(),
+            disk_usage: watch::Sender::default(),
             started_at: Instant::now(),
             session_times: Mutex::default(),
             reported_membership: Mutex::default(),
@@ -225,14 +225,14 @@ impl VoterEngine {
     /// Voter names by id. Empty until all voters have started for the first time.
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
         let membership = self.raft.metrics().borrow().membership_config.clone();
-        let is_later = |last: &&VoterInfo| {
-            membership.log_id().is_some_and(|local| local.index < last.changed)
-                && self.may_share_group(last)
+        let is_later = |reported: &&VoterInfo| {
+            membership.log_id().is_some_and(|local| local.index < reported.changed)
+                && self.may_share_group(reported)
         };
         // Prefer a later membership reported by another voter, because a removed voter receives no
         // further log entries.
         match self.reported_membership.lock().as_ref().filter(is_later) {
-            Some(last) => last.voters.clone(),
+            Some(reported) => reported.voters.clone(),
             None => voter_names(&membership),
         }
     }
@@ -240,9 +240,9 @@ impl VoterEngine {
     /// Adopts another voter's membership if it reflects a later change.
     pub(crate) fn adopt_membership(&self, other: &VoterInfo) {
         if self.may_share_group(other) {
-            let mut last = self.reported_membership.lock();
-            if last.as_ref().is_none_or(|last| last.changed < other.changed) {
-                *last = Some(other.clone());
+            let mut reported = self.reported_membership.lock();
+            if reported.as_ref().is_none_or(|reported| reported.changed < other.changed) {
+                *reported = Some(other.clone());
             }
         }
     }
@@ -299,7 +299,7 @@ impl VoterEngine {
             has_stopped: self.failure.get().is_some(),
             problem: self.failure.get().cloned().or(unavailable_reason),
             last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),
-            disk: *self.disk_stats.borrow(),
+            disk: *self.disk_usage.borrow(),
         }
     }
 
@@ -401,11 +401,11 @@ impl VoterEngine {
     /// applied.
     async fn confirm_leadership(&self) -> bool {
         match self.raft.ensure_linearizable().await {
-            Ok(last) => {
+            Ok(read_log_id) => {
                 // `openraft` has only waited for the log index, regardless of which leader wrote
                 // that entry.
                 let mut state = self.state.subscribe();
-                state.wait_for(|state| state.applied >= last).await.is_ok()
+                state.wait_for(|state| state.applied >= read_log_id).await.is_ok()
             }
             Err(error) => {
                 tracing::debug!(

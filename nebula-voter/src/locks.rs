@@ -51,8 +51,8 @@ impl LockService {
 
 impl LockVoters for LockService {
     async fn open(&self, cx: &Context, session: SessionId) -> Result<bool, NotLeading> {
-        let known = cx.caller().map(|caller| &*caller.name).filter(|name| !name.is_empty());
-        let name = known.or_else(|| cx.header(NAME_HEADER)).unwrap_or_default();
+        let caller_name = cx.caller().map(|caller| &*caller.name).filter(|name| !name.is_empty());
+        let name = caller_name.or_else(|| cx.header(NAME_HEADER)).unwrap_or_default();
         let node = name[..name.floor_char_boundary(MAX_NODE_NAME_BYTES)].to_owned();
         let outcome = self.0.apply(Command::Open { session, node }).await?;
         Ok(outcome == Outcome::Done)

@@ -23,7 +23,7 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
             let file = file.clone();
             // Disk I/O may block indefinitely.
             if let Ok(usage) = spawn_blocking(move || disk_usage(&file)).await {
-                engine.disk_stats.send_replace(usage);
+                engine.disk_usage.send_replace(usage);
             }
             sleep(REPORT_INTERVAL).await;
         }

@@ -63,7 +63,7 @@ pub(crate) struct RunTimes {
 struct AppliedRun {
     /// The index of the run's log entry.
     entry: u64,
-    applied: Instant,
+    applied_at: Instant,
     /// Whether the run was applied just after it was written. Otherwise, this voter may have been
     /// offline at the time.
     applied_without_lag: bool,
@@ -76,8 +76,10 @@ impl RunTimes {
             // The other jobs fall back to the wall clock.
             self.times.clear();
         }
-        self.times
-            .insert(name.to_owned(), AppliedRun { entry, applied: now, applied_without_lag: true });
+        self.times.insert(
+            name.to_owned(),
+            AppliedRun { entry, applied_at: now, applied_without_lag: true },
+        );
     }
 
     /// Records that the commit index is now `committed`. This voter has applied the log up to
@@ -120,7 +122,7 @@ impl RunTimes {
     ) -> JobRun {
         let applied = self.times.get(name);
         let applied = applied
-            .map(|run| (now.saturating_duration_since(run.applied), run.applied_without_lag));
+            .map(|run| (now.saturating_duration_since(run.applied_at), run.applied_without_lag));
         let (since_applied, applied_without_lag) = applied.unwrap_or_default();
         stored.with_current_age(wall_clock_ms, voter, since_applied, applied_without_lag)
     }

@@ -151,19 +151,19 @@ pub(crate) struct LockTable {
     sessions: BTreeMap<SessionId, OpenSession>,
     locks: BTreeMap<String, HeldLock>,
     /// Whether a command added after 0.1.0-beta has been applied.
-    #[serde(deserialize_with = "missing_in_old_tables")]
+    #[serde(deserialize_with = "default_if_missing")]
     has_new_commands: bool,
     /// The last runs of periodic jobs.
-    #[serde(deserialize_with = "missing_in_old_tables")]
+    #[serde(deserialize_with = "default_if_missing")]
     runs: BTreeMap<String, KeptRun>,
     /// The ids of the voters expelled in a [recovery](crate::recovery).
-    #[serde(deserialize_with = "missing_in_old_tables")]
+    #[serde(deserialize_with = "default_if_missing")]
     expelled: Vec<u64>,
 }
 
 /// Deserializes a field that is unknown to older releases: they omit it when writing, and ignore it
 /// when reading. Such fields must come last.
-fn missing_in_old_tables<'de, T, D>(bytes: D) -> Result<T, D::Error>
+fn default_if_missing<'de, T, D>(bytes: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
     D: Deserializer<'de>,
@@ -172,11 +172,11 @@ where
 }
 
 impl LockTable {
-    /// Applies a command from a log entry of leader `from`. Appends the locks whose holder changed
+    /// Applies a command from a log entry written by `leader`. Appends the locks whose holder changed
     /// to `changed`.
     pub(crate) fn apply(
         &mut self,
-        from: LeaderId,
+        leader: LeaderId,
         command: &Command,
         changed: &mut Vec<ChangedLock>,
     ) -> Outcome {
@@ -197,7 +197,7 @@ impl LockTable {
             }
             Command::Release { claim, name } => self.remove_claim(name, *claim, changed),
             Command::Close { session } => self.close(*session, changed),
-            Command::Expire { session, by } if *by == from => self.close(*session, changed),
+            Command::Expire { session, by } if *by == leader => self.close(*session, changed),
             Command::Expire { .. } => {}
             Command::KeepRun { claim, name, run } => {
                 self.has_new_commands = true;

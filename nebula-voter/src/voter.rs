@@ -128,8 +128,8 @@ impl Voter {
         self,
         node: &Node,
     ) -> Pin<Box<dyn Future<Output = Result<RunningVoter, VoterError>> + Send + '_>> {
-        let owned = node.clone();
-        let start = SpawnOnDrop::new(node.runtime(), async move { self.start(&owned).await });
+        let owned_node = node.clone();
+        let start = SpawnOnDrop::new(node.runtime(), async move { self.start(&owned_node).await });
         Box::pin(start.or_report(|started| {
             if let Err(error) = started {
                 tracing::error!(target: "nebula_voter::voter", %error, "cannot start the voter");

@@ -251,8 +251,8 @@ fn error_outliers(snapshot: &ClusterSnapshot, all_edges: &[Edge<'_>]) -> Vec<Fin
             let peer_percent = percent(all_errors - errors, peer_calls);
             let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
             // Callers send few calls to an ejected node, so its earlier successes hide its errors.
-            let ejecting = edges.iter().filter_map(|edge| edge.ejecting_error());
-            let is_ejected = ejecting.count() > 0;
+            let ejection_errors = edges.iter().filter_map(|edge| edge.ejecting_error());
+            let is_ejected = ejection_errors.count() > 0;
             let last = edges.iter().filter_map(|edge| edge.calls.last_error.as_ref());
             let last = last.min_by_key(|error| error.age);
             let is_outlier = *errors >= MIN_SERVED_CALLS

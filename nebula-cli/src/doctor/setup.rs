@@ -101,9 +101,9 @@ pub(super) fn check_clocks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     fn clock_skew(response: &ReportResponse) -> Option<(Duration, Duration)> {
         let remote_time = response.report.as_ref().ok()?.time;
         // The node read its clock at some point during the call.
-        let queried = response.received_at.checked_sub(response.elapsed)?;
+        let sent_at = response.received_at.checked_sub(response.elapsed)?;
         let distance = |a: SystemTime, b: SystemTime| a.duration_since(b).unwrap_or_default();
-        Some((distance(remote_time, response.received_at), distance(queried, remote_time)))
+        Some((distance(remote_time, response.received_at), distance(sent_at, remote_time)))
     }
     let skewed = snapshot.responses.iter().filter_map(|response| {
         let (ahead, behind) = clock_skew(response)?;
@@ -139,9 +139,9 @@ pub(super) fn check_contracts(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     for (node, report) in reports(&snapshot.responses) {
         for conflict in &report.contract_conflicts {
             let modules = BTreeSet::from([&conflict.module, &conflict.other_module]);
-            let shown = pairs.entry((&conflict.service, modules)).or_insert((node, conflict));
-            if conflict.is_served && !shown.1.is_served {
-                *shown = (node, conflict);
+            let example = pairs.entry((&conflict.service, modules)).or_insert((node, conflict));
+            if conflict.is_served && !example.1.is_served {
+                *example = (node, conflict);
             }
         }
     }

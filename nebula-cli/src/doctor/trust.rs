@@ -50,13 +50,13 @@ pub(super) fn check_trust(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 fn check_rotation(members: &Members<'_>) -> Option<Finding> {
     let accepted = members.statuses().find_map(|status| status.accepted_cookie.as_ref())?;
     let used = BTreeSet::from_iter(members.statuses().filter_map(|status| status.cookie.as_ref()));
-    let lacking = |secret: &String| {
-        let holds = |it: &TrustStatus| {
+    let nodes_rejecting = |secret: &String| {
+        let accepts_secret = |it: &TrustStatus| {
             [&it.cookie, &it.accepted_cookie].iter().any(|it| it.as_ref() == Some(secret))
         };
-        members.names(|status| status.cookie.is_some() && !holds(status))
+        members.names(|status| status.cookie.is_some() && !accepts_secret(status))
     };
-    if let Some((secret, names)) = used.iter().find_map(|it| Some((it, lacking(it)?))) {
+    if let Some((secret, names)) = used.iter().find_map(|it| Some((it, nodes_rejecting(it)?))) {
         let text = format!("the secret {secret} is in use, but not accepted by {names}");
         let remedy =
             "make these nodes accept it; until then, they reject connections from its users";
@@ -79,7 +79,7 @@ fn check_rotation(members: &Members<'_>) -> Option<Finding> {
             "finish the swap before you drop the old secret",
         ));
     }
-    Some(match lacking(accepted) {
+    Some(match nodes_rejecting(accepted) {
         Some(names) => notice(
             FindingId::SecretRotating,
             format!("all nodes use the secret {first}; {accepted} is not accepted by {names}"),
@@ -127,20 +127,20 @@ fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
         let short_id: String = authority.chars().take(8).collect();
         let holders = members
             .names(|it| it.certificate.as_ref().is_some_and(|it| it.authority == **authority));
-        let lacking = members.names_including_unknown(|status| {
+        let distrusting_nodes = members.names_including_unknown(|status| {
             status.is_none_or(|it| it.certificate.is_some() && !it.authorities.contains(authority))
         });
-        match (holders, lacking) {
-            (Some(holders), Some(lacking)) => problem(
+        match (holders, distrusting_nodes) {
+            (Some(holders), Some(distrusting_nodes)) => problem(
                 FindingId::CaUntrusted,
                 format!(
-                    "CA {short_id} has certified {holders}, but is not known to be trusted by {lacking}"
+                    "CA {short_id} has certified {holders}, but is not known to be trusted by {distrusting_nodes}"
                 ),
                 "add the CA to `ca.crt` on these nodes",
             ),
-            (None, Some(lacking)) => notice(
+            (None, Some(distrusting_nodes)) => notice(
                 FindingId::CaUnused,
-                format!("CA {short_id} is not known to be trusted by {lacking}"),
+                format!("CA {short_id} is not known to be trusted by {distrusting_nodes}"),
                 "issue nothing from it yet: add it there if it is new, or remove it on the others if it is old",
             ),
             (None, None) => notice(

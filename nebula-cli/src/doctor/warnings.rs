@@ -264,9 +264,9 @@ fn is_unresolved(seed: &IncidentRow) -> bool {
 }
 
 fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Finding> {
-    let first = incident.first_ms / 1000;
-    let last = incident.last_ms / 1000;
-    let rule = rule(incident.kind).filter(|rule| last <= rule.retention_seconds)?;
+    let seconds_since_first = incident.first_ms / 1000;
+    let seconds_since_last = incident.last_ms / 1000;
+    let rule = rule(incident.kind).filter(|rule| seconds_since_last <= rule.retention_seconds)?;
     let up_nodes = || snapshot.nodes.iter().filter(|node| node.state == MemberState::Up);
     let relays = || up_nodes().filter(|node| node.is_relay());
     let is_expected = match incident.kind {
@@ -290,17 +290,19 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
             .any(|metrics| metrics.uptime_seconds <= RELAY_STARTUP_SECONDS),
         _ => false,
     };
-    let when = if last <= ONGOING_SECONDS && first > last {
-        format!("started {} ago", age(first))
+    let when = if seconds_since_last <= ONGOING_SECONDS && seconds_since_first > seconds_since_last
+    {
+        format!("started {} ago", age(seconds_since_first))
     } else {
-        format!("{} ago", age(last))
+        format!("{} ago", age(seconds_since_last))
     };
     let remedy = match incident.kind {
         IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
         _ => rule.remedy,
     };
     let finding = notice(rule.id, format!("{} ({when})", incident.text), remedy);
-    let is_problem = !is_expected && rule.problem_seconds.is_some_and(|seconds| last <= seconds);
+    let is_problem =
+        !is_expected && rule.problem_seconds.is_some_and(|seconds| seconds_since_last <= seconds);
     Some(Finding { is_problem, ..finding })
 }
 

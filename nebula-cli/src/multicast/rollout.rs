@@ -119,7 +119,7 @@ impl<'a> Rollout<'a> {
         results: &mut Results,
     ) -> CommandResult {
         let mut entries = entries.enumerate();
-        let mut checked = 0;
+        let mut health_checked_count = 0;
         results.show_progress();
         while let Some((index, entry)) = entries.next().await {
             let list = match &entry.result {
@@ -132,12 +132,12 @@ impl<'a> Rollout<'a> {
             results.show_progress();
             self.stop_after_too_many_failures();
             if (index + 1).is_multiple_of(batch) && index + 1 < self.planned_names.len() {
-                self.end_batch(checked).await;
-                checked = self.done.len();
+                self.end_batch(health_checked_count).await;
+                health_checked_count = self.done.len();
             }
         }
-        if self.command.multicast.health_check.is_some() && checked < self.done.len() {
-            self.end_batch(checked).await;
+        if self.command.multicast.health_check.is_some() && health_checked_count < self.done.len() {
+            self.end_batch(health_checked_count).await;
         }
         Ok(())
     }

@@ -281,12 +281,12 @@ fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
         causes.insert(ServiceCause::CallsFail);
         reasons.push(format!("calls from {} fail", join_limited(&stats.failing_callers, 4)));
     }
-    let should_run = [ServiceCause::Standby, ServiceCause::Failed, ServiceCause::NotReady];
+    let unintended_causes = [ServiceCause::Standby, ServiceCause::Failed, ServiceCause::NotReady];
     let is_past_grace_period =
         stats.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
     let is_unexpectedly_down = !stats.failing_callers.is_empty()
         || departed.first().is_some_and(|last| !last.has_left)
-        || is_past_grace_period && should_run.iter().any(|cause| causes.contains(cause));
+        || is_past_grace_period && unintended_causes.iter().any(|cause| causes.contains(cause));
     (!reasons.is_empty()).then(|| ServiceRow {
         service: name.to_owned(),
         state: ServiceHealth::NoNode,

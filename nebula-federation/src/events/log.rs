@@ -194,7 +194,7 @@ impl Log {
             };
         }
         self.cursor(|run, range| {
-            starts.get(&run).map_or(range.end, |appended_at| range.first.max(*appended_at))
+            starts.get(&run).map_or(range.end, |start| range.first.max(*start))
         })
     }
 

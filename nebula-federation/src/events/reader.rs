@@ -104,11 +104,11 @@ impl Reader {
     /// Changes the checkpoint and the position.
     pub(super) fn update_progress<T>(
         &self,
-        update_progress: impl FnOnce(&mut Checkpoint, &mut EventCursor) -> T,
+        update: impl FnOnce(&mut Checkpoint, &mut EventCursor) -> T,
     ) -> T {
         let state = &mut *self.import.state.lock();
         state.version += 1;
-        update_progress(state.checkpoint.get_or_insert_default(), &mut state.position)
+        update(state.checkpoint.get_or_insert_default(), &mut state.position)
     }
 
     async fn read(&self) {

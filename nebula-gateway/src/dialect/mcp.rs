@@ -109,10 +109,10 @@ fn adapt_output(keywords: &mut Keywords) {
     // The unit variants of a union have been opened already.
     for variant in &mut variants {
         if let Some(Value::Array(alternatives)) = variant.get("anyOf")
-            && let [units, last] = alternatives.as_slice()
+            && let [unit_variants, last] = alternatives.as_slice()
             && *last == other
         {
-            *variant = units.clone();
+            *variant = unit_variants.clone();
         }
     }
     variants.push(other);
@@ -128,19 +128,19 @@ fn inline(mut schema: Value) -> Value {
     let mut inliner = Inliner {
         definitions: &definitions,
         stack: Vec::new(),
-        kept: BTreeSet::new(),
+        not_inlined: BTreeSet::new(),
         pending: Vec::new(),
         budget: MAX_INLINED_BYTES,
     };
     inliner.expand(&mut schema, 0);
-    let mut kept = Keywords::new();
+    let mut remaining_definitions = Keywords::new();
     while let Some((name, definition)) = inliner.pending.pop() {
         let mut definition = definition.clone();
         inliner.expand(&mut definition, 0);
-        kept.insert(name.clone(), definition);
+        remaining_definitions.insert(name.clone(), definition);
     }
-    if let Some(keywords) = schema.as_object_mut().filter(|_| !kept.is_empty()) {
-        keywords.insert("$defs".to_owned(), kept.into());
+    if let Some(keywords) = schema.as_object_mut().filter(|_| !remaining_definitions.is_empty()) {
+        keywords.insert("$defs".to_owned(), remaining_definitions.into());
     }
     schema
 }
@@ -150,7 +150,7 @@ struct Inliner<'d> {
     /// The definitions that are being inlined.
     stack: Vec<&'d String>,
     /// The definitions that stay in `$defs`, and those of them that are not expanded yet.
-    kept: BTreeSet<&'d String>,
+    not_inlined: BTreeSet<&'d String>,
     pending: Vec<(&'d String, &'d Value)>,
     /// In bytes.
     budget: usize,
@@ -164,7 +164,7 @@ impl Inliner<'_> {
         let (Some((name, definition)), Value::Object(keywords)) = (found, schema) else { return };
         if self.budget > 0
             && depth < MAX_INLINED_DEPTH
-            && !self.kept.contains(name)
+            && !self.not_inlined.contains(name)
             && !self.stack.contains(&name)
             // Both would have `properties` or a union, which cannot be merged.
             && !["properties", "oneOf", "anyOf"].iter().any(|it| keywords.contains_key(*it))
@@ -174,11 +174,11 @@ impl Inliner<'_> {
             self.stack.push(name);
             self.expand(&mut inlined, depth + 1);
             self.stack.pop();
-            if let (false, Value::Object(inlined)) = (self.kept.contains(name), inlined) {
+            if let (false, Value::Object(inlined)) = (self.not_inlined.contains(name), inlined) {
                 return merge(keywords, inlined);
             }
         }
-        if self.kept.insert(name) {
+        if self.not_inlined.insert(name) {
             self.pending.push((name, definition));
         }
         if let Some(json_type) = definition.get("type").filter(|json_type| *json_type == "object") {

@@ -145,18 +145,19 @@ impl RunningFeed {
         let mut fanout = self.fanout.lock();
         let resume_at = last_id.and_then(|id| self.parse_position(id));
         let resume_at = resume_at.filter(|position| *position <= fanout.position());
-        let mut first = Vec::new();
+        let mut initial_events = Vec::new();
         if resume_at.is_none() {
-            first.extend(last_id.map(|_| Message::Missed(None)));
-            first.extend(fanout.retained(&filter));
+            initial_events.extend(last_id.map(|_| Message::Missed(None)));
+            initial_events.extend(fanout.retained(&filter));
         }
         let position = resume_at.unwrap_or(fanout.position());
         let cursor = fanout.join(filter, position);
         drop(fanout);
-        let first = first.into_iter().map(|message| with_message(Event::default(), message));
+        let initial_events =
+            initial_events.into_iter().map(|message| with_message(Event::default(), message));
         // A browser remembers an id without data, but dispatches no event.
-        let first = stream::iter(first.chain([self.event_at(position)]));
-        first.chain(stream::unfold((self, cursor), |(feed, mut cursor)| async move {
+        let initial_events = stream::iter(initial_events.chain([self.event_at(position)]));
+        initial_events.chain(stream::unfold((self, cursor), |(feed, mut cursor)| async move {
             Some((feed.next(&mut cursor).await?, (feed, cursor)))
         }))
     }

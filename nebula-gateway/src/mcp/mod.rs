@@ -126,9 +126,9 @@ impl McpServer {
             }
             ("ping", ProtocolFamily::Handshake) => json!({}).into(),
             ("server/discover", ProtocolFamily::Stateless) => {
-                let found =
+                let discovery =
                     json!({ "supportedVersions": versions(), "capabilities": capabilities });
-                with_cache_hints(found, true).into()
+                with_cache_hints(discovery, true).into()
             }
             ("tools/list", _) => self.list(message, protocol_family, &request).await?.into(),
             ("tools/call", _) => self.call(message, request).await?,
@@ -200,9 +200,8 @@ impl McpServer {
             Ok(checked) => (Ok(checked.arguments), checked.warning),
             Err(status) => (Err(status), None),
         };
-        let called =
-            async { tool::call(tool, arguments?, &mut request, self.reader.max_body).await };
-        let (text, structured) = match called.await {
+        let call = async { tool::call(tool, arguments?, &mut request, self.reader.max_body).await };
+        let (text, structured) = match call.await {
             Ok(result) => (result.get().to_owned(), Some(result)),
             // The model reads this error, and can fix its arguments or retry.
             Err(failure) => {

@@ -69,7 +69,7 @@ impl Migrator {
         let stage = Mutex::new(Stage::Unusable);
         let migrator =
             Self { schema: schema.to_owned(), connection, stage, status: Mutex::default() };
-        let mut applied = None;
+        let mut last_applied_mode = None;
         loop {
             let Progress { stage, next, is_owner } = migrator.progress().await?;
             let mode = match next {
@@ -77,18 +77,20 @@ impl Migrator {
                     migrator.set_status(None);
                     return Ok(migrator);
                 }
-                Some(Step::Prepare) if applied.is_some() && stage == Stage::Unusable => {
+                Some(Step::Prepare) if last_applied_mode.is_some() && stage == Stage::Unusable => {
                     let message = format!(
                         "the jobs table in schema `{schema}` is incomplete after its migration"
                     );
                     return Err(JobsError::Invalid(message));
                 }
                 Some(Step::Prepare)
-                    if is_owner && applied.is_none() || stage == Stage::Unusable =>
+                    if is_owner && last_applied_mode.is_none() || stage == Stage::Unusable =>
                 {
                     Mode::Prepare
                 }
-                Some(Step::AddColumns) if is_owner && applied != Some(Mode::TryAddColumns) => {
+                Some(Step::AddColumns)
+                    if is_owner && last_applied_mode != Some(Mode::TryAddColumns) =>
+                {
                     Mode::TryAddColumns
                 }
                 Some(_) => {
@@ -97,7 +99,7 @@ impl Migrator {
                 }
             };
             let Err(error) = migrator.apply(&migrator.connection, mode).await else {
-                applied = Some(mode);
+                last_applied_mode = Some(mode);
                 continue;
             };
             // Another session is migrating, and may be about to make the table usable.

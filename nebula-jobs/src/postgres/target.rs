@@ -144,12 +144,12 @@ fn tls_options(
         ["sslrootcert", "sslcrl", "sslcert", "sslkey"].map(|name| params.take(name));
     let has_tls_files = [&root, &crl, &certificate, &key].iter().any(|it| it.is_some());
     let is_system = root.as_deref() == Some("system");
-    let implied = match params.take("ssl").as_deref() {
+    let default_mode = match params.take("ssl").as_deref() {
         _ if is_system => "verify-full",
         Some("true") => "require",
         _ => "prefer",
     };
-    let name = params.take("sslmode").unwrap_or_else(|| implied.into());
+    let name = params.take("sslmode").unwrap_or_else(|| default_mode.into());
     let (mode, fallback_ssl_mode) = match name.as_str() {
         "disable" => (SslMode::Disable, None),
         "allow" => (SslMode::Disable, Some(SslMode::Require)),
@@ -266,13 +266,13 @@ fn driver_config(mut params: RemainingParams) -> Result<Config, String> {
 
 fn addresses(config: &Config) -> impl Iterator<Item = (String, u16)> {
     let ports = config.get_ports();
-    config.get_hosts().iter().enumerate().map(|(at, host)| {
+    config.get_hosts().iter().enumerate().map(|(index, host)| {
         let host = match host {
             Host::Tcp(name) => name.clone(),
             #[cfg(unix)]
             Host::Unix(folder) => folder.display().to_string(),
         };
-        (host, *ports.get(at).or(ports.first()).unwrap_or(&5432))
+        (host, *ports.get(index).or(ports.first()).unwrap_or(&5432))
     })
 }
 

@@ -102,9 +102,10 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
             runner.maintain(),
         )
     };
-    let renewing = Arc::clone(&runner);
+    let renewer_runner = Arc::clone(&runner);
     let renewer = tokio::spawn(
-        async move { renewing.leases.renew_periodically(&renewing.queue).await }.boxed(),
+        async move { renewer_runner.leases.renew_periodically(&renewer_runner.queue).await }
+            .boxed(),
     );
     tokio::select! {
         biased;
@@ -173,10 +174,10 @@ impl Runner {
     /// Never returns.
     async fn maintain(&self) {
         let Queue { name, store, health, .. } = &*self.queue;
-        let mut unknown = BTreeSet::new();
+        let mut warned_methods = BTreeSet::new();
         loop {
             health.record(name, "count jobs", &metrics::report_counts(&self.queue).await);
-            self.warn_of_unknown_methods(&mut unknown);
+            self.warn_of_unknown_methods(&mut warned_methods);
             sleep(MAINTENANCE_INTERVAL).await;
             let mut has_more = Ok(true);
             while has_more == Ok(true) {

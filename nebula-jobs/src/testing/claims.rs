@@ -187,8 +187,10 @@ impl Row {
     }
 
     fn shorten_lease(&mut self, outcome: Outcome, now: SystemTime) {
-        self.lease =
-            outcome.max_retained_lease().zip(self.lease).map(|(kept, end)| end.min(now + kept));
+        self.lease = outcome
+            .max_retained_lease()
+            .zip(self.lease)
+            .map(|(max_retained, end)| end.min(now + max_retained));
     }
 
     fn finish(&mut self, result: &AttemptResult, now: SystemTime) {

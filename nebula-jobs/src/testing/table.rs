@@ -217,25 +217,26 @@ impl Table {
         }
         let now = self.now();
         let stage = |job: &&NewJob| {
-            let taken = unique_key(job).and_then(|key| self.unique_keys.get(&key)).filter(|key| {
-                key.transaction == transaction
-                    || key.until > now
-                    || self.rows.contains_key(&key.job)
-            });
-            let taken = taken.map(|key| key.job);
-            if let Some(id) = taken.filter(|_| !job.is_debounced) {
+            let existing =
+                unique_key(job).and_then(|key| self.unique_keys.get(&key)).filter(|key| {
+                    key.transaction == transaction
+                        || key.until > now
+                        || self.rows.contains_key(&key.job)
+                });
+            let existing = existing.map(|key| key.job);
+            if let Some(id) = existing.filter(|_| !job.is_debounced) {
                 return Inserted { id, is_new: false };
             }
             let is_waiting = |row: &Row| row.token.is_none() && !row.held && !row.failed;
-            let replaced = taken.filter(|id| self.rows.get(id).is_none_or(is_waiting));
+            let replaced = existing.filter(|id| self.rows.get(id).is_none_or(is_waiting));
             let id = replaced.unwrap_or_else(|| {
                 self.last_ids.0 += 1;
                 self.last_ids.0
             });
             self.update(id, |row| row.is_locked = true);
             let until = now + job.unique_for;
-            let taken = UniqueKey { job: id, until, transaction };
-            self.unique_keys.extend(unique_key(job).map(|key| (key, taken)));
+            let reservation = UniqueKey { job: id, until, transaction };
+            self.unique_keys.extend(unique_key(job).map(|key| (key, reservation)));
             self.uncommitted.entry(transaction).or_default().push(Row::new(id, job, now));
             Inserted { id, is_new: replaced.is_none() }
         };

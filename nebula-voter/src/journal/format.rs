@@ -116,7 +116,7 @@ pub(super) fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Whether a valid record starts anywhere in `tail`. Only the last write can be torn.
 fn has_record(tail: &[u8]) -> bool {
-    (0..tail.len()).any(|at| tail.get(at..).and_then(split_record).is_some())
+    (0..tail.len()).any(|offset| tail.get(offset..).and_then(split_record).is_some())
 }
 
 /// Whether `tail`, at `offset` in the file, is a record that was written completely and damaged
