@@ -139,10 +139,10 @@ impl From<AddrParseError> for Error {
 
 impl From<ConfigError> for Error {
     fn from(error: ConfigError) -> Self {
-        let text = Self::from_display(&error);
+        let converted = Self::from_display(&error);
         match error {
-            ConfigError::Read { source, .. } => text.caused_by(source),
-            error => text.caused_by(error),
+            ConfigError::Read { source, .. } => converted.caused_by(source),
+            error => converted.caused_by(error),
         }
     }
 }

@@ -35,9 +35,9 @@ pub const TARGETS: &[Target] = &[
 
 fn keys(bytes: &[u8]) {
     if let Some(round_tripped) =
-        exchange::read(bytes).and_then(|read| postcard::to_stdvec(&read).ok())
+        exchange::decode_request(bytes).and_then(|request| postcard::to_stdvec(&request).ok())
     {
-        assert!(exchange::read(&round_tripped).is_some(), "round trip failed");
+        assert!(exchange::decode_request(&round_tripped).is_some(), "round trip failed");
     }
     let _ = postcard::from_bytes::<Answer<macula::identity::NodeId>>(bytes);
 }

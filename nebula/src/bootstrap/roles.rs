@@ -55,9 +55,9 @@ pub(crate) enum NodeStartDecision {
     /// The node serves its configured services.
     Serve,
     /// The node runs as a client only: its calls go to other nodes.
-    ClientOnly { why: String },
+    ClientOnly { reason: String },
     /// The node does not start.
-    Reject { why: String },
+    Reject { reason: String },
 }
 
 /// Decides how the node starts. A node has a role if the role's name equals one of its tags or its
@@ -79,11 +79,11 @@ pub(crate) fn decide_start(
     if missing.is_empty() && (has_built_role || roles.carried().next().is_none()) {
         return NodeStartDecision::Serve;
     }
-    let why = describe_mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
+    let reason = describe_mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
     if generic_on_mismatch {
-        NodeStartDecision::ClientOnly { why }
+        NodeStartDecision::ClientOnly { reason }
     } else {
-        NodeStartDecision::Reject { why }
+        NodeStartDecision::Reject { reason }
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
     fn refusal(roles: Roles, name: &str, tags: &[&str]) -> String {
         let tags: Vec<_> = tags.iter().map(|tag| tag.to_string()).collect();
         match decide_start(Some(roles), name, &tags, false) {
-            NodeStartDecision::Reject { why } => why,
+            NodeStartDecision::Reject { reason } => reason,
             other => panic!("{other:?}"),
         }
     }

@@ -211,10 +211,10 @@ impl Node {
             let grace_left = grace.saturating_sub(started_at.elapsed());
             join_all(services.iter().map(|service| service.drain(grace_left).boxed())).await;
         };
-        let (only_here, movable): (Vec<_>, Vec<_>) =
+        let (without_other_provider, movable): (Vec<_>, Vec<_>) =
             services.into_iter().partition(|it| others_serving(self, it.name()).is_empty());
         let drain_after_calls = async {
-            if only_here.is_empty() {
+            if without_other_provider.is_empty() {
                 return;
             }
             // Without another provider, the calls in flight would find no actor.
@@ -222,7 +222,7 @@ impl Node {
             self.admitted_work_finished(grace / 2).await;
             // `on_leave` may save through another task, whose calls are not nested.
             self.calls().slots.all().iter().for_each(|served| served.lift_restriction());
-            drain(only_here).await;
+            drain(without_other_provider).await;
         };
         tokio::join!(drain(movable), drain_after_calls);
         actors

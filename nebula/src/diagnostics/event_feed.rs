@@ -6,7 +6,7 @@ use super::event_watch::{EventWatch, Tapped, WatchedEvent};
 use crate::builtin::spawn;
 use crate::node::Node;
 use crate::pubsub::WantedEvents;
-use crate::pubsub::feed::{FeedItem, loss, subscribe, supports_feeds};
+use crate::pubsub::feed::{FeedItem, missed_item, subscribe, supports_feeds};
 use crate::service::instance::ServiceError;
 
 /// The batches that wait for the reader. Further events stay in the publishers' queues.
@@ -40,7 +40,7 @@ async fn run(node: Node, name: String, items: mpsc::Sender<Vec<FeedItem>>) {
             None
         }
     };
-    let filter = WantedEvents { name, key: None, begins_with_last: true };
+    let filter = WantedEvents { name, key: None, replays_retained: true };
     let EventWatch(mut taps) = match service {
         Some(_) => EventWatch::with_publishers(&node, filter, |it| !supports_feeds(it)),
         None => EventWatch::with_publishers(&node, filter, |_| true),
@@ -67,5 +67,5 @@ fn to_items(tapped: Tapped) -> Vec<FeedItem> {
         return vec![FeedItem::Missed { key: None, count: None }];
     };
     let event = FeedItem::Event { key: Some(key.to_string()), json, published, is_replay: true };
-    loss(missed).into_iter().chain([event]).collect()
+    missed_item(missed).into_iter().chain([event]).collect()
 }

@@ -69,9 +69,9 @@ impl EventWatch {
         node: &Node,
         name: String,
         key: Option<String>,
-        begins_with_last: bool,
+        replays_retained: bool,
     ) -> Self {
-        Self::with_publishers(node, WantedEvents { name, key, begins_with_last }, |_| true)
+        Self::with_publishers(node, WantedEvents { name, key, replays_retained }, |_| true)
     }
 
     /// Taps only the publishers that pass `is_tapped`.
@@ -164,9 +164,9 @@ async fn tap_publisher(
     let mut copies = if publisher.id == node.id() {
         service::events(node.clone(), filter).map(Ok).boxed()
     } else {
-        let WantedEvents { name, key, begins_with_last } = filter;
+        let WantedEvents { name, key, replays_retained } = filter;
         let client = NodeDiagnosticsClient::new(node);
-        let retained = if begins_with_last {
+        let retained = if replays_retained {
             Some(client.last_events(name.clone()).to(publisher.id).no_wait().await)
         } else {
             None

@@ -19,8 +19,8 @@
 //! Every node serves them through the unlisted service `nebula.node`, which the CLI and its
 //! dashboard use.
 
-pub(crate) mod ask;
 mod calls;
+pub(crate) mod client;
 mod contract;
 mod departures_file;
 mod drain;

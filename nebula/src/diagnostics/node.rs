@@ -9,7 +9,7 @@ use crate::client::error::CallError;
 use crate::cluster::Selector;
 #[cfg(feature = "json")]
 use crate::diagnostics::{EventWatch, describe_event};
-use crate::diagnostics::{NodeReport, RouteView, ask};
+use crate::diagnostics::{NodeReport, RouteView, client};
 use crate::keyed::ObjectsReport;
 use crate::node::cluster::ClusterHandle;
 use crate::node::history::ClusterHistory;
@@ -28,7 +28,7 @@ impl ClusterHandle<'_> {
     ///
     /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
-        ask::report(self.0, node).await
+        client::report(self.0, node).await
     }
 
     /// Asks the node `from` how it would route a call of a method now, with the selector `on` or
@@ -56,7 +56,7 @@ impl ClusterHandle<'_> {
         method: &str,
         on: Option<&Selector>,
     ) -> Result<RouteView, CallError> {
-        ask::route_view(self.0, from, (service, method), on).await
+        client::route_view(self.0, from, (service, method), on).await
     }
 
     /// Returns which nodes joined, left or were lost in the last day, as seen by this node and up
@@ -75,7 +75,7 @@ impl ClusterHandle<'_> {
     /// # }
     /// ```
     pub async fn history(self) -> ClusterHistory {
-        self.0.run_in_runtime(ask::cluster_history(self.0).boxed()).await
+        self.0.run_in_runtime(client::cluster_history(self.0).boxed()).await
     }
 
     /// Notifies all nodes that the lost node `name` is not expected back, so that it is no longer
@@ -93,7 +93,7 @@ impl ClusterHandle<'_> {
     /// If the future is dropped, some nodes may not have been notified. It is safe to call this
     /// again.
     pub async fn forget(self, name: &str) -> bool {
-        ask::forget(self.0, name).await
+        client::forget(self.0, name).await
     }
 
     /// Fetches a node's metrics for the last `span`, up to four hours: one value per
@@ -118,7 +118,7 @@ impl ClusterHandle<'_> {
         node: NodeId,
         span: Duration,
     ) -> Result<Vec<PastFigures>, CallError> {
-        ask::metrics_history(self.0, node, span).await
+        client::metrics_history(self.0, node, span).await
     }
 
     /// Lists the busiest actors of a [keyed](crate::keyed) service on a node. `most` limits their
@@ -150,7 +150,7 @@ impl ClusterHandle<'_> {
         key: Option<&str>,
         most: u32,
     ) -> Result<Option<ObjectsReport>, CallError> {
-        ask::actors(self.0, node, (service, key), most).await
+        client::actors(self.0, node, (service, key), most).await
     }
 
     /// Takes a node out of rotation until it is [resumed](Self::resume) or restarted.
@@ -180,7 +180,7 @@ impl ClusterHandle<'_> {
     ///
     /// If the future is dropped, the change applies either to all services of the node or to none.
     pub async fn drain(self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
-        self.0.run_in_runtime(ask::drain(self.0, node, within).boxed()).await
+        self.0.run_in_runtime(client::drain(self.0, node, within).boxed()).await
     }
 
     /// Puts a [drained](Self::drain) node back into rotation. Returns an error message for each
@@ -194,7 +194,7 @@ impl ClusterHandle<'_> {
     ///
     /// If the future is dropped, the change applies either to all services of the node or to none.
     pub async fn resume(self, node: NodeId) -> Result<Vec<String>, CallError> {
-        self.0.run_in_runtime(ask::resume(self.0, node).boxed()).await
+        self.0.run_in_runtime(client::resume(self.0, node).boxed()).await
     }
 
     /// Fetches the [JSON schema](crate::codec::json_schema) of the event type of this name, in the

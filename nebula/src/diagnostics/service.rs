@@ -53,13 +53,13 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent> {
-        let filter = WantedEvents { name, key, begins_with_last: false };
+        let filter = WantedEvents { name, key, replays_retained: false };
         let events = self.node().map(|node| events(node, filter));
         stream::iter(events).flatten().map(|timed| timed.event)
     }
 
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent> {
-        let filter = WantedEvents { name, key: None, begins_with_last: true };
+        let filter = WantedEvents { name, key: None, replays_retained: true };
         stream::iter(self.node().map(|node| events(node, filter))).flatten()
     }
 

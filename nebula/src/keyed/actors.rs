@@ -107,7 +107,7 @@ impl<T: Send + 'static> Waiter for MailboxWaiter<T> {
 pub(crate) struct Actors<T: Send + 'static> {
     pub(super) table: Mutex<ActorTable<T>>,
     pub(super) loader: LoaderFn<T>,
-    pub(super) leave: OnLeaveFn<T>,
+    pub(super) on_leave: OnLeaveFn<T>,
     pub(super) info: &'static ServiceInfo,
     /// The limits of the service's attributes. A call passes them after it has waited for its
     /// actor.
@@ -138,7 +138,7 @@ impl<T: Send + 'static> Actors<T> {
     pub(crate) fn new(
         info: &'static ServiceInfo,
         loader: LoaderFn<T>,
-        leave: OnLeaveFn<T>,
+        on_leave: OnLeaveFn<T>,
     ) -> Self {
         let gates = ServiceGates::new(info);
         // Methods use this gate only if the service sets a limit.
@@ -146,7 +146,7 @@ impl<T: Send + 'static> Actors<T> {
         Self {
             table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
             loader,
-            leave,
+            on_leave,
             info,
             gates,
             loader_gate,
@@ -159,7 +159,7 @@ impl<T: Send + 'static> Actors<T> {
     }
 
     /// A single actor without a node, which receives the calls for all keys.
-    pub(crate) fn single(info: &'static ServiceInfo, actor: T, leave: OnLeaveFn<T>) -> Self {
+    pub(crate) fn single(info: &'static ServiceInfo, actor: T, on_leave: OnLeaveFn<T>) -> Self {
         const ACTOR_DROPPED: &str = "the actor of this local client was dropped because one of its calls \
          panicked or timed out";
         let actor = Mutex::new(Some(actor));
@@ -167,7 +167,7 @@ impl<T: Send + 'static> Actors<T> {
             let actor = actor.lock().take().ok_or_else(|| Refusal::Failed(ACTOR_DROPPED.into()));
             std::future::ready(actor).boxed()
         });
-        let actors = Self { is_single_actor: true, ..Self::new(info, loader, leave) };
+        let actors = Self { is_single_actor: true, ..Self::new(info, loader, on_leave) };
         actors.with_table(|table| {
             table.set_availability(Availability::Serving);
             table.mark_peers_discovered();

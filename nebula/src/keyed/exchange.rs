@@ -51,7 +51,7 @@ pub(crate) enum Message<'m> {
 
 /// Reads a request.
 #[inline]
-pub(crate) fn read(body: &[u8]) -> Option<(bool, Message<'_>)> {
+pub(crate) fn decode_request(body: &[u8]) -> Option<(bool, Message<'_>)> {
     postcard::from_bytes(Some(body).filter(|body| body.len() <= MAX_MESSAGE_BYTES)?).ok()
 }
 
@@ -100,7 +100,8 @@ impl<T: Send + 'static> ClaimHandler<T> {
     fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, HandlerError> {
         let actors = self.0.upgrade().ok_or(HandlerError::Draining)?;
         let malformed = |reason: &str| HandlerError::Malformed(reason.to_owned());
-        let (is_exclusive, message) = read(body).ok_or_else(|| malformed("unknown message"))?;
+        let (is_exclusive, message) =
+            decode_request(body).ok_or_else(|| malformed("unknown message"))?;
         actors.refresh_availability();
         let settings = actors.table.lock().settings();
         if is_exclusive != settings.is_exclusive {

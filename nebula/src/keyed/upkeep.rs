@@ -102,8 +102,8 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         });
         self.actors.cancels_with_caller.store(host_context.settings.cancels_with_caller, Relaxed);
         if host_context.is_global {
-            let hidden = exchange::service(&self.actors, &host_context.claim_service_name);
-            host_context.mesh.serve(hidden).map_err(Error::new)?;
+            let claim_service = exchange::service(&self.actors, &host_context.claim_service_name);
+            host_context.mesh.serve(claim_service).map_err(Error::new)?;
         }
         *self.actors.host_context.lock() = Some(Arc::clone(&host_context));
         if let Some(extensions) = host.extensions() {
@@ -309,9 +309,10 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     /// Hands off the actors for which `new_owner` outranks this node, if `new_owner` replies that
     /// it is serving.
     async fn hand_off(&self, new_owner: NodeId) -> NodeId {
-        let mut next = 0;
+        let mut cursor = 0;
         loop {
-            let keys = self.actors.with_table(|table| table.misplaced_actors(new_owner, &mut next));
+            let keys =
+                self.actors.with_table(|table| table.misplaced_actors(new_owner, &mut cursor));
             let notice = Message::Strays(keys.iter().map(|key| &**key).collect());
             if keys.is_empty()
                 || !matches!(self.host_context.send(new_owner, notice).await, Ok(true))
@@ -328,7 +329,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
             while deactivations.len() < MAX_CONCURRENT_DEACTIVATIONS
                 && let Some((turn, reason)) = self.actors.next_deactivation()
             {
-                deactivations.push(self.leave(turn, reason));
+                deactivations.push(self.run_on_leave(turn, reason));
             }
             tokio::select! {
                 biased;
@@ -339,15 +340,15 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     }
 
     /// Runs `on_leave`, unless the actor was discarded or has lost its lock.
-    async fn leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
+    async fn run_on_leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
         let lock = turn.lock();
         let Some(actor) = turn.actor.as_mut().filter(|actor| actor.is_usable()) else { return };
         let key = actor.key.0.clone();
         let now = Instant::now();
         // Casts of `on_leave` may outlast it, so they inherit no deadline.
         let scope = self.actors.scope(key.as_str(), now + TIMEOUT_MAX, Headers::new());
-        let leave = async { (self.actors.leave)(&mut actor.value, reason).await };
-        if let Err(cause) = supervise(scope, (now + ON_LEAVE_TIMEOUT, lock), leave).await {
+        let on_leave = async { (self.actors.on_leave)(&mut actor.value, reason).await };
+        if let Err(cause) = supervise(scope, (now + ON_LEAVE_TIMEOUT, lock), on_leave).await {
             let service = self.host_context.host.service();
             let key = Safe(key.as_str());
             tracing::error!(

@@ -59,7 +59,7 @@ fn parse_uptime(text: &str) -> Option<Duration> {
 /// How long the machine was suspended since the first reading.
 #[derive(Debug)]
 struct SuspendedTime {
-    first: std::time::Instant,
+    first_instant: std::time::Instant,
     first_uptime: Option<Duration>,
     /// When both clocks were last seen to agree.
     last_in_sync: (std::time::Instant, SystemTime),
@@ -76,7 +76,7 @@ impl SuspendedTime {
     fn new(clocks: &SystemClocks, uptime: Option<Duration>) -> Self {
         let last_in_sync = (clocks.instant, clocks.wall_clock);
         Self {
-            first: clocks.instant,
+            first_instant: clocks.instant,
             first_uptime: uptime,
             last_in_sync,
             measured: Duration::ZERO,
@@ -104,7 +104,7 @@ impl SuspendedTime {
             let elapsed = self.first_uptime.and_then(|first| Some(uptime()?.saturating_sub(first)));
             self.last_read_failed = self.first_uptime.is_some() && elapsed.is_none();
             if let Some(elapsed) = elapsed {
-                let awake = clocks.instant - self.first;
+                let awake = clocks.instant - self.first_instant;
                 self.measured = self.measured.max(elapsed.saturating_sub(awake));
             } else if has_diverged {
                 self.assumed += ahead;

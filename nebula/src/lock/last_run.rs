@@ -25,19 +25,19 @@ pub(super) struct LastRun {
     /// Start time in milliseconds since the Unix epoch, by its node's clock.
     started_at_ms: u64,
     /// The age of the run at the instant `measured_at`.
-    ago: Duration,
+    age: Duration,
     measured_at: Instant,
 }
 
 impl LastRun {
     /// A run that begins now.
     pub(super) fn begin() -> Self {
-        Self { started_at_ms: now_ms(), ago: Duration::ZERO, measured_at: Instant::now() }
+        Self { started_at_ms: now_ms(), age: Duration::ZERO, measured_at: Instant::now() }
     }
 
     /// Time since the run started.
     pub(super) fn elapsed(&self) -> Duration {
-        self.ago + self.measured_at.elapsed()
+        self.age + self.measured_at.elapsed()
     }
 }
 
@@ -65,10 +65,10 @@ impl LastRunStore {
             // Without this sync, the job would run at every start of its node.
             let _ = timeout(SYNC_TIMEOUT, self.shared.synced()).await;
         }
-        let (started_at_ms, ago) = latest(recorded, self.shared.get(name), now_ms())?;
+        let (started_at_ms, age_ms) = latest(recorded, self.shared.get(name), now_ms())?;
         Some(LastRun {
             started_at_ms,
-            ago: Duration::from_millis(ago),
+            age: Duration::from_millis(age_ms),
             measured_at: Instant::now(),
         })
     }

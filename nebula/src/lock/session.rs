@@ -316,17 +316,17 @@ impl LockManager {
 
     /// Renews the session, and returns its claims as recorded by the voters.
     async fn renew(&self, session: &VoterSession) -> Result<Option<Vec<(String, u64)>>, LockError> {
-        let sent = Mutex::new(Duration::ZERO);
+        let sent_at = Mutex::new(Duration::ZERO);
 
         let renewed = self.voters.call_leader(LEASE_DURATION, |voters, target| {
-            *sent.lock() = self.clock.now();
+            *sent_at.lock() = self.clock.now();
             voters.renew(session.id).to(target).no_wait()
         });
         let claims = renewed.await?;
         if claims.is_some() {
-            let sent = *sent.lock();
+            let sent_at = *sent_at.lock();
             let mut lease = session.lease.lock();
-            lease.renew(sent, self.clock.now());
+            lease.renew(sent_at, self.clock.now());
         }
         Ok(claims)
     }

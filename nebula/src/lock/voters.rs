@@ -84,14 +84,14 @@ impl VoterClient {
                     return Ok(response);
                 }
                 Err(CallError::App(rejection)) => {
-                    let leader = self.find(rejection.leader.as_deref());
+                    let leader = self.find_by_name(rejection.leader.as_deref());
                     self.set_leader(leader.filter(|leader| !tried.contains(leader)));
                     rejection.to_string()
                 }
-                Err(failed) => {
+                Err(error) => {
                     self.leader
                         .send_if_modified(|leader| leader.take_if(|it| *it == target).is_some());
-                    self.describe_failure(target, &failed)
+                    self.describe_failure(target, &error)
                 }
             };
             tried.insert(target);
@@ -103,8 +103,8 @@ impl VoterClient {
 
     /// Describes why a voter failed. The usual error messages give advice meant for application
     /// calls.
-    fn describe_failure(&self, voter: NodeId, failed: &CallError<NotLeading>) -> String {
-        match failed {
+    fn describe_failure(&self, voter: NodeId, error: &CallError<NotLeading>) -> String {
+        match error {
             CallError::NoProvider(_) | CallError::Deadline(_) | CallError::Disconnected(_) => {
                 let mut voters = self.node.cluster().instances(SERVICE).into_iter();
                 match voters.find(|instance| instance.node == voter) {
@@ -114,7 +114,7 @@ impl VoterClient {
                     None => "a voter has stopped or is unreachable".to_owned(),
                 }
             }
-            failed => failed.to_string(),
+            error => error.to_string(),
         }
     }
 
@@ -125,7 +125,7 @@ impl VoterClient {
     }
 
     /// Finds a voter by node name.
-    fn find(&self, name: Option<&str>) -> Option<NodeId> {
+    fn find_by_name(&self, name: Option<&str>) -> Option<NodeId> {
         let mut voters = self.node.cluster().instances(SERVICE).into_iter();
         voters.find(|voter| Some(&*voter.node_name) == name).map(|voter| voter.node)
     }

@@ -149,15 +149,16 @@ impl Sessions {
         let next = sequencer.next();
         // A publisher that started during a partition has published without knowing of the feed.
         let unseen = first_start.map_or(0, |start| start.saturating_sub(1 + count(0..start)));
-        let mut items = Vec::from_iter(loss(unseen));
-        for OrderedBatch { missed, batch, from } in &ordered {
-            items.extend(loss(missed.saturating_add(batch.head.lost)));
+        let mut items = Vec::from_iter(missed_item(unseen));
+        for OrderedBatch { missed, batch, first_new_seq } in &ordered {
+            items.extend(missed_item(missed.saturating_add(batch.head.lost)));
             let Some(frames) = frames::read(&batch.events) else {
                 items.push(FeedItem::Missed { key: None, count: None });
                 continue;
             };
-            let new = frames.iter().filter(|frame| frame.seq >= *from && self.is_new(frame));
-            items.extend(new.map(|frame| item(frame, batch.head.opened)));
+            let new =
+                frames.iter().filter(|frame| frame.seq >= *first_new_seq && self.is_new(frame));
+            items.extend(new.map(|frame| to_feed_item(frame, batch.head.opened)));
         }
         Some((next, items))
     }
@@ -171,11 +172,11 @@ impl Sessions {
 }
 
 /// Reports lost events of unknown keys, if there are any.
-pub(crate) fn loss(count: u64) -> Option<FeedItem> {
+pub(crate) fn missed_item(count: u64) -> Option<FeedItem> {
     (count > 0).then_some(FeedItem::Missed { key: None, count: Some(count) })
 }
 
-fn item(frame: &EventFrame<'_>, opened: Option<u64>) -> FeedItem {
+fn to_feed_item(frame: &EventFrame<'_>, opened: Option<u64>) -> FeedItem {
     let key = to_json(frame.key).ok();
     if let count @ Some(_) = loss_marker_count(frame) {
         return FeedItem::Missed { key, count };

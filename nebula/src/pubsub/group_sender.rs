@@ -159,16 +159,16 @@ pub(super) async fn dispatch_to_workers(
             Ok(()) = versions.changed() => refresh_workers(&mut workers, &mut health),
             () = wake.notified() => {}
             () = close_timer => {
-                let Some(left) = topic.outbox.lock().close_unused_group(&group) else { continue };
+                let Some(abandoned) = topic.outbox.lock().close_unused_group(&group) else { continue };
                 topic.refresh_cached_flags();
-                if left > 0 {
-                    topic.metrics.dropped(left as u64);
+                if abandoned > 0 {
+                    topic.metrics.dropped(abandoned as u64);
                     let event = topic.info.name;
                     tracing::warn!(
                         target: "nebula::pubsub::group_sender",
                         event,
                         group,
-                        left,
+                        left = abandoned,
                         "events not handled: group has no workers"
                     );
                 }
@@ -267,7 +267,7 @@ async fn dispatch(
             _ => Outcome::Inconclusive,
         };
     }
-    let mut lost = None;
+    let mut inconclusive_error = None;
     let result = match result {
         Ok(reply) => Ok(reply),
         Err(CallError::Panicked { message, .. }) => Ok(HandleReply::Failed(message.into())),
@@ -284,7 +284,7 @@ async fn dispatch(
         Err(error) if error.executed() != Executed::No => {
             // The handler keeps running after the deadline.
             let timed_out = matches!(error, CallError::Deadline(_));
-            lost = Some(error);
+            inconclusive_error = Some(error);
             Err(DispatchFailure::MayHaveRun { timed_out })
         }
         Err(error) => {
@@ -298,7 +298,7 @@ async fn dispatch(
     };
     let has_capacity = !matches!(result, Ok(HandleReply::Busy) | Err(_));
     let job = job.on_reply(worker, result, info.idempotent);
-    if let (None, Some(error)) = (&job, lost) {
+    if let (None, Some(error)) = (&job, inconclusive_error) {
         tracing::warn!(
             target: "nebula::pubsub::group_sender",
             event = info.name,

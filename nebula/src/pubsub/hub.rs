@@ -304,11 +304,11 @@ impl EventSource for PublisherService {
         let peer =
             topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
         let peer = peer.filter(|peer| !peer.is_legacy);
-        let has_other_keys =
+        let has_different_key_type =
             peer.as_ref().is_some_and(|peer| peer.shared_type_key(topic.type_keys).is_none());
         let supports_origins = peer.as_ref().is_some_and(|peer| peer.supports_origins);
         Some(topic.retained_events(
-            wanted.filter(|_| !has_other_keys),
+            wanted.filter(|_| !has_different_key_type),
             peer.is_some(),
             supports_origins,
         ))
@@ -347,16 +347,18 @@ impl Topic {
         let mut update = update.clone();
         let mut outbox = self.outbox.lock();
         let peer = outbox.peers.get_mut(&node);
-        if let Some(peer) = peer.filter(|peer| peer.subscribing_node.since >= update.since) {
-            let other = &peer.subscribing_node;
-            let may_mismatch = other.is_legacy && other.type_keys.event != self.type_keys.event;
+        if let Some(peer) = peer.filter(|peer| peer.subscribing_node.started_at_ms >= update.since)
+        {
+            let subscriber = &peer.subscribing_node;
+            let may_mismatch =
+                subscriber.is_legacy && subscriber.type_keys.event != self.type_keys.event;
             if may_mismatch
                 && self.has_keys
                 && update.only.as_ref().is_some_and(|keys| !keys.is_empty())
             {
-                self.warn_key_mismatch(&other.node);
+                self.warn_key_mismatch(&subscriber.node);
             }
-            if !other.is_legacy && other.shared_type_key(self.type_keys).is_none() {
+            if !subscriber.is_legacy && subscriber.shared_type_key(self.type_keys).is_none() {
                 // The subscriber does not know yet that its keys have a different type.
                 update.only = None;
             }

@@ -364,7 +364,7 @@ impl Topic {
         let frames = frames::read(&ordered.batch.events);
         let frames = frames.unwrap_or_default();
         if !observers.is_empty() && frames.iter().all(|frame| frame.origin.is_none()) {
-            let frames = frames.iter().filter(|frame| frame.seq >= ordered.from);
+            let frames = frames.iter().filter(|frame| frame.seq >= ordered.first_new_seq);
             let events = frames.filter_map(|frame| OpaqueEvent::from_frame(frame, head.run));
             let publisher = publisher.clone();
             let events = Vec::from_iter(events);

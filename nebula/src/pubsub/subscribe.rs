@@ -200,8 +200,9 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         let Self { node, key_selection, buffer, is_lossless, excludes_local, .. } = self;
         Box::pin(in_runtime(node, async move {
             let topic = topic(node)?;
-            let skipped = excludes_local.then_some(node.id());
-            let subscriber = LocalSubscription::new(key_selection?, is_lossless, skipped, buffer);
+            let excluded_node = excludes_local.then_some(node.id());
+            let subscriber =
+                LocalSubscription::new(key_selection?, is_lossless, excluded_node, buffer);
             let registered = register(node, topic, subscriber, E::INFO.keep_last, excludes_local);
             Ok(Subscription::new(registered.await?))
         }))
@@ -341,7 +342,7 @@ impl SubscriptionGuard {
     fn seed_retained(&self, all: Vec<(NodeRef, KeptEvents)>) {
         let mut start_positions = BTreeMap::new();
         let mut evictions = Vec::new();
-        let mut last = Vec::new();
+        let mut retained_events = Vec::new();
         let mut newest = BTreeMap::new();
         for (publisher, retained) in all {
             let publisher = Arc::new(publisher);
@@ -370,26 +371,27 @@ impl SubscriptionGuard {
                 let trace = frame.trace.map(Box::new);
                 let cluster = frame.cluster.map(Arc::from);
                 let event = BufferedEvent { publisher, seq, event, trace, cluster, bytes };
-                last.push((time, key, event));
+                retained_events.push((time, key, event));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
             self.topic.newest_event_times.lock().add(key, *time);
         }
         // Nodes of 0.1.0-beta do not send publish times.
-        last.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
-        last.sort_by_key(|(time, ..)| *time);
-        let last = last.into_iter().map(|((time, _), _, event)| (time, event)).collect();
+        retained_events.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
+        retained_events.sort_by_key(|(time, ..)| *time);
+        let retained_events =
+            retained_events.into_iter().map(|((time, _), _, event)| (time, event)).collect();
         let forgotten = evictions.iter().map(|missed| missed.count).sum();
         self.topic.metrics.missed(MissedReason::NotKept, forgotten);
-        self.subscriber.seed_retained(start_positions, last, evictions);
+        self.subscriber.seed_retained(start_positions, retained_events, evictions);
     }
 }
 
 impl Drop for SubscriptionGuard {
     fn drop(&mut self) {
         let mut subscribers = self.topic.subscribers.write();
-        let narrows = subscribers.remove(self.id);
+        let narrows_filter = subscribers.remove(self.id);
         let is_last = subscribers.len() == 0;
         drop(subscribers);
         self.topic.refresh_cached_flags();
@@ -398,7 +400,7 @@ impl Drop for SubscriptionGuard {
         let topic = Arc::clone(&self.topic);
         let node = self.node.clone();
         // Publishers detect a departing node on their own.
-        if (narrows || is_last) && !node.mesh().is_draining() {
+        if (narrows_filter || is_last) && !node.mesh().is_draining() {
             let epoch = topic.idle_epoch.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
             spawn(&self.node, async move {
                 announce(&topic, &node).await;

@@ -111,8 +111,8 @@ impl LocalSubscription {
         let mut state = self.state.lock();
         let mut accepted = false;
         for &DeliveredEvent { publisher, run, seq, event, trace, cluster, bytes, .. } in events {
-            let begin = state.start_positions.get(&publisher.id);
-            let is_before_start = begin.is_some_and(|&(known, first)| known == run && seq < first);
+            let start = state.start_positions.get(&publisher.id);
+            let is_before_start = start.is_some_and(|&(known, first)| known == run && seq < first);
             if self.excluded_node == Some(publisher.id) || is_before_start {
                 continue;
             }
@@ -146,13 +146,13 @@ impl LocalSubscription {
     pub(super) fn seed_retained(
         &self,
         start_positions: BTreeMap<NodeId, (u64, u64)>,
-        last: Vec<(u64, BufferedEvent<SharedEvent>)>,
+        retained: Vec<(u64, BufferedEvent<SharedEvent>)>,
         evictions: Vec<Missed>,
     ) {
         let first =
             start_positions.iter().map(|(publisher, (_, next))| (*publisher, *next)).collect();
         let mut state = self.state.lock();
-        let replaced = state.buffer.seed_retained(&first, last, evictions);
+        let replaced = state.buffer.seed_retained(&first, retained, evictions);
         state.start_positions.extend(start_positions);
         drop(state);
         drop(replaced);
@@ -249,11 +249,14 @@ impl LocalSubscriptions {
     /// Removes a subscription. Returns whether the publishers' filters should be narrowed.
     pub(super) fn remove(&mut self, id: u64) -> bool {
         let Some(subscriber) = self.all.remove(&id) else { return false };
-        let narrows = self.interests.remove(&subscriber.key_selection, subscriber.is_lossless);
+        let narrows_filter =
+            self.interests.remove(&subscriber.key_selection, subscriber.is_lossless);
         self.lossless.remove(&id);
         self.unfiltered.remove(&id);
         self.with_patterns.remove(&id);
-        let KeySelection::Only(interests) = &subscriber.key_selection else { return narrows };
+        let KeySelection::Only(interests) = &subscriber.key_selection else {
+            return narrows_filter;
+        };
         for key in keys(interests) {
             if let Some(known) = self.by_key.get_mut(key) {
                 known.remove(&id);
@@ -262,7 +265,7 @@ impl LocalSubscriptions {
                 }
             }
         }
-        narrows
+        narrows_filter
     }
 
     pub(super) fn len(&self) -> usize {

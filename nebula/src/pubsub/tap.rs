@@ -50,7 +50,7 @@ pub(crate) struct WantedEvents {
     /// If set, only events that [match this key](has_key) are copied.
     pub(crate) key: Option<String>,
     /// Whether to replay the retained events first, if the type has `keep_last`.
-    pub(crate) begins_with_last: bool,
+    pub(crate) replays_retained: bool,
 }
 
 /// Copies of the events with one name, in all its versions.
@@ -83,7 +83,7 @@ impl EventTap {
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
         let hub = EventHub::for_node(node);
         let topics = Vec::new();
-        let retained = wanted.begins_with_last.then(VecDeque::new);
+        let retained = wanted.replays_retained.then(VecDeque::new);
         let mut tap = Self { hub, wanted, topics, sender, events: receiver, retained };
         tap.attach_to_new_types();
         tap

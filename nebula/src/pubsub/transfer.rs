@@ -148,7 +148,7 @@ impl Topic {
 
     /// Delivers the events of a batch to the subscriptions.
     fn deliver(&self, publisher: &Arc<NodeRef>, state: &PublisherState, ordered: &OrderedBatch) {
-        let OrderedBatch { missed, batch, from } = ordered;
+        let OrderedBatch { missed, batch, first_new_seq } = ordered;
         if self.is_opaque() && !self.notify_observers(publisher, ordered) {
             return;
         }
@@ -164,7 +164,7 @@ impl Topic {
             }
         }
         // Decoded outside the subscribers lock, because decoding runs application code.
-        let decoded = self.decode_wanted(batch, *from);
+        let decoded = self.decode_wanted(batch, *first_new_seq);
         let subscribers = self.subscribers.read();
         let mut events = Vec::with_capacity(decoded.len());
         let mut received = 0;

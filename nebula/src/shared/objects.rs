@@ -92,14 +92,14 @@ impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
     pub(super) fn edit(&mut self, id: &I, key: &Encoded, edit: impl FnOnce(&mut E) -> bool) {
         let object = self.all.entry(id.clone()).or_default();
         let entries = object.keys.entry(key.clone()).or_default();
-        let before = !entries.is_empty();
+        let was_present = !entries.is_empty();
         let is_changed = edit(entries);
-        let after = !entries.is_empty();
-        if !after {
+        let is_present = !entries.is_empty();
+        if !is_present {
             object.keys.remove(key);
         }
         if is_changed {
-            object.watchers.mark_changed(key, before, after, &mut self.wakers);
+            object.watchers.mark_changed(key, was_present, is_present, &mut self.wakers);
         }
         self.drop_if_unused(id);
     }

@@ -63,17 +63,17 @@ impl Watchers {
         self.all.remove(&id);
     }
 
-    /// Marks a key as changed. `before` and `after` are whether the key had a value before and
-    /// after the change. Tasks to wake are added to `wakers`.
+    /// Marks a key as changed. `was_present` and `is_present` are whether the key had a value
+    /// before and after the change. Tasks to wake are added to `wakers`.
     pub(super) fn mark_changed(
         &mut self,
         key: &Encoded,
-        before: bool,
-        after: bool,
+        was_present: bool,
+        is_present: bool,
         wakers: &mut Vec<Waker>,
     ) {
         for watcher in self.all.values_mut() {
-            watcher.mark_changed(key, before, after);
+            watcher.mark_changed(key, was_present, is_present);
             wakers.extend(watcher.waker.take());
         }
     }
@@ -128,19 +128,19 @@ impl Watcher {
             .is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
     }
 
-    fn mark_changed(&mut self, key: &Encoded, before: bool, after: bool) {
+    fn mark_changed(&mut self, key: &Encoded, was_present: bool, is_present: bool) {
         match self.changed.get(key) {
             // The key was added and removed since the last report.
-            Some(&(position, false)) if !after => {
+            Some(&(position, false)) if !is_present => {
                 self.order.remove(&position);
                 self.changed.remove(key);
             }
             Some(_) => {}
-            None if !before && !after => {}
-            None if before && self.is_unreported(key) => {}
+            None if !was_present && !is_present => {}
+            None if was_present && self.is_unreported(key) => {}
             None => {
                 self.order.insert(self.next_position, key.clone());
-                self.changed.insert(key.clone(), (self.next_position, before));
+                self.changed.insert(key.clone(), (self.next_position, was_present));
                 self.next_position += 1;
             }
         }

@@ -370,11 +370,11 @@ impl SimulatedCluster {
                 )
             };
             let node = builder.start().await?;
-            let mut unfinished = ShutdownOnDrop(Some(node.clone()));
+            let mut shutdown_guard = ShutdownOnDrop(Some(node.clone()));
             for setup in self.machine(machine_index, |machine| machine.start_hooks.clone()) {
                 setup(node.clone()).await?;
             }
-            unfinished.0 = None;
+            shutdown_guard.0 = None;
             self.machine(machine_index, |machine| machine.node = Some(node.clone()));
             self.notify();
             Ok(TestNode { node, machine_index, shared: self.clone() })

@@ -74,8 +74,8 @@ pub(super) async fn settle(
 fn mismatches(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
     let components = components(&observed.reachability);
     let states: Vec<_> = observed.nodes.iter().map(view_of).collect();
-    let per_node = states.iter().zip(&components).map(|(local, group)| {
-        let reachable = states.iter().zip(&components).filter(|(_, other)| *other == group);
+    let per_node = states.iter().zip(&components).map(|(local, label)| {
+        let reachable = states.iter().zip(&components).filter(|(_, other)| *other == label);
         let reachable: Vec<_> = reachable.map(|(view, _)| view).collect();
         (local.name.clone(), differences(local, &reachable))
     });
@@ -98,12 +98,12 @@ fn components(reachability: &[Vec<bool>]) -> Vec<usize> {
     for (from, row) in reachability.iter().enumerate() {
         for (to, open) in row.iter().enumerate() {
             if *open && components[from] != components[to] {
-                let kept = components[from];
-                let merged = components[to];
+                let new_label = components[from];
+                let old_label = components[to];
                 components
                     .iter_mut()
-                    .filter(|group| **group == merged)
-                    .for_each(|group| *group = kept);
+                    .filter(|label| **label == old_label)
+                    .for_each(|label| *label = new_label);
             }
         }
     }

@@ -170,12 +170,12 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
             )));
         }
     }
-    if let Some(why) = name_fault(&settings.name) {
-        return Err(Error::msg(format!("invalid node name `{}`: {why}", Safe(&settings.name))));
+    if let Some(reason) = name_fault(&settings.name) {
+        return Err(Error::msg(format!("invalid node name `{}`: {reason}", Safe(&settings.name))));
     }
     for tag in &settings.tags {
-        if let Some(why) = tag_fault(tag) {
-            return Err(Error::msg(format!("invalid tag `{}`: {why}", Safe(tag))));
+        if let Some(reason) = tag_fault(tag) {
+            return Err(Error::msg(format!("invalid tag `{}`: {reason}", Safe(tag))));
         }
     }
     let tags = settings.tags.iter().collect::<BTreeSet<_>>().len();
@@ -239,14 +239,14 @@ pub(super) fn must_be_client_only(settings: &NodeSettings) -> Result<bool> {
     let NodeSettings { name, tags, roles, generic_on_mismatch, .. } = settings;
     match decide_start(*roles, name, tags, *generic_on_mismatch) {
         NodeStartDecision::Serve => Ok(false),
-        NodeStartDecision::ClientOnly { why } => {
+        NodeStartDecision::ClientOnly { reason } => {
             tracing::warn!(
                 target: "nebula::node::builder::settings",
-                %why,
+                why = %reason,
                 "role mismatch; this node serves nothing and routes its calls to other nodes"
             );
             Ok(true)
         }
-        NodeStartDecision::Reject { why } => Err(Error::msg(why)),
+        NodeStartDecision::Reject { reason } => Err(Error::msg(reason)),
     }
 }

@@ -336,18 +336,18 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Deactivates an actor after its current call.
     pub(crate) fn deactivate(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
-        let earlier = entry.deactivation_reason;
-        let is_free = entry.actor.is_some();
+        let previous_reason = entry.deactivation_reason;
+        let is_unused = entry.actor.is_some();
         entry.deactivation_reason =
-            earlier.filter(|earlier| earlier.releases_key()).or(Some(reason));
+            previous_reason.filter(|previous| previous.releases_key()).or(Some(reason));
         if reason.releases_key() {
             entry.mailbox = None;
         }
         let is_claiming = entry.claim_acks.is_some();
         self.needs_wakeup |= is_claiming;
-        if earlier.is_none() {
+        if previous_reason.is_none() {
             self.deactivating_count += 1;
-            if is_free {
+            if is_unused {
                 self.deactivations.push_back(id);
             }
         }

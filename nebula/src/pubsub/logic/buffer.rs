@@ -104,7 +104,7 @@ impl<E> SubscriptionBuffer<E> {
         Some(entry)
     }
 
-    /// Seeds the buffer with the retained events in `last`. `start_positions` maps each publisher
+    /// Seeds the buffer with the `retained` events. `start_positions` maps each publisher
     /// to the sequence number at which its live events start.
     ///
     /// Buffered events from before that number are removed and returned. Retained events that are
@@ -113,26 +113,26 @@ impl<E> SubscriptionBuffer<E> {
     pub(crate) fn seed_retained(
         &mut self,
         start_positions: &BTreeMap<NodeId, u64>,
-        last: Vec<(u64, BufferedEvent<E>)>,
+        retained: Vec<(u64, BufferedEvent<E>)>,
         evictions: Vec<Missed>,
     ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
-        self.max_events += last.len();
-        self.max_bytes += last.iter().map(|(_, event)| event.bytes).sum::<usize>();
+        self.max_events += retained.len();
+        self.max_bytes += retained.iter().map(|(_, event)| event.bytes).sum::<usize>();
         let id = |event: &BufferedEvent<E>| (event.publisher.id, event.seq);
         let mut missing: BTreeSet<_> =
-            last.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
+            retained.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
         let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.entries).into_iter().partition(|entry| match entry {
                 Ok(event) => {
-                    let begin = start_positions.get(&event.publisher.id);
-                    begin.is_none_or(|next| event.seq >= *next) || missing.remove(&id(event))
+                    let start = start_positions.get(&event.publisher.id);
+                    start.is_none_or(|next| event.seq >= *next) || missing.remove(&id(event))
                 }
                 Err(missed) => !start_positions.contains_key(&missed.publisher.id),
             });
         self.entries = rest;
         self.lost_before.retain(|missed| !start_positions.contains_key(&missed.publisher.id));
         evictions.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
-        for (time, event) in last.into_iter().rev() {
+        for (time, event) in retained.into_iter().rev() {
             if time == 0 || missing.contains(&id(&event)) {
                 self.entries.push_front(Ok(event));
             } else {
@@ -342,8 +342,8 @@ mod tests {
         buffer.push(event(1, 8, 1), &mut Vec::new());
         let start_positions = BTreeMap::from([(node(1).id, 8)]);
         let missed = Missed::new(&node(1), 5, MissedReason::NotKept);
-        let last = vec![(5, event(1, 3, 1)), (6, event(1, 7, 1))];
-        assert_eq!(buffer.seed_retained(&start_positions, last, vec![missed]).len(), 2);
+        let retained = vec![(5, event(1, 3, 1)), (6, event(1, 7, 1))];
+        assert_eq!(buffer.seed_retained(&start_positions, retained, vec![missed]).len(), 2);
         assert_eq!(rest(&mut buffer), [Err(5), Ok(3), Ok(1), Ok(7), Ok(8)]);
     }
 
@@ -356,8 +356,8 @@ mod tests {
         buffer.push_missed(Missed::new(&node(2), 4, MissedReason::Disconnected), &mut Vec::new());
         buffer.push(event(2, 5, 1), &mut Vec::new());
         let start_positions = BTreeMap::from([(node(1).id, 8), (node(2).id, 5)]);
-        let last = vec![(0, event(1, 7, 9)), (1, event(2, 4, 9)), (2, event(1, 6, 9))];
-        buffer.seed_retained(&start_positions, last, Vec::new());
+        let retained = vec![(0, event(1, 7, 9)), (1, event(2, 4, 9)), (2, event(1, 6, 9))];
+        buffer.seed_retained(&start_positions, retained, Vec::new());
         assert_eq!(buffer.bytes, 29);
         assert_eq!(rest(&mut buffer), [Ok(7), Ok(4), Ok(6), Ok(1), Ok(5)]);
     }

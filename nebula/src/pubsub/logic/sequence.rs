@@ -33,7 +33,7 @@ pub(crate) struct OrderedBatch {
     pub(crate) missed: u64,
     pub(crate) batch: EventBatch,
     /// Events with lower sequence numbers were already delivered.
-    pub(crate) from: u64,
+    pub(crate) first_new_seq: u64,
 }
 
 /// The session of a batch is unknown on this node. The publisher must reopen it.
@@ -126,9 +126,9 @@ impl ReceiveSession {
     }
 
     fn take(&mut self, batch: EventBatch, missed: u64) -> OrderedBatch {
-        let from = self.next;
+        let first_new_seq = self.next;
         self.next = self.next.max(batch.head.end);
-        OrderedBatch { missed, batch, from }
+        OrderedBatch { missed, batch, first_new_seq }
     }
 }
 

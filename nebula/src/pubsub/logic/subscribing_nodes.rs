@@ -39,7 +39,7 @@ pub(crate) struct SubscribingNode {
     pub(crate) supports_origins: bool,
     /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
     /// restarted service is a new subscriber.
-    pub(crate) since: u64,
+    pub(crate) started_at_ms: u64,
 }
 
 /// The remote subscribers of one event type, and its queue groups on all nodes.
@@ -114,14 +114,14 @@ pub(crate) fn read_subscribing_nodes(
                     EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
                 let is_legacy = service.metadata.get(KEY_TYPE_METADATA).is_none();
-                let since = service.started;
+                let started_at_ms = service.started;
                 let supports_origins = service.metadata.get(ORIGINS_METADATA).is_some();
                 known.nodes.push(SubscribingNode {
                     node,
                     type_keys,
                     is_legacy,
                     supports_origins,
-                    since,
+                    started_at_ms,
                 });
             }
         }

@@ -129,7 +129,7 @@ impl Process {
             type_keys: TYPES,
             is_legacy: false,
             supports_origins: true,
-            since: other.start,
+            started_at_ms: other.start,
         };
         let groups = known.values().map(|_| GROUP.to_owned()).collect();
         let nodes = SubscribingNodes { nodes: others.map(subscribing).collect(), groups };
@@ -148,7 +148,7 @@ impl Process {
         let mut events = Vec::new();
         for one in ordered {
             let frames = frames::read(&one.batch.events).unwrap();
-            let new = frames.iter().filter(|frame| frame.seq >= one.from);
+            let new = frames.iter().filter(|frame| frame.seq >= one.first_new_seq);
             events.extend(new.map(|frame| event_of(frame.body)));
         }
         Ok(events)

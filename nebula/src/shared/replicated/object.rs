@@ -115,7 +115,7 @@ impl ReplicatedObject {
                     store.get_winner(&self.handle.id, keys.decodable(key)).unwrap_or(value)
                 }
             };
-            entries.map(|(key, known)| (key.clone(), value(key, known).clone())).collect()
+            entries.map(|(key, stored)| (key.clone(), value(key, stored).clone())).collect()
         })
     }
 
@@ -153,8 +153,8 @@ impl WatchedObject for ReplicatedObject {
 
     fn watch(&self) -> u64 {
         // A counter always has a value.
-        let first = (self.handle.id.kind == Kind::COUNTER).then(|| [][..].into());
-        self.hub.with(|state| state.replica.store.objects.watch(&self.handle.id, first))
+        let initial_key = (self.handle.id.kind == Kind::COUNTER).then(|| [][..].into());
+        self.hub.with(|state| state.replica.store.objects.watch(&self.handle.id, initial_key))
     }
 
     fn poll_next(&self, id: u64, cx: &mut TaskContext<'_>) -> Poll<Option<KeyChange>> {

@@ -90,7 +90,7 @@ impl SimulatedConnection {
             assert!(one.missed == 0 || self.was_disconnected, "events lost without a disconnect");
             self.expected += one.missed + one.batch.head.lost;
             for frame in frames::read(&one.batch.events).unwrap() {
-                if frame.seq >= one.from {
+                if frame.seq >= one.first_new_seq {
                     assert_eq!(frame.seq, self.expected, "out of order or not counted");
                     self.expected += 1;
                 }
